@@ -109,7 +109,7 @@ impl OmConfig {
             lease_interval_ms: 1000,
             // An empty container costs little, because the space of its blocks is already freed.
             retire_interval_ms: 30_000,
-            reconciliation_interval_ms: 24 * HOUR_MS,
+            reconciliation_interval_ms: 7 * 24 * HOUR_MS,
             journal_changes_max: Self::JOURNAL_CHANGES_MAX,
             lifecycle_day: Day::REAL,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],

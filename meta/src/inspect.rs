@@ -37,6 +37,9 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_LIFECYCLE => {
             text::<schema::LifecycleRow>(table, row_key, value)
         }
+        schema::META if row_key == schema::META_RECONCILIATION => {
+            text::<schema::ReconciliationRow>(table, row_key, value)
+        }
         schema::META if row_key == schema::META_CLOCK => {
             text::<schema::ClockRow>(table, row_key, value)
         }

@@ -33,9 +33,6 @@ use crate::state::schema::LeaseRow;
 use crate::turns::AccountTurns;
 use crate::workers::{LifecycleMemory, ReconciliationMemory};
 
-/// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
-/// of them has the location looked up again.
-const LOCATION_TTL_MS: u64 = 10_000;
 /// How long a call to SCM may take.
 const SCM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times SCM is asked for a container without readable replicas.
@@ -90,6 +87,8 @@ pub(crate) struct LeaderMemory {
     pub(crate) coding: Mutex<Option<WriteCoding>>,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
     pub(crate) wanted_lists: Mutex<Vec<BlockListRequest>>,
+    /// Wakes the worker that sends them.
+    pub(crate) lists_wakeup: Notify,
     /// Wakes the lease keeper.
     pub(crate) keeper_wakeup: Notify,
     /// Counts changes of leases and token keys.
@@ -145,7 +144,7 @@ impl LeaderMemory {
             block_bytes_max,
             token_keys: RwLock::default(),
             lease_locations: RwLock::default(),
-            location_cache: Mutex::new(LocationCache::new(LOCATION_TTL_MS)),
+            location_cache: Mutex::default(),
             demand: Mutex::new(demand),
             last_seen: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
@@ -158,6 +157,7 @@ impl LeaderMemory {
             is_space_short: AtomicBool::new(false),
             coding: Mutex::default(),
             wanted_lists: Mutex::default(),
+            lists_wakeup: Notify::new(),
             keeper_wakeup: Notify::new(),
             changed: watch::Sender::new(0),
         }
@@ -501,6 +501,7 @@ fn location_of(row: &LeaseRow) -> ContainerLocation {
         index: code.map_or(0, |_| index),
     };
     ContainerLocation {
+        is_settled: false,
         container,
         replicas: row.pipeline.members.iter().zip(0..).map(replica).collect(),
         coded: code.map(|code| CodedContainer { container, code }),

@@ -1,71 +1,69 @@
-//! A cache of container locations that SCM reported, with a limited size.
+//! A cache of the container locations that SCM reported.
 //!
-//! The cache has two maps. When `young` is full, it replaces `old`, and the entries that were in
-//! `old` are dropped. An entry that is used moves from `old` to `young`, so only unused entries are
-//! dropped. This needs no list of recent uses and no clock, and it behaves the same in every run.
+//! The location of a settled container does not expire, so reads of old data never wait for SCM. A
+//! reader that meets a failure has it replaced. The cache grows with the containers that were read
+//! in this term, by about 100 bytes for each and 32 for each replica.
 //!
 //! Not here: asking SCM (see `leader_memory`).
 
 use std::collections::BTreeMap;
-use std::mem;
 
-use wire::block::ContainerLocation;
-use wire::ids::ContainerId;
+use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation};
+use wire::erasure::CodedContainer;
+use wire::ids::{ContainerId, DatanodeId, Generation};
 
-/// Maximum number of entries in each map. Both maps together take about 10 MiB.
-const GENERATION_ENTRIES_MAX: usize = 32_768;
+/// Milliseconds for which the location of a container is used while it is open or being repaired.
+const UNSETTLED_TTL_MS: u64 = 10_000;
 
-/// A cache of container locations. See the module.
-#[derive(Debug)]
+/// A cache of container locations. Times are of the steady clock.
+#[derive(Debug, Default)]
 pub(crate) struct LocationCache {
-    ttl_ms: u64,
-    young: BTreeMap<ContainerId, CachedLocation>,
-    old: BTreeMap<ContainerId, CachedLocation>,
+    containers: BTreeMap<ContainerId, CachedLocation>,
+    /// The address that SCM named last for each datanode.
+    addresses: BTreeMap<DatanodeId, DatanodeAddress>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct CachedLocation {
-    location: ContainerLocation,
-    expires_ms: u64,
+    /// The datanode, the generation and the shard number of each replica.
+    replicas: Box<[(DatanodeId, Generation, u8)]>,
+    coded: Option<CodedContainer>,
+    /// `None` if the container is settled.
+    expires_ms: Option<u64>,
 }
 
 impl LocationCache {
-    /// Creates a cache whose entries are valid for `ttl_ms`.
-    pub(crate) fn new(ttl_ms: u64) -> Self {
-        Self { ttl_ms, young: BTreeMap::new(), old: BTreeMap::new() }
-    }
+    /// Returns the location of a container, if it is known and has not expired.
+    pub(crate) fn get(&self, container: ContainerId, now_ms: u64) -> Option<ContainerLocation> {
+        let is_valid = |entry: &&CachedLocation| entry.expires_ms.is_none_or(|ms| ms > now_ms);
+        let entry = self.containers.get(&container).filter(is_valid)?;
+        let replicas = entry.replicas.iter().map(|&(id, generation, index)| ReplicaLocation {
+            datanode: self.addresses[&id].clone(),
+            generation,
+            index,
+        });
 
-    /// Returns the location of a container, if it is known and still valid. `now_ms` is steady
-    /// time.
-    pub(crate) fn get(&mut self, container: ContainerId, now_ms: u64) -> Option<ContainerLocation> {
-        let entry = match self.young.get(&container) {
-            Some(entry) => entry.clone(),
-            None => {
-                let entry = self.old.remove(&container)?;
-                self.put(container, entry.clone());
-                entry
-            }
-        };
-        (entry.expires_ms > now_ms).then_some(entry.location)
+        let (replicas, is_settled) = (replicas.collect(), entry.expires_ms.is_none());
+        Some(ContainerLocation { container, replicas, coded: entry.coded, is_settled })
     }
 
     /// Adds a location that SCM reported.
     pub(crate) fn insert(&mut self, location: ContainerLocation, now_ms: u64) {
-        let expires_ms = now_ms + self.ttl_ms;
-        self.put(location.container, CachedLocation { location, expires_ms });
+        let replicas = location.replicas.into_iter().map(|replica| {
+            let id = replica.datanode.id;
+            self.addresses.insert(id, replica.datanode);
+            (id, replica.generation, replica.index)
+        });
+
+        let expires_ms = (!location.is_settled).then_some(now_ms + UNSETTLED_TTL_MS);
+        let entry =
+            CachedLocation { replicas: replicas.collect(), coded: location.coded, expires_ms };
+        self.containers.insert(location.container, entry);
     }
 
     /// Forgets a container.
     pub(crate) fn remove(&mut self, container: ContainerId) {
-        self.young.remove(&container);
-        self.old.remove(&container);
-    }
-
-    fn put(&mut self, container: ContainerId, entry: CachedLocation) {
-        if self.young.len() >= GENERATION_ENTRIES_MAX {
-            self.old = mem::take(&mut self.young);
-        }
-        self.young.insert(container, entry);
+        self.containers.remove(&container);
     }
 }
 
@@ -73,31 +71,30 @@ impl LocationCache {
 mod tests {
     use super::*;
 
-    fn location(container: u64) -> ContainerLocation {
-        ContainerLocation { container: ContainerId(container), replicas: Vec::new(), coded: None }
+    fn location(container: u64, is_settled: bool, address: &str) -> ContainerLocation {
+        let datanode = DatanodeAddress { id: DatanodeId::default(), address: address.parse().ok() };
+        let replicas = vec![ReplicaLocation { datanode, generation: Generation(2), index: 3 }];
+        ContainerLocation { container: ContainerId(container), replicas, coded: None, is_settled }
     }
 
     #[test]
-    fn what_was_said_is_believed_for_a_while() {
-        let mut cache = LocationCache::new(100);
-        cache.insert(location(1), 1000);
-        assert_eq!(cache.get(ContainerId(1), 1099), Some(location(1)));
-        assert_eq!(cache.get(ContainerId(1), 1100), None);
+    fn only_unsettled_locations_expire() {
+        let mut cache = LocationCache::default();
+        cache.insert(location(1, false, "a:1"), 1000);
+        cache.insert(location(2, true, "a:1"), 1000);
+        assert_eq!(cache.get(ContainerId(1), 10_999), Some(location(1, false, "a:1")));
+        assert_eq!(cache.get(ContainerId(1), 11_000), None);
+        assert_eq!(cache.get(ContainerId(2), u64::MAX), Some(location(2, true, "a:1")));
+
+        cache.remove(ContainerId(2));
         assert_eq!(cache.get(ContainerId(2), 1000), None);
-        cache.insert(location(1), 2000);
-        cache.remove(ContainerId(1));
-        assert_eq!(cache.get(ContainerId(1), 2000), None);
     }
 
     #[test]
-    fn what_is_asked_for_stays_and_the_rest_is_bounded() {
-        let mut cache = LocationCache::new(u64::MAX / 2);
-        let count = GENERATION_ENTRIES_MAX as u64 * 4;
-        for container in 0..count {
-            cache.insert(location(container), 0);
-            assert!(cache.get(ContainerId(0), 0).is_some(), "asked for all the time");
-        }
-        assert!(cache.young.len() + cache.old.len() <= 2 * GENERATION_ENTRIES_MAX);
-        assert!(cache.get(ContainerId(1), 0).is_none(), "long forgotten");
+    fn a_new_address_holds_for_all_containers() {
+        let mut cache = LocationCache::default();
+        cache.insert(location(1, true, "a:1"), 0);
+        cache.insert(location(2, true, "b:1"), 0);
+        assert_eq!(cache.get(ContainerId(1), 0), Some(location(1, true, "b:1")));
     }
 }

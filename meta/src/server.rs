@@ -13,7 +13,6 @@
 use std::any::Any;
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use client::service::{CallError, ScmService};
@@ -22,6 +21,7 @@ use consensus::{
     ProposeError, ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
 };
 use parking_lot::RwLock;
+use platform::scan::{ScanSpeed, StepDeadline};
 use platform::task;
 use platform::watch;
 use wire::clock;
@@ -61,9 +61,6 @@ pub struct Om {
     memory: RwLock<Arc<LeaderMemory>>,
     sealer: Sealer,
     metrics: Metrics,
-    /// Number of requests of gateways and operators so far. Workers see from it whether others need
-    /// the log.
-    requests: AtomicU64,
     leader_task: LeaderTask,
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::ClockFileKeeper,
@@ -152,7 +149,6 @@ impl Om {
             scm,
             sealer: Sealer::new(&config.cluster_key),
             metrics: Metrics::new(),
-            requests: AtomicU64::new(0),
             leader_task: LeaderTask::default(),
             lock_clock,
             clock_keeper: lock_clock::ClockFileKeeper::default(),
@@ -182,8 +178,8 @@ impl Om {
     }
 
     /// Returns the bytes of a backup of what this replica has applied.
-    pub fn backup(&self) -> SnapshotStream {
-        self.group.backup_stream()
+    pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
+        self.group.backup(speed)
     }
 
     /// Stops the background work, hands leadership over, finishes running calls, and closes the log
@@ -303,8 +299,8 @@ impl Om {
         }
     }
 
-    /// Records a damaged row that a call has met, so that operators can see it.
-    fn note_damaged(&self, table: &'static str, row_key: &[u8]) {
+    /// Records a damaged row that a call or a scrub has met, so that operators can see it.
+    pub(crate) fn note_damaged(&self, table: &'static str, row_key: &[u8]) {
         let memory = self.memory.read().clone();
         if memory.mark_damaged(table, row_key) {
             self.metrics.damaged_rows.set(memory.damaged_count() as f64);
@@ -362,13 +358,9 @@ impl Om {
         }
     }
 
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn count_request(&self, call: &'static str) {
         self.metrics.count_request(call);
-        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.group.scans().note_request();
     }
 
     /// Logs a command and returns its output once it is applied.
@@ -428,6 +420,17 @@ impl Om {
     /// apply checks their commands again.
     pub(crate) fn applied_view(&self) -> Result<ReadView, Failure> {
         self.group.view().map_err(|error| self.fault(&error))
+    }
+
+    /// Takes one step of a worker's scan of many rows, within the share that scans have.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReadView, StepDeadline) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<Result<T, StoreError>, Failure> {
+        // The view is taken after the rest, because it keeps pages from being reused.
+        let group = self.group.clone();
+        let step = move |deadline| read(&group.view()?, deadline);
+        self.group.scans().step(ScanSpeed::Yielding, step).await
     }
 
     /// Reads a few rows of a linearizable view.

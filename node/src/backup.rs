@@ -10,6 +10,7 @@ use std::time::Duration;
 use admin::{BackupStream, Backups};
 use client::service::{OmService, ScmService};
 use futures_util::{StreamExt, stream};
+use platform::scan::ScanSpeed;
 use tokio::time::{sleep, timeout};
 use wire::status::{Failure, Status};
 
@@ -34,15 +35,20 @@ pub(crate) struct LocalBackups {
 
 impl LocalBackups {
     /// Returns the bytes of a backup, or `None` if this process has no replica of the group.
-    pub(crate) fn stream(&self, group: Group, needs_leader: bool) -> Option<BackupStream> {
+    pub(crate) fn stream(
+        &self,
+        group: Group,
+        needs_leader: bool,
+        speed: ScanSpeed,
+    ) -> Option<BackupStream> {
         // This stream reads nothing until it is polled.
-        let pieces = self.disk_set.voters(group).backup()?;
+        let pieces = self.disk_set.voters(group).backup(speed)?;
 
         let backups = self.clone();
         let begin = async move {
             match backups.catch_up(group, needs_leader).await {
                 // Another of several disks may have taken the lead meanwhile.
-                Ok(()) => backups.disk_set.voters(group).backup().unwrap_or(pieces),
+                Ok(()) => backups.disk_set.voters(group).backup(speed).unwrap_or(pieces),
                 Err(failure) => Box::pin(stream::iter([Err(failure)])),
             }
         };
@@ -82,6 +88,6 @@ impl Backups for LocalBackups {
             _ => return None,
         };
         // An operator may want to save the last replica of a group that has lost its majority.
-        self.stream(group, false)
+        self.stream(group, false, ScanSpeed::Full)
     }
 }

@@ -22,6 +22,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use platform::disk::BlockFile;
+use platform::scan::ScanSpeed;
 use platform::worker::{Progress, Spec, Worker};
 use platform::{fs, task};
 use wire::clock::{self, UnixMs};
@@ -174,8 +175,8 @@ impl BackupSchedule {
         });
         let file = created.await??;
 
-        let om_bytes = append_backup(&file, backups, Group::Om).await?;
-        append_backup(&file, backups, Group::Scm).await?;
+        let om_bytes = append_backup(&file, backups, Group::Om, ScanSpeed::Background).await?;
+        append_backup(&file, backups, Group::Scm, ScanSpeed::Background).await?;
         append(&file, trailer(om_bytes)).await?;
 
         let (dir, keep) = (self.dir.clone(), self.keep);
@@ -206,9 +207,10 @@ pub(crate) async fn append_backup(
     file: &Arc<dyn BlockFile>,
     backups: &LocalBackups,
     group: Group,
+    speed: ScanSpeed,
 ) -> anyhow::Result<u64> {
     // A node that is cut off would replace its good backups by copies of one old state.
-    let mut pieces = backups.stream(group, true).context("this node has no such replica")?;
+    let mut pieces = backups.stream(group, true, speed).context("this node has no such replica")?;
     let mut length = 0;
     while let Some(piece) = pieces.next().await {
         let piece = piece?;

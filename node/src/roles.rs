@@ -115,6 +115,7 @@ impl Roles {
         let hardware = move || NodeHardware {
             rack: rack.clone(),
             disk_set: has_several.then(|| set.status()),
+            state_memory: platform::read_ahead::state_memory(),
         };
         let report = WorkerReport {
             workers: workers.clone(),

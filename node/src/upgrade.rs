@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use client::service::{call_om, call_scm};
+use platform::scan::ScanSpeed;
 use platform::{fs, task};
 use wire::clock;
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
@@ -75,7 +76,7 @@ impl Upgrade {
 
     /// Backs up the groups of this node, and raises those whose turn it is.
     async fn advance(&self, is_backed_up: &mut bool) -> anyhow::Result<()> {
-        let held = |group: &&Group| self.backups.stream(**group, true).is_some();
+        let held = |group: &&Group| self.backups.stream(**group, true, ScanSpeed::Full).is_some();
         let groups: Vec<Group> = self.groups.iter().filter(held).copied().collect();
         if groups.is_empty() {
             return Ok(());
@@ -137,7 +138,7 @@ impl Upgrade {
             files.create_new(&path)
         };
         let file = task::spawn_blocking(create).await??;
-        append_backup(&file, &self.backups, group).await?;
+        append_backup(&file, &self.backups, group, ScanSpeed::Full).await?;
         task::spawn_blocking(move || sync_and_verify_group(group.name(), &*file)).await?
     }
 

@@ -142,7 +142,14 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
         wait_until("the server to be ready or to end", server._ready_or_dead)
         if server.is_alive():
             outcome = "some keys fail" if failed else "all right"
-            server.stop()
+            server.process.terminate()
+            # No start reads all pages, so the stop may be the first to need the damaged one.
+            if server.process.wait(40) != 0:
+                assert "rebuilds the file" in server.log(), f"{what}\n{server.log()[-3000:]}"
+                s3 = client_of(server.start())
+                for key, body in list(bodies.items())[1:]:
+                    assert s3.get_object(Bucket="box", Key=key)["Body"].read() == body, what
+                server.stop()
         elif server.process.returncode == UNUSABLE:
             outcome = "refused"
         else:

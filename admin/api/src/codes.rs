@@ -31,6 +31,10 @@ pub enum ProblemCode {
     StateUnprotected,
     /// The check or the copy of a replica's state file has failed.
     StateCheckFailed,
+    /// A replica needs a snapshot, and the last one did not arrive.
+    SnapshotFailing,
+    /// The metadata on a node's hard disks is outgrowing its memory.
+    MetadataNeedsSsd,
     /// The clock of OM's leader has jumped forward, or the node was off for long.
     ClockJumped,
     /// The clock of OM's leader is behind a time that it has seen.
@@ -85,6 +89,8 @@ pub enum ProblemCode {
     PauseUnknown,
     /// Freed blocks have waited too long for their deletion.
     DeletionLate,
+    /// A pass of the lifecycle rules is taking more than a day.
+    LifecycleLate,
     /// Metadata was salvaged or began anew, and that is not confirmed.
     MetadataLost,
     /// Metadata was restored, and that is not confirmed.

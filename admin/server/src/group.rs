@@ -128,6 +128,7 @@ mod tests {
     /// Returns a group of voters. Those in `silent` do not answer.
     fn voters(count: u64, silent: &[u64]) -> GroupInfo {
         let members = (1..=count).map(|raft_id| MemberInfo {
+            snapshot_failure: None,
             member: Member {
                 raft_id,
                 incarnation: Uuid::from_u128(raft_id.into()),

@@ -1,13 +1,15 @@
 //! The problems of `status` about the state files of OM and SCM: a sole voter that could not
-//! rebuild its file, and damage that a scrub has found and that nothing repairs.
+//! rebuild its file, damage that a scrub has found and that nothing repairs, snapshots that do not
+//! arrive, and states that are too large for hard disks.
 //!
 //! Only the leader describes a group. So what other replicas find comes with their worker reports.
 
 use admin_api::{Problem, ProblemCode};
 use wire::group::{GroupInfo, ProtectionState};
+use wire::upgrade::ProcessInfo;
 use wire::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
 
-use crate::wording::warning;
+use crate::wording::{size, warning};
 
 /// Returns the problems of the groups' state files.
 pub(crate) fn problems<'a>(
@@ -18,8 +20,39 @@ pub(crate) fn problems<'a>(
     for group in groups {
         problems.extend(unprotected(group));
         problems.extend(worker_failures(group, reports));
+        problems.extend(snapshot_failures(group));
     }
     problems
+}
+
+/// Returns a problem if the states on the hard disks of a process take over half of its memory. A
+/// start reads no more ahead, and objects need the page cache too.
+pub(crate) fn needs_ssd(process: &ProcessInfo) -> Option<Problem> {
+    let memory = process.hardware.state_memory?;
+    let what = format!(
+        "node {} has {} of metadata on hard disks and {} of memory. Once the metadata does not stay \
+         in memory, each request waits for several seeks",
+        process.node,
+        size(memory.rotating_bytes),
+        size(memory.memory_bytes)
+    );
+    let action = "put the metadata on SSDs with metadata_dirs, or give the node more memory \
+                  (docs/sizing.md)";
+    (memory.rotating_bytes > memory.memory_bytes / 2)
+        .then(|| warning(ProblemCode::MetadataNeedsSsd, what, action))
+}
+
+fn snapshot_failures(group: &GroupInfo) -> impl Iterator<Item = Problem> {
+    // A member that does not answer is a problem already.
+    let active = group.members.iter().filter(|info| info.is_active == Some(true));
+    active.filter_map(|info| {
+        let (node, reason) = (&info.member.node, info.snapshot_failure.as_ref()?);
+        let what =
+            format!("{}: the last snapshot for {node} did not arrive: {reason}", group.group);
+        let action = "it is sent again by itself. If this lasts, look at the free space and the \
+                      logs of that node and of the leader";
+        Some(warning(ProblemCode::SnapshotFailing, what, action))
+    })
 }
 
 fn unprotected(group: &GroupInfo) -> Option<Problem> {
@@ -69,4 +102,32 @@ fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
         }
     }
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ssd_is_advised_before_the_metadata_outgrows_memory() {
+        let advice = |state_memory| {
+            needs_ssd(&ProcessInfo {
+                node: "a".to_owned(),
+                address: None,
+                program: wire::upgrade::ProgramVersion::own(),
+                hardware: wire::domain::NodeHardware { state_memory, ..Default::default() },
+            })
+        };
+        let on_hard_disks = |gib: u64| {
+            Some(wire::domain::StateMemory { rotating_bytes: gib << 30, memory_bytes: 16 << 30 })
+        };
+        assert_eq!((advice(None), advice(on_hard_disks(8))), (None, None));
+
+        let problem = advice(on_hard_disks(9)).unwrap();
+        assert!(
+            problem.what.contains("9.0 GiB of metadata on hard disks and 16.0 GiB"),
+            "{problem:?}"
+        );
+        assert!(problem.action.contains("metadata_dirs"));
+    }
 }

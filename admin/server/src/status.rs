@@ -151,6 +151,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     }
 
     let processes = processes.unwrap_or_default();
+    problems.extend(processes.iter().filter_map(protection::needs_ssd));
     let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
     let racks = in_racks.filter_map(|process| {
         Some((process.address.as_ref()?.to_string(), process.hardware.rack.clone()))
@@ -334,6 +335,7 @@ pub(crate) fn diagnose(
 
     if let Some(om) = &status.om {
         check_clock(om, &mut problems);
+        problems.extend(late_lifecycle(om).filter(|_| !paused.contains(LIFECYCLE_WORKER)));
     }
 
     status.problems.extend(problems);
@@ -347,6 +349,16 @@ pub(crate) fn diagnose(
         damage.rows.rows.truncate(KEYS_NAMED_MAX);
     }
     status
+}
+
+fn late_lifecycle(om: &OmOverview) -> Option<Problem> {
+    let hours = om.lifecycle_pass_ms.map(|ms| ms / 3_600_000).filter(|hours| *hours >= 24)?;
+    Some(warning(
+        ProblemCode::LifecycleLate,
+        format!("lifecycle rules have been at one pass for {hours} h, so objects expire late"),
+        "see where they are: ferrozone admin lifecycle. They are faster with metadata that is in \
+         memory or on SSDs (metadata_dirs), and if all rules of a bucket share a prefix",
+    ))
 }
 
 fn check_containers(
@@ -825,8 +837,19 @@ pub(crate) mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_lifecycle_pass_of_over_a_day_is_a_problem() {
+        let after = |hours: u64| {
+            let lifecycle_pass_ms = Some(hours * 3_600_000);
+            late_lifecycle(&OmOverview { lifecycle_pass_ms, ..overview(1, None) })
+        };
+        assert_eq!((late_lifecycle(&overview(1, None)), after(23)), (None, None));
+        assert!(after(25).unwrap().what.contains("for 25 h"));
+    }
+
     pub(crate) fn overview(keys: u64, delete_grace_ms: Option<u64>) -> OmOverview {
         OmOverview {
+            lifecycle_pass_ms: None,
             volumes: 1,
             buckets: 1,
             keys,
@@ -958,6 +981,7 @@ pub(crate) mod tests {
     #[test]
     fn silent_and_full_members_are_named() {
         let member = |raft_id: u64, role, is_active| MemberInfo {
+            snapshot_failure: None,
             member: Member {
                 raft_id,
                 incarnation: uuid::Uuid::nil(),

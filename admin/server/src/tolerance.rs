@@ -372,6 +372,7 @@ pub(crate) mod tests {
             containers_needing_it: 1,
         };
         let voter = |(node, raft_id): (char, u64)| MemberInfo {
+            snapshot_failure: None,
             member: Member {
                 raft_id,
                 incarnation: Uuid::nil(),

@@ -105,6 +105,7 @@ fn container(id: u64) -> ContainerDetails {
 
 fn group(name: &str) -> GroupInfo {
     let member = |raft_id: u64, is_active| MemberInfo {
+        snapshot_failure: None,
         member: Member {
             raft_id,
             incarnation: Uuid::from_u128(u128::from(raft_id)),
@@ -198,6 +199,7 @@ impl OmService for FakeServices {
             Q::MembershipChange(_) => OmReply::MembershipChange(()),
             Q::TransferLeadership(_) => OmReply::TransferLeadership(()),
             Q::GetOmOverview(_) => OmReply::GetOmOverview(OmOverview {
+                lifecycle_pass_ms: None,
                 volumes: 1,
                 buckets: 1,
                 keys: 2,

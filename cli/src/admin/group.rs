@@ -316,6 +316,7 @@ mod tests {
     #[test]
     fn services_are_shown_at_a_glance() {
         let om = OmOverview {
+            lifecycle_pass_ms: None,
             volumes: 1,
             buckets: 2,
             keys: 3,

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ReconcileCommand {
-    /// Begin a pass now. Otherwise one runs each day.
+    /// Begin a pass now. Otherwise one runs each week.
     Start {
         /// Wait until the pass has ended, and show what it found.
         #[arg(long)]

@@ -211,6 +211,7 @@ pub(super) mod tests {
 
     pub(in crate::admin) fn group_info(name: &str) -> GroupInfo {
         let member = |raft_id: u64, role| MemberInfo {
+            snapshot_failure: None,
             member: Member {
                 raft_id,
                 incarnation: Uuid::from_u128(raft_id.into()),

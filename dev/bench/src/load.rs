@@ -13,7 +13,7 @@
 //! must keep (`million`).
 
 pub(crate) mod cluster;
-mod cost;
+pub(crate) mod cost;
 pub(crate) mod keys;
 pub(crate) mod om;
 mod om_load;
@@ -42,7 +42,7 @@ pub(crate) struct CommonArguments {
     /// Directory for the volume's image. It is deleted before and after the run
     /// [default: one under target/].
     #[arg(long)]
-    dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Do not optimise the load. It starts sooner, but takes more of the machine.
     #[arg(long)]
     unoptimised: bool,

@@ -14,6 +14,7 @@ mod load;
 mod million;
 mod repair;
 mod replace;
+mod scm_scale;
 
 use std::process::ExitCode;
 
@@ -47,6 +48,8 @@ enum Command {
     /// Measure OM with one voter and millions of keys: rate, memory, files, listings, restart after
     /// SIGKILL.
     BenchKeys(load::keys::Arguments),
+    /// Measure SCM with 1,200 datanodes and a million containers.
+    BenchScm(scm_scale::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -68,6 +71,9 @@ fn run(command: Command) -> Result<bool> {
         }
         Command::BenchCluster(arguments) => load::optimised(&workspace, &arguments.common, || {
             load::cluster::run(&workspace, &arguments)
+        }),
+        Command::BenchScm(arguments) => load::optimised(&workspace, &arguments.common, || {
+            scm_scale::run(&workspace, &arguments)
         }),
         Command::BenchKeys(arguments) => load::optimised(&workspace, &arguments.common, || {
             load::keys::run(&workspace, &arguments)

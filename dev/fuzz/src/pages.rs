@@ -5,7 +5,7 @@
 //! right checksum, and allocates memory by them.
 
 use anyhow::{Context, Result, ensure};
-use platform::pages::PageChecks;
+use platform::pages::{Commit, PageChecks, ReadFrom};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::input::{SEPARATOR, damage, disk, file, put, resized, split, u32_at};
@@ -64,7 +64,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
 
     let file = file(&*disk(), "state", &bytes);
     let checks = PageChecks::with_checked_rows(vec!["table"], |_, _, value| value == b"value");
-    checks.read_all(&*file)?;
+    Commit::newest(&file, ReadFrom::Medium)?.check()?;
     for (number, page) in bytes.chunks_mut(PAGE_BYTES).enumerate() {
         checks.read(&*file, (number * PAGE_BYTES) as u64, page)?;
     }

@@ -94,7 +94,7 @@ impl NodeHooks {
     }
 
     fn configure_replica(&self, config: &mut ReplicaConfig) {
-        config.log_keep_entries = Some(self.settings.log_keep_entries);
+        config.log_keep_bytes = Some(self.settings.log_keep_bytes);
         config.reserve_bytes = Some(CACHE_BYTES);
         // A replica with peers begins with whole segments, because it must take its leader's batches.
         config.log_first_segment_bytes.get_or_insert(FIRST_SEGMENT_BYTES);

@@ -1,4 +1,5 @@
-//! The logs of the nodes. They are printed on request, and they tell why a download broke off.
+//! The logs of the nodes. They are printed on request, and they tell why a download broke off and
+//! what SCM's audit found.
 //!
 //! Not here: the simulator's own record of a run (`trace`).
 
@@ -20,8 +21,12 @@ use crate::shape::NodeIndex;
 
 /// How a gateway says that it cannot send the rest of a body.
 const BROKEN_DOWNLOAD: &str = "could not be read to its end";
+/// How SCM says that it had missed a change of a container.
+const AUDIT_FINDING: &str = "only the audit noticed";
 
 thread_local! {
+    /// The lines in which SCM said so.
+    static AUDIT_FINDINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     /// Where and when downloads broke off because no datanode had a block.
     static MISSING_BLOCKS: RefCell<Vec<(NodeIndex, Instant)>> = const { RefCell::new(Vec::new()) };
 }
@@ -36,7 +41,7 @@ pub(crate) fn start(is_printed: bool) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
     let printer = tracing_subscriber::fmt::layer().with_ansi(false).with_timer(place);
     tracing_subscriber::registry()
-        .with(DownloadWatch.with_filter(LevelFilter::ERROR))
+        .with(ErrorWatch.with_filter(LevelFilter::ERROR))
         .with(is_printed.then(|| printer.with_filter(filter)))
         .init();
 }
@@ -50,14 +55,22 @@ pub(crate) fn take_missing_block(gateway: NodeIndex, since: Instant) -> bool {
     })
 }
 
-struct DownloadWatch;
+/// Returns what SCM's audit has found since the last call, although nothing had marked it.
+pub(crate) fn take_audit_findings() -> Vec<String> {
+    AUDIT_FINDINGS.take()
+}
 
-impl<S: Subscriber> Layer<S> for DownloadWatch {
+struct ErrorWatch;
+
+impl<S: Subscriber> Layer<S> for ErrorWatch {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut text = String::new();
         event.record(&mut |_: &Field, value: &dyn fmt::Debug| {
             write!(text, "{value:?} ").expect("a string takes any text");
         });
+        if text.contains(AUDIT_FINDING) {
+            AUDIT_FINDINGS.with_borrow_mut(|all| all.push(text.clone()));
+        }
         if text.contains(BROKEN_DOWNLOAD) && text.contains(&format!("{:?}", Status::NotFound)) {
             let gateway = Machine::current().number().unwrap_or_default();
             MISSING_BLOCKS.with_borrow_mut(|all| all.push((gateway, Instant::now())));

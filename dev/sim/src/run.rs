@@ -121,7 +121,11 @@ impl Run {
     /// Records what the hooks, the recorder and panics have shown.
     fn collect_violations(&self) {
         let panics = PANICS.take().into_iter().map(|panic| format!("a panic: {panic}"));
-        let others = [self.cluster.log.take_violations(), self.recorder.take_violations()];
+        let others = [
+            self.cluster.log.take_violations(),
+            self.recorder.take_violations(),
+            crate::logs::take_audit_findings(),
+        ];
         panics.chain(others.concat()).for_each(|wrong| self.violation(wrong));
     }
 

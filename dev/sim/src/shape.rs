@@ -108,7 +108,7 @@ pub(crate) struct NodeSettings {
     pub(crate) disk_speed: DiskSpeed,
     pub(crate) log_segment_bytes: u64,
     /// Often low, so that a replica that was away needs a snapshot.
-    pub(crate) log_keep_entries: u64,
+    pub(crate) log_keep_bytes: u64,
     pub(crate) container_bytes_max: u64,
     pub(crate) repair_delay_ms: u64,
     /// A datanode that has been silent for this long is dead.
@@ -136,7 +136,7 @@ impl NodeSettings {
         Self {
             disk_speed: pick(rng, [DiskSpeed::default(), SSD, HARD_DISK]),
             log_segment_bytes: pick(rng, [64 << 10, 256 << 10]),
-            log_keep_entries: pick(rng, [20, 100, 1000, 100_000]),
+            log_keep_bytes: pick(rng, [4 << 10, 20 << 10, 200 << 10, 256 << 20]),
             container_bytes_max: pick(rng, [4 << 20, 8 << 20, 16 << 20]),
             repair_delay_ms: rng.random_range(2000..30_000),
             dead_silence_ms: rng.random_range(8000..40_000),

@@ -37,6 +37,7 @@ const BENCH_COMMANDS: &[&str] = &[
     "bench-cluster",
     "bench-keys",
     "bench-om",
+    "bench-scm",
     "chaos",
     "failover",
     "repair",

@@ -247,6 +247,11 @@ impl BlockCursor {
         self.sources.block(self.local)
     }
 
+    /// Whether a replica has failed this cursor.
+    pub(crate) fn has_failures(&self) -> bool {
+        self.failures.iter().any(Option::is_some)
+    }
+
     /// Frees what was read ahead.
     pub fn pause(&mut self) {
         (self.ready, self.open) = Default::default();

@@ -12,6 +12,9 @@
 //!
 //! A block of a coded container is read through a `BlockCursor`. If that fails, OM is asked too.
 //!
+//! OM keeps the locations of settled containers without a limit of time. So it is also asked, in the
+//! background, whenever a read gets by without one of the replicas.
+//!
 //! An error item means that the rest cannot be read. The gateway then breaks the connection,
 //! because a truncated body must never end cleanly. If replicas failed for different reasons, the
 //! error is the one that gives most hope: a datanode that is away may come back, but a damaged
@@ -30,7 +33,7 @@
 //! Not here: which version is read and whether that is allowed (gateway), checks of the bytes
 //! (datanode and its stub).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -39,10 +42,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
+use platform::task;
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
 use wire::datanode::ReadBlock;
-use wire::ids::{DatanodeId, WriteId};
+use wire::ids::{ContainerId, DatanodeId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
 use wire::om::{
     BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens,
@@ -84,13 +89,21 @@ pub struct KeyReader {
     failed: Arc<FailedNodes>,
     /// The number of blocks that are being read.
     loads: DatanodeLoads,
+    /// The containers whose locations were doubted within the last `FAILED_NODE_TTL`.
+    doubted: Mutex<BTreeSet<ContainerId>>,
 }
 
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
         let failed = Arc::new(FailedNodes::new(FAILED_NODE_TTL));
-        Arc::new(Self { session, datanodes, failed, loads: DatanodeLoads::default() })
+        Arc::new(Self {
+            session,
+            datanodes,
+            failed,
+            loads: DatanodeLoads::default(),
+            doubted: Mutex::default(),
+        })
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -132,6 +145,22 @@ impl KeyReader {
         };
         cursor.take_page(first);
         cursor
+    }
+
+    /// Has OM ask SCM where a container is. Nobody waits for that, because SCM may be away while the
+    /// other replicas serve.
+    fn doubt_location(self: &Arc<Self>, container: ContainerId) {
+        if !self.doubted.lock().insert(container) {
+            return;
+        }
+        let reader = self.clone();
+        task::spawn(async move {
+            // If this fails, a later read tries again.
+            let _ = reader.session.call(RefreshLocations { containers: vec![container] }).await;
+            let reader = Arc::downgrade(&{ reader });
+            tokio::time::sleep(FAILED_NODE_TTL).await;
+            reader.upgrade().map(|reader| reader.doubted.lock().remove(&container))
+        });
     }
 
     fn watch<'a>(&'a self, slice: &BlockSlice, replica: &'a ReplicaLocation) -> StallWatch<'a> {
@@ -279,6 +308,11 @@ impl KeyCursor {
         while self.position < self.end {
             let Some(mut open) = self.open.take() else {
                 let mut slice = self.next_slice().await?;
+                let shards = slice.shards.iter().flat_map(|location| &location.replicas);
+                let mut replicas = slice.replicas.iter().chain(shards);
+                if replicas.any(|replica| self.reader.failed.has(replica.datanode.id)) {
+                    self.reader.doubt_location(slice.entry.block.container);
+                }
                 if slice.shards.is_none() {
                     self.sort(&mut slice);
                     self.open_slice(slice).await?;
@@ -360,6 +394,9 @@ impl KeyCursor {
 
         match &read {
             Ok(data) => {
+                if cursor.has_failures() {
+                    self.reader.doubt_location(block.container);
+                }
                 self.position += data.len() as u64;
                 self.coded = Some(cursor).filter(|_| (data.len() as u64) < rest);
             }
@@ -435,6 +472,9 @@ impl KeyCursor {
                 let opening = pin!(self.open_at(&slice, replica.clone(), length));
                 match self.reader.watch(&slice, &replica).wait(opening).await.flatten() {
                     Ok(body) => {
+                        if slice.failure.is_some() && slice.refreshed_at.is_none() {
+                            self.reader.doubt_location(slice.entry.block.container);
+                        }
                         let until = self.position + length;
                         self.open =
                             Some(OpenSlice { slice, replica, body, until, skip, _load: load });

@@ -164,8 +164,13 @@ impl<M: StateMachine> Applier<M> {
         self.schedule.note_log(bytes);
 
         let wanted = self.shared.checkpoint_wanted.swap(false, Ordering::AcqRel);
-        if stop || wanted || self.schedule.is_due(wire::clock::steady_ns()) {
+        let pins = self.shared.take_pin_requests();
+        if stop || wanted || !pins.is_empty() || self.schedule.is_due(wire::clock::steady_ns()) {
             self.checkpoint();
+        }
+        for reply in pins {
+            // The caller may be gone.
+            let _ = reply.send(self.state.pin());
         }
 
         if stop {
@@ -401,6 +406,7 @@ impl<M: StateMachine> Applier<M> {
 
         // Reads may wait for this.
         if shared.note_applied_term(applied_term) {
+            self.state.database().read_ahead.prefer();
             self.wake_raft();
         }
 

@@ -25,16 +25,16 @@
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::stream;
-use platform::task;
+use futures_util::{StreamExt, stream};
+use platform::scan::ScanSpeed;
 use raft::eraftpb::ConfState;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
 use wire::message_pack;
-use wire::status::{Failure, Status};
 
 use crate::config::GroupConfig;
 use crate::error::{RestoreError, SnapshotError};
@@ -42,10 +42,10 @@ use crate::group::open::{create_log, open_reserve, state_config};
 use crate::machine::StateMachine;
 use crate::peer::SnapshotStream;
 use crate::replica::ReplicaDir;
-use crate::state::snapshot::check::check_stream;
+use crate::shared::GroupShared;
 use crate::state::snapshot::{
     ReceiverSlot, SNAPSHOT_HEAD_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SnapshotHead, SnapshotReceiver,
-    SnapshotSource,
+    SnapshotSource, StreamChecker,
 };
 
 /// The version of the file.
@@ -88,61 +88,21 @@ pub struct BackupInfo {
     pub members: Vec<Member>,
 }
 
-/// A backup that is being read. It holds a view, so it must not take too long (see
-/// [`SnapshotError::Outgrown`]).
-pub struct Backup {
-    info: BackupInfo,
-    /// What precedes the rows, until it is handed out.
-    preface: Option<Bytes>,
+/// Returns the bytes of a backup of a checkpoint. Damage that it meets begins a scrub, which
+/// reports or repairs it.
+pub(crate) fn stream(
+    shared: &Arc<GroupShared>,
     source: SnapshotSource,
-}
+    speed: ScanSpeed,
+) -> SnapshotStream {
+    let manifest = Manifest { group: shared.name.clone(), taken_ms: wire::clock::now_ms() };
+    let preface = encode_preface(&manifest, &source.head().encode());
 
-impl Backup {
-    /// Begins a backup.
-    pub(crate) fn begin(group: &str, source: SnapshotSource) -> Backup {
-        let manifest = Manifest { group: group.to_owned(), taken_ms: wire::clock::now_ms() };
-        let preface = encode_preface(&manifest, &source.head().encode());
-        let info = info_of(manifest, source.head());
-        Backup { info, preface: Some(preface), source }
-    }
-
-    /// Returns what it holds.
-    pub fn info(&self) -> &BackupInfo {
-        &self.info
-    }
-
-    /// Returns the next bytes of the file, or `None` after the last. Blocking.
-    ///
-    /// # Errors
-    /// If the rows cannot be read, or do not fit their hash. What was written so far is then not a
-    /// backup.
-    pub fn next_piece(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        match self.preface.take() {
-            Some(preface) => Ok(Some(preface)),
-            None => self.source.next_piece(),
-        }
-    }
-
-    /// Returns the bytes of the file as a stream. Each piece is read off the reactor.
-    pub fn into_stream(self) -> SnapshotStream {
-        Box::pin(stream::unfold(Some(self), |backup| async move {
-            let mut backup = backup?;
-            let read = task::spawn_blocking(move || {
-                let piece = backup.next_piece();
-                (backup, piece)
-            });
-
-            let failed = |error: &dyn std::error::Error| {
-                Failure::new(Status::Internal, format!("the backup cannot be read: {error}"))
-            };
-            match read.await {
-                Ok((backup, Ok(Some(piece)))) => Some((Ok(piece), Some(backup))),
-                Ok((_, Ok(None))) => None,
-                Ok((_, Err(error))) => Some((Err(failed(&error)), None)),
-                Err(error) => Some((Err(failed(&error)), None)),
-            }
-        }))
-    }
+    let (share, shared) = (Arc::clone(&shared.scans), Arc::clone(shared));
+    let rows = source.into_stream(share, speed, move |_| {
+        shared.db.read().as_ref().inspect(|db| db.health().request_scrub());
+    });
+    Box::pin(stream::iter([Ok(preface)]).chain(rows))
 }
 
 /// Reads a backup of `group` to its end and checks all that a restore would. Blocking.
@@ -154,7 +114,9 @@ pub fn verify_backup(group: &str, file: &mut dyn Read) -> Result<BackupInfo, Res
     if manifest.group != group {
         return Err(RestoreError::Group { found: manifest.group, expected: group.to_owned() });
     }
-    check_stream(&head, file)?;
+    let mut checker = StreamChecker::default();
+    read_pieces(file, |piece| checker.push(&head, piece, &mut |_| Ok(())))?;
+    checker.check_end()?;
     Ok(info_of(manifest, &head))
 }
 
@@ -215,13 +177,7 @@ fn write_replica_files<M: StateMachine>(
     let state = state_config::<M>(config, &reserve);
     let mut receiver = SnapshotReceiver::begin(state, &ReceiverSlot::default(), head, 0)?;
 
-    let mut piece = vec![0; SNAPSHOT_PIECE_BYTES];
-    loop {
-        match file.read(&mut piece)? {
-            0 => break,
-            count => receiver.push(&piece[..count])?,
-        }
-    }
+    read_pieces(file, |piece| receiver.push(piece))?;
 
     let (state, mut progress) = receiver.finish()?.install()?;
     let amended = state.amend(&mut progress, |batch| M::restored(batch, wire::clock::now_ms()));
@@ -229,6 +185,19 @@ fn write_replica_files<M: StateMachine>(
     drop(state);
     create_log(config)?;
     Ok(())
+}
+
+fn read_pieces(
+    file: &mut dyn Read,
+    mut take: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
+) -> Result<(), RestoreError> {
+    let mut piece = vec![0; SNAPSHOT_PIECE_BYTES];
+    loop {
+        match file.read(&mut piece)? {
+            0 => return Ok(()),
+            count => take(&piece[..count])?,
+        }
+    }
 }
 
 fn encode_preface(manifest: &Manifest, head: &[u8]) -> Bytes {

@@ -24,11 +24,6 @@ const _: () = assert!(SMALL_SEGMENT_BYTES == 4 * COMMAND_BYTES_MAX as u64);
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// The number of entries kept for peers that are behind. A busy group logs this many while one of
-/// its replicas restarts: a minute or two at 1,000 commands a second, some 50 MiB. A peer that was
-/// away for longer gets a snapshot.
-const LOG_KEEP_ENTRIES: u64 = 100_000;
-
 /// How a group is opened.
 #[derive(Clone)]
 pub struct GroupConfig {
@@ -90,15 +85,16 @@ pub struct GroupConfig {
     /// Where a marker file records that this replica has run, so that it never starts again with an
     /// empty directory. `None` if no marker is kept.
     pub marker: Option<ReplicaMarkers>,
-    /// Entries that stay in the log for peers that are behind. Default 100,000.
-    pub log_keep_entries: u64,
+    /// Maximum bytes of log that are kept for a peer that is behind. By default 256 MiB or a tenth
+    /// of the state, whichever is more.
+    pub log_keep_bytes: Option<u64>,
     /// Identifies this program. A sole voter makes a new copy of its state when that changes,
     /// because another program may apply old entries differently. Default: the crate's version.
     pub program: String,
     /// The feature level that a new group logs before its first command. Default: the baseline,
     /// which needs no entry.
     pub first_level: FeatureLevel,
-    /// The time from one scrub of the replica's files to the next. Default 24 h.
+    /// The time from one scrub of the replica's files to the next. Default 7 days.
     pub scrub_interval: Duration,
     /// The registry in which the worker runs that copies and scrubs the state.
     pub workers: Arc<Workers>,
@@ -123,7 +119,7 @@ impl GroupConfig {
     /// The default of `log_segment_bytes`.
     pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
     /// The default of `scrub_interval`.
-    pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+    pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
     /// Returns the defaults for a sole voter on `disk`.
     pub fn new(name: &str, disk: Arc<dyn DiskIo>, cluster_id: Uuid) -> Self {
@@ -151,7 +147,7 @@ impl GroupConfig {
             tick: Duration::from_millis(100),
             state_hash_entries: 10_000,
             marker: None,
-            log_keep_entries: LOG_KEEP_ENTRIES,
+            log_keep_bytes: None,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             first_level: FeatureLevel::BASELINE,
             scrub_interval: Self::SCRUB_INTERVAL,

@@ -34,6 +34,7 @@ mod install;
 mod membership;
 mod partition;
 mod probes;
+mod retention;
 mod routes;
 mod snapshots;
 mod state_hashes;
@@ -70,6 +71,7 @@ use crate::storage::LogStore;
 use clocks::PeerClocks;
 use install::PendingInstall;
 use membership::{LeaderTransfer, PendingConfChange};
+use retention::LogRetention;
 use routes::PeerRoutes;
 use snapshots::SnapshotTransfers;
 use state_hashes::StateHashes;
@@ -117,8 +119,8 @@ pub(crate) struct DriverConfig {
     pub(crate) spawner: Spawner,
     /// The minimum number of ticks before an election. The longest wait is less than twice as long.
     pub(crate) election_ticks: usize,
-    /// Entries kept in the log for peers that are behind, beyond the durable checkpoint.
-    pub(crate) log_keep_entries: u64,
+    /// As [`GroupConfig::log_keep_bytes`](crate::GroupConfig::log_keep_bytes).
+    pub(crate) log_keep_bytes: Option<u64>,
     pub(crate) stops_with_peers: bool,
     /// The feature level at which a new group begins.
     pub(crate) first_level: FeatureLevel,
@@ -152,6 +154,7 @@ pub(crate) struct Driver<R> {
     pending_change: Option<PendingConfChange>,
     leader_transfer: Option<LeaderTransfer>,
     snapshots: SnapshotTransfers,
+    retention: LogRetention,
     clocks: PeerClocks,
     installing: Option<PendingInstall>,
     /// Committed batches that the apply thread has no room for.
@@ -204,6 +207,7 @@ impl<R: Send + 'static> Driver<R> {
             pending_change: None,
             leader_transfer: None,
             snapshots: SnapshotTransfers::default(),
+            retention: LogRetention::default(),
             clocks: PeerClocks::default(),
             installing: None,
             outbox: VecDeque::new(),
@@ -415,6 +419,7 @@ impl<R: Send + 'static> Driver<R> {
         if leads && (!led || before.0 != term) {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
+            self.retention.term_base = self.node.store().log().first_index() - 1;
             self.may_be_new = self.config.first_level > FeatureLevel::BASELINE;
             tracing::info!(group = %self.shared.name, term, "leading");
         } else if !leads {
@@ -439,6 +444,10 @@ impl<R: Send + 'static> Driver<R> {
         self.clocks.note(from, head.sent_ms, wire::clock::now_ms(), self.now);
         self.routes.note_peer(head.from);
         self.admission.note_peer(from, Admission::from_wire(head.admission));
+        self.snapshots.note_steps(from, head.snapshot_steps, self.now);
+        if let Some(needed_after) = head.needed_after.filter(|_| !self.is_leader()) {
+            self.retention.needed_after = needed_after;
+        }
         for mark in head.marks {
             if self.membership.contains(mark.raft_id) && mark.raft_id != self.node.raft.id {
                 self.marks.note(mark);
@@ -504,6 +513,8 @@ impl<R: Send + 'static> Driver<R> {
             run_id: self.shared.run_id,
             probe: 0,
             probe_response: 0,
+            snapshot_steps: self.shared.snapshot_steps.load(Ordering::Relaxed),
+            needed_after: self.is_leader().then_some(self.retention.needed_after),
         }
     }
 
@@ -839,31 +850,6 @@ impl<R: Send + 'static> Driver<R> {
         }
         self.node.mut_store().log_mut().maintain();
         self.admission.segment_bytes = self.node.store().log().segment_bytes();
-    }
-
-    /// Returns the index up to which the log may be recycled. Peers that are behind need some of
-    /// it.
-    fn recyclable(&self, checkpoint: u64) -> u64 {
-        if self.membership.is_alone(self.node.raft.id) {
-            return checkpoint;
-        }
-
-        let snapshot_limit = || {
-            if self.is_leader() { self.recyclable_during_snapshots(checkpoint) } else { checkpoint }
-        };
-        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes());
-        if is_log_short || (!self.is_leader() && self.admission.is_used_up()) {
-            // The recycled segments may be the room that is missing. Peers that are behind then get
-            // a snapshot.
-            return checkpoint.min(snapshot_limit());
-        }
-
-        let keep_from = checkpoint.saturating_sub(self.config.log_keep_entries);
-        if !self.is_leader() {
-            return keep_from;
-        }
-        let slowest = self.node.raft.prs().iter().map(|(_, progress)| progress.matched).min();
-        checkpoint.min(slowest.unwrap_or(0).max(keep_from)).min(snapshot_limit())
     }
 
     fn publish(&self) {

@@ -389,14 +389,49 @@ pub enum SnapshotError {
     /// Another snapshot is being received.
     #[error("another snapshot is being taken in")]
     Busy,
-    /// The state file grew so much while the snapshot was read that it is given up, to free the
+    /// Commands wrote so much while the state was read that the reading was given up, to free the
     /// pages that it kept.
-    #[error("the state file grew from {before} to {length} bytes while a snapshot was read")]
-    Outgrown {
-        /// Bytes when it began.
-        before: u64,
-        /// Bytes now.
-        length: u64,
+    #[error(
+        "reading {} was given up, because changes meanwhile took {} MiB, more than its disk has \
+         left: free space there, or try again when there are fewer writes",
+        path.display(),
+        held >> 20
+    )]
+    OutOfSpace {
+        /// The state file.
+        path: PathBuf,
+        /// Bytes that were written since the reading began.
+        held: u64,
+    },
+    /// The receiver's disk has no room for the new state.
+    #[error("the disk has too little free space for {}", path.display())]
+    ReceiverFull {
+        /// The new state file.
+        path: PathBuf,
+    },
+    /// The reader of the stream has stopped taking it.
+    #[error("the receiver took nothing for a minute")]
+    ReaderStalled,
+    /// A step of the reading panicked, or its runtime has ended.
+    #[error("a read has died")]
+    Died,
+    /// A page of the state that is being read is damaged or unreadable.
+    #[error("{} is damaged: {what}", path.display())]
+    DamagedPage {
+        /// The group's directory.
+        dir: PathBuf,
+        /// The state file.
+        path: PathBuf,
+        /// What was found.
+        what: String,
+    },
+    /// A row of the state that is being read does not fit its checksum.
+    #[error("{} is damaged: {row}", path.display())]
+    DamagedRow {
+        /// The state file.
+        path: PathBuf,
+        /// The row, as a [`StoreError::Corrupt`].
+        row: StoreError,
     },
     /// The rows do not give the hash that is stored with them. This database is wrong and must not
     /// spread.
@@ -408,6 +443,19 @@ pub enum SnapshotError {
     /// The new file cannot be made or put in its place.
     #[error(transparent)]
     File(#[from] OpenError),
+}
+
+impl SnapshotError {
+    /// Returns whether the state that was being read is damaged.
+    pub(crate) fn is_state_damaged(&self) -> bool {
+        match self {
+            Self::HashMismatch | Self::DamagedPage { .. } | Self::DamagedRow { .. } => true,
+            Self::Store(error) => {
+                matches!(error, StoreError::Corrupt { .. }) || error.damaged_page().is_some()
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A backup cannot be restored into a directory. The directory is as fresh as before.

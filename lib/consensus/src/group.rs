@@ -11,13 +11,15 @@ mod prepare;
 mod rebuild;
 mod survivor;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use platform::{task, watch};
+use platform::scan::{ScanShare, ScanSpeed};
+use platform::watch;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
@@ -25,10 +27,10 @@ use wire::group::{GroupInfo, Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
-use crate::backup::Backup;
+use crate::backup;
 use crate::config::GroupConfig;
 use crate::driver::InstallRequest;
-use crate::error::{ChangeError, OpenError, ProposeError, ReadError, SnapshotError, StoreError};
+use crate::error::{ChangeError, OpenError, ProposeError, ReadError, StoreError};
 use crate::fencing::SenderStatus;
 use crate::incoming::{IncomingConfig, IncomingSnapshot};
 use crate::machine::StateMachine;
@@ -37,7 +39,6 @@ use crate::peer::{PeerEndpoint, SnapshotStream};
 use crate::shared::{
     ChangeReply, DriverInput, GroupPhase, GroupShared, Proposal, ProposalPermit, Reply,
 };
-use crate::state::snapshot::SnapshotSource;
 use crate::store::{ReadView, check_tables};
 
 /// Why a packet is dropped as long as it is not known whether its process is the peer.
@@ -313,27 +314,13 @@ impl<M: StateMachine> Group<M> {
         Ok(self.handle.shared.fresh_view()?)
     }
 
-    /// Begins a backup of what this replica has applied. Any replica can make one. Blocking.
-    ///
-    /// # Errors
-    /// If the state cannot be read or is closed.
-    pub fn backup(&self) -> Result<Backup, SnapshotError> {
-        let shared = &self.handle.shared;
-        let db = shared.db.read().clone().ok_or(StoreError::from(ReadError::Stopped))?;
-        let source = SnapshotSource::new(&db, M::TABLES, self.handle.cluster_id)?;
-        Ok(Backup::begin(&shared.name, source))
-    }
-
-    /// Returns [`Group::backup`] as a stream of its file's bytes. It begins when the first piece is
-    /// asked for.
-    pub fn backup_stream(&self) -> SnapshotStream {
-        let group = self.clone();
+    /// Returns the bytes of a backup of what this replica has applied when the first piece is asked
+    /// for. Any replica can make one. After an error, the bytes so far are no backup.
+    pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
+        let (shared, cluster_id) = (Arc::clone(&self.handle.shared), self.handle.cluster_id);
         let begin = async move {
-            let begun =
-                task::spawn_blocking(move || group.backup().map_err(|error| error.to_string()))
-                    .await;
-            match begun.map_err(|error| error.to_string()).and_then(|begun| begun) {
-                Ok(backup) => backup.into_stream(),
+            match shared.begin_snapshot(cluster_id).await {
+                Ok(source) => backup::stream(&shared, source, speed),
                 Err(why) => {
                     let failure =
                         Failure::new(Status::Retry, format!("no backup can be made: {why}"));
@@ -342,6 +329,17 @@ impl<M: StateMachine> Group<M> {
             }
         };
         Box::pin(stream::once(begin).flatten())
+    }
+
+    /// Returns the share of the disk's time in which all scans of this replica's state must stay.
+    pub fn scans(&self) -> &ScanShare {
+        &self.handle.shared.scans
+    }
+
+    /// Returns the tables and keys of the damaged rows that a scrub has found since the last call.
+    pub fn take_damaged_rows(&self) -> BTreeSet<(&'static str, Vec<u8>)> {
+        let db = self.handle.shared.db.read();
+        db.as_ref().map(|db| db.health().take_named_rows()).unwrap_or_default()
     }
 
     /// Returns whether this node's clock agrees with its peers' median to half a minute. If it does
@@ -511,7 +509,7 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
             handle.shared.metrics.packets_refused.increment(1);
             Failure::new(Status::Invalid, format!("a snapshot is refused: {why}"))
         };
-        let (message, received) = incoming.map_err(refused)?.receive(body).await?;
+        let (message, received) = incoming.map_err(refused)?.receive(&handle.shared, body).await?;
 
         let (reply, outcome) = oneshot::channel();
         let install = DriverInput::Install(Box::new(InstallRequest { message, received, reply }));

@@ -4,7 +4,7 @@
 //! ```text
 //!  call --> packet with raft's message, checked like any packet
 //!       --> the snapshot's head, which must agree with the message
-//!       --> rows into a file beside the state --> complete and durable --> the driver
+//!       --> rows into sorted runs --> merged into a file beside the state, durably --> the driver
 //! ```
 //!
 //! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a
@@ -17,6 +17,7 @@
 //!
 //! Not here: taking it over (see `driver::install`), the stream's bytes (see `state::snapshot`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -25,28 +26,25 @@ use raft::eraftpb::{ConfState, Message};
 use tokio::time::timeout;
 use wire::status::{Failure, Status};
 
-use crate::error::{OpenError, SnapshotError, StoreError};
+use crate::error::{OpenError, SnapshotError};
 use crate::packet::{PacketHead, decode_call};
 use crate::peer::SnapshotStream;
 use crate::shared::GroupShared;
-use crate::space::is_full;
 use crate::state::StateConfig;
 use crate::state::snapshot::{ReceivedSnapshot, ReceiverSlot, SnapshotHead, SnapshotReceiver};
 
 /// A sender has failed if it sends nothing for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What is needed to receive snapshots.
 pub(crate) struct IncomingConfig {
     state: StateConfig,
     slot: ReceiverSlot,
-    /// Bytes of free space that are left for others.
-    free_min: u64,
 }
 
 impl IncomingConfig {
-    pub(crate) fn new(state: StateConfig, free_min: u64) -> Self {
-        IncomingConfig { state, slot: ReceiverSlot::default(), free_min }
+    pub(crate) fn new(state: StateConfig) -> Self {
+        IncomingConfig { state, slot: ReceiverSlot::default() }
     }
 }
 
@@ -54,7 +52,6 @@ impl IncomingConfig {
 pub(crate) struct IncomingSnapshot {
     state: StateConfig,
     slot: ReceiverSlot,
-    free_min: u64,
     message: Message,
     head: SnapshotHead,
 }
@@ -89,15 +86,17 @@ impl IncomingSnapshot {
         }
 
         let (state, slot) = (config.state.clone(), config.slot.clone());
-        Ok(IncomingSnapshot { state, slot, free_min: config.free_min, message, head })
+        Ok(IncomingSnapshot { state, slot, message, head })
     }
 
     /// Receives the rows. The file is complete and durable when it returns.
     pub(crate) async fn receive(
         self,
+        shared: &GroupShared,
         mut body: SnapshotStream,
     ) -> Result<(Message, ReceivedSnapshot), Failure> {
-        let IncomingSnapshot { state, slot, free_min, message, head } = self;
+        let IncomingSnapshot { state, slot, message, head } = self;
+        let free_min = state.free_min_bytes;
         let mut receiver =
             blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
 
@@ -106,10 +105,26 @@ impl IncomingSnapshot {
         while let Some(piece) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(late)? {
             let piece = piece?;
             receiver = blocking(move || receiver.push(&piece).map(|()| receiver)).await?;
+            note_step(shared)?;
+        }
+
+        let mut has_more = true;
+        while has_more {
+            (has_more, receiver) = blocking(move || Ok((receiver.merge_step()?, receiver))).await?;
+            note_step(shared)?;
         }
 
         let received = blocking(move || receiver.finish()).await?;
         Ok((message, received))
+    }
+}
+
+/// Lets the leader know that the snapshot makes progress. Fails if the group is stopping.
+fn note_step(shared: &GroupShared) -> Result<(), Failure> {
+    shared.snapshot_steps.fetch_add(1, Ordering::Relaxed);
+    match shared.stop_wanted.load(Ordering::Acquire) {
+        true => Err(Failure::new(Status::Retry, "this replica is stopping")),
+        false => Ok(()),
     }
 }
 
@@ -133,18 +148,10 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn failure_of(error: &SnapshotError) -> Failure {
-    let is_disk_full = match error {
-        SnapshotError::File(OpenError::Full { .. }) => true,
-        SnapshotError::File(OpenError::Io { source, .. }) => is_full(source),
-        SnapshotError::Store(StoreError::Redb(cause)) => match &**cause {
-            redb::Error::Io(source) => is_full(source),
-            _ => false,
-        },
-        _ => false,
-    };
-
     let status = match error {
-        _ if is_disk_full => Status::DiskFull,
+        SnapshotError::ReceiverFull { .. } | SnapshotError::File(OpenError::Full { .. }) => {
+            Status::DiskFull
+        }
         SnapshotError::Busy => Status::Retry,
         SnapshotError::Damaged(_) => Status::Corrupt,
         SnapshotError::Format { .. }

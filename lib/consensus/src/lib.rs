@@ -79,7 +79,7 @@ mod storage;
 mod store;
 mod terms;
 
-pub use backup::{Backup, BackupInfo, restore, verify_backup};
+pub use backup::{BackupInfo, restore, verify_backup};
 pub use config::{COMMAND_BYTES_MAX, GroupConfig, directory};
 pub use error::{
     ChangeError, LogError, OpenError, ProposeError, ReadError, RestoreError, SnapshotError,

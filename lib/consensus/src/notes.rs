@@ -1,9 +1,10 @@
-//! Small text files by which one start of a replica tells the next one about damage.
+//! Small text files by which one start of a replica tells the next one about damage and scrubs.
 //!
 //! ```text
 //!  DIR/rebuild.wanted   the state was found damaged while it was in use
 //!  DIR/rebuild.done     how often the state was rebuilt, and when last
 //!  DIR/replay.blocked   an entry of the replay needs a damaged row, and there is no copy
+//!  DIR/scrub.done       when the last complete scrub began, and when it ended if it found no damage
 //! ```
 //!
 //! Each has two numbers in its first line and a reason for people in its second. A note that a
@@ -24,6 +25,10 @@ pub(crate) const REBUILD_DONE: &str = "rebuild.done";
 
 /// Holds the index and the term of the entry that the replay cannot apply.
 pub(crate) const REPLAY_BLOCKED: &str = "replay.blocked";
+
+/// Holds when the last complete scrub began, and when it ended if it found no damage. Before the
+/// first scrub it holds the time of the first start, and 0.
+pub(crate) const SCRUB_DONE: &str = "scrub.done";
 
 /// The maximum number of bytes of a note that are read.
 const NOTE_BYTES_MAX: usize = 4096;

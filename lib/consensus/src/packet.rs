@@ -71,6 +71,12 @@ pub(crate) struct PacketHead {
     /// The number of the probe that this packet answers, 0 for none.
     #[serde(default)]
     pub(crate) probe_response: u64,
+    /// A number that grows while the sender receives or merges a snapshot.
+    #[serde(default)]
+    pub(crate) snapshot_steps: u64,
+    /// From a leader: the entry after which some member still needs the log.
+    #[serde(default)]
+    pub(crate) needed_after: Option<u64>,
 }
 
 /// A packet whose head was checked.
@@ -253,6 +259,8 @@ mod tests {
             run_id: 9,
             probe: 0,
             probe_response: 0,
+            snapshot_steps: 0,
+            needed_after: None,
         }
     }
 
@@ -312,11 +320,17 @@ mod tests {
         assert!(decode(&encode(&head(), &[heartbeat()])[0], |_| Err("no")).is_err());
     }
 
-    /// Other releases read these bytes. A change here needs a new format.
+    /// Other releases read these bytes. Any change but an appended field needs a new format.
     #[test]
     fn a_packet_has_the_documented_bytes() {
         let packet = encode(&head(), &[heartbeat()]).remove(0);
         let text: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(text, include_str!("../tests/format/packet-1.hex").trim());
+        assert_eq!(text, include_str!("../tests/format/packet-1-level-5.hex").trim());
+
+        // The head of 0.3.0 lacks the last two fields.
+        let old = include_str!("../tests/format/packet-1.hex").trim();
+        let byte = |at| u8::from_str_radix(&old[at..at + 2], 16).unwrap();
+        let old: Vec<u8> = (0..old.len()).step_by(2).map(byte).collect();
+        assert!(decode(&old, |_| Ok(())).is_ok());
     }
 }

@@ -266,11 +266,15 @@ impl Protection {
 
     // Damage.
 
-    /// Records that a scrub has found no damage.
+    /// Records when the last scrub that found no damage has ended.
+    pub(crate) fn set_scrubbed_ms(&self, ended_ms: UnixMs) {
+        self.status.lock().scrubbed_ms = Some(ended_ms);
+    }
+
+    /// Records that a scrub has just found no damage.
     pub(crate) fn note_scrubbed(&self) {
-        let mut status = self.status.lock();
-        status.scrubbed_ms = Some(clock::now_ms());
-        status.unproven_rebuilds.0 = 0;
+        self.set_scrubbed_ms(clock::now_ms());
+        self.status.lock().unproven_rebuilds.0 = 0;
         counter!("consensus_state_scrubs_total", "group" => self.group.clone()).increment(1);
     }
 

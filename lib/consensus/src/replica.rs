@@ -31,7 +31,7 @@ use crate::error::OpenError;
 use crate::log::{ReplicaIdentity, is_log_file};
 use crate::protection::{COPY, COPY_NEW};
 use crate::space::RESERVE;
-use crate::state::{STATE, STATE_NEW};
+use crate::state::{STATE, STATE_NEW, STATE_RUNS};
 
 /// The file that says which replica a directory holds.
 pub const IDENTITY: &str = "identity";
@@ -200,7 +200,8 @@ impl ReplicaDir {
 
 /// Returns whether a file of this name is part of a replica.
 fn is_ours(name: &str) -> bool {
-    [STATE, STATE_NEW, RESERVE, IDENTITY_NEW, COPY, COPY_NEW].contains(&name) || is_log_file(name)
+    [STATE, STATE_NEW, STATE_RUNS, RESERVE, IDENTITY_NEW, COPY, COPY_NEW].contains(&name)
+        || is_log_file(name)
 }
 
 /// Returns the cluster whose replica a directory holds, or `None` if it holds none that this

@@ -29,8 +29,8 @@ pub struct ReplicaConfig {
     pub transport: Option<Arc<dyn PeerTransport>>,
     /// Where a marker file records that the replica has run. `None` for a cluster of one process.
     pub marker: Option<ReplicaMarkers>,
-    /// As [`GroupConfig::log_keep_entries`], if not the default.
-    pub log_keep_entries: Option<u64>,
+    /// As [`GroupConfig::log_keep_bytes`], if not the default.
+    pub log_keep_bytes: Option<u64>,
     /// As [`GroupConfig::log_first_segment_bytes`], if not the default.
     pub log_first_segment_bytes: Option<u64>,
     /// As [`GroupConfig::reserve_bytes`], if not the default.
@@ -60,7 +60,7 @@ impl ReplicaConfig {
         config.stops_with_peers = self.stops_with_peers;
         config.transport.clone_from(&self.transport);
         config.marker.clone_from(&self.marker);
-        config.log_keep_entries = self.log_keep_entries.unwrap_or(config.log_keep_entries);
+        config.log_keep_bytes = self.log_keep_bytes;
         config.log_first_segment_bytes =
             self.log_first_segment_bytes.unwrap_or(config.log_first_segment_bytes);
         config.reserve_bytes = self.reserve_bytes.unwrap_or(config.reserve_bytes);

@@ -1,19 +1,20 @@
 //! State that the raft thread, the apply thread and the handles share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use platform::disk::DiskIo;
-use platform::watch;
+use platform::scan::ScanShare;
+use platform::{task, watch};
 use tokio::sync::oneshot;
-
+use uuid::Uuid;
 use wire::group::{Member, MemberInfo, MembershipChange};
 
 use crate::config::GroupConfig;
 use crate::driver::{InstallRequest, SnapshotEvent};
-use crate::error::{ChangeError, ProposeError, ReadError, StoreError};
+use crate::error::{ChangeError, ProposeError, ReadError, SnapshotError, StoreError};
 use crate::fencing::{self, PeerFencing, Probe};
 use crate::group::{GroupStatus, Leadership, Priority};
 use crate::members::Membership;
@@ -21,7 +22,8 @@ use crate::metrics::GroupMetrics;
 use crate::packet::{Packet, StateHashMark};
 use crate::protection::Protection;
 use crate::reads::ReadReply;
-use crate::state::{StateDb, view_of};
+use crate::state::snapshot::SnapshotSource;
+use crate::state::{PinnedCheckpoint, StateDb, view_of};
 use crate::store::{ReadView, Table};
 
 /// The phase of a group's life.
@@ -60,6 +62,9 @@ pub(crate) enum DriverInput<R> {
 
 /// The channel back to the caller that asked for a change.
 pub(crate) type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
+
+/// The channel back to a caller that waits for a pinned checkpoint.
+pub(crate) type PinReply = oneshot::Sender<Result<PinnedCheckpoint, SnapshotError>>;
 
 /// The maximum number of own state hashes that are kept for comparison with peers, the newest last.
 const MARKS_MAX: usize = 4;
@@ -123,6 +128,13 @@ pub(crate) struct GroupShared {
     pub(crate) backlogged: AtomicBool,
     /// The raft thread asks for a checkpoint, so that it can recycle a segment.
     pub(crate) checkpoint_wanted: AtomicBool,
+    /// Those that wait for a pinned checkpoint. `None` once the group has stopped.
+    pin_requests: Mutex<Option<Vec<PinReply>>>,
+    /// Makes the apply thread take a step.
+    pub(crate) wake_apply: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    pub(crate) scans: Arc<ScanShare>,
+    /// Counts the steps in which snapshots were received and merged. The leader waits while it grows.
+    pub(crate) snapshot_steps: AtomicU64,
     in_flight: AtomicUsize,
     /// `None` once the group has stopped.
     pub(crate) db: RwLock<Option<Arc<StateDb>>>,
@@ -170,6 +182,10 @@ impl GroupShared {
             log_reset: AtomicBool::new(false),
             backlogged: AtomicBool::new(false),
             checkpoint_wanted: AtomicBool::new(false),
+            pin_requests: Mutex::new(Some(Vec::new())),
+            wake_apply: OnceLock::new(),
+            scans: Arc::default(),
+            snapshot_steps: AtomicU64::new(0),
             in_flight: AtomicUsize::new(0),
             db: RwLock::new(Some(db)),
             view: Mutex::new(None),
@@ -263,6 +279,30 @@ impl GroupShared {
         }
     }
 
+    /// Has the apply thread make a checkpoint of all that it has applied, and pin it.
+    pub(crate) async fn pin_checkpoint(&self) -> Result<PinnedCheckpoint, SnapshotError> {
+        let stopped = || StoreError::from(ReadError::Stopped);
+        let (reply, pinned) = oneshot::channel();
+        self.pin_requests.lock().as_mut().ok_or_else(stopped)?.push(reply);
+        self.wake_apply.get().inspect(|wake| wake());
+        pinned.await.map_err(|_| stopped())?
+    }
+
+    /// Called by the apply thread: returns those that wait for a pinned checkpoint.
+    pub(crate) fn take_pin_requests(&self) -> Vec<PinReply> {
+        self.pin_requests.lock().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Begins a snapshot of all that is applied.
+    pub(crate) async fn begin_snapshot(
+        &self,
+        cluster_id: Uuid,
+    ) -> Result<SnapshotSource, SnapshotError> {
+        let checkpoint = self.pin_checkpoint().await?;
+        let begun = task::spawn_blocking(move || SnapshotSource::new(checkpoint, cluster_id));
+        begun.await.map_err(|_| SnapshotError::Died)?
+    }
+
     /// Returns the length of the state file, or 0 once the group has stopped.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.db.read().as_ref().map_or(0, |db| db.length().load(Ordering::Relaxed))
@@ -285,6 +325,7 @@ impl GroupShared {
 
     /// Closes the state file.
     pub(crate) fn close(&self) {
+        self.pin_requests.lock().take();
         let db = self.db.write().take();
         self.expire_view();
         // This closes it for views that are still held, too, because another process may take the

@@ -83,18 +83,19 @@ impl SpaceReserve {
         Ok(reserve)
     }
 
-    /// Checks the disk and returns which commands may pass. Refills the reserve if that leaves
-    /// `free_min` bytes.
-    pub(crate) fn admission(&self, free_min: u64) -> io::Result<Admission> {
+    /// Checks the disk and returns which commands may pass and how many bytes are free. Refills the
+    /// reserve if that leaves `free_min` bytes.
+    pub(crate) fn admission(&self, free_min: u64) -> io::Result<(Admission, u64)> {
         self.refill(free_min)?;
-        let left = self.left.load(Ordering::Acquire);
-        Ok(if left < self.size / 2 {
+        let (left, free) = (self.left.load(Ordering::Acquire), self.free()?);
+        let admission = if left < self.size / 2 {
             Admission::Nothing
-        } else if left < self.size || self.free()? < free_min {
+        } else if left < self.size || free < free_min {
             Admission::FreeingOnly
         } else {
             Admission::All
-        })
+        };
+        Ok((admission, free))
     }
 
     /// Gives `bytes` of the reserve back to the file system. Returns false if none are left.
@@ -147,18 +148,18 @@ mod tests {
         let disk = SimulatedDisk::new(64 * SIZE);
         let disk: Arc<dyn DiskIo> = Arc::new(disk);
         let reserve = SpaceReserve::open(&disk, SIZE).unwrap();
-        assert_eq!(reserve.admission(0).unwrap(), Admission::All);
-        assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::FreeingOnly);
+        assert_eq!(reserve.admission(0).unwrap().0, Admission::All);
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::FreeingOnly);
 
         assert!(reserve.release(SIZE / 4).unwrap());
         assert_eq!(disk.open(RESERVE, OpenMode::Existing).unwrap().length().unwrap(), SIZE / 4 * 3);
-        assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::FreeingOnly);
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::FreeingOnly);
         assert!(reserve.release(SIZE / 2).unwrap());
-        assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::Nothing);
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::Nothing);
 
         assert!(reserve.release(SIZE).unwrap());
         assert!(!reserve.release(1).unwrap(), "nothing is left to give");
-        assert_eq!(reserve.admission(0).unwrap(), Admission::All);
+        assert_eq!(reserve.admission(0).unwrap().0, Admission::All);
         assert_eq!(disk.open(RESERVE, OpenMode::Existing).unwrap().length().unwrap(), SIZE);
     }
 

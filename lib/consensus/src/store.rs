@@ -324,6 +324,12 @@ impl<'t> WriteBatch<'t> {
         self.undo_hash = self.state_hash;
     }
 
+    /// Returns the keys in a table that were put or deleted since [`WriteBatch::begin_entry`].
+    pub fn entry_keys(&self, table: Table) -> impl Iterator<Item = &[u8]> {
+        let written = self.undo.iter().filter(move |undo| undo.table.index == table.index);
+        written.map(|undo| undo.row_key.as_slice())
+    }
+
     /// Rolls back every write since [`WriteBatch::begin_entry`].
     ///
     /// # Errors

@@ -43,8 +43,9 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest pause. A member that comes back must hear from its leader before it calls an
 /// election.
 const BACKOFF_MAX: Duration = Duration::from_millis(300);
-/// The time that a member has to install a snapshot after its last byte.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time that a member has to install a snapshot after its last byte. The group gives up much
+/// sooner, unless the member reports progress.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Sends to the members of this process's groups, over HTTP.
 pub struct HttpPeers {

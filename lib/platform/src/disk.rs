@@ -24,6 +24,7 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom,
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 use crate::scope::check_fence;
+use crate::task;
 
 /// Size and free space of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,6 +161,24 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
     fn file_system(&self) -> Option<String> {
         None
     }
+
+    /// Returns whether the system says that the disk is a hard disk.
+    fn is_rotating(&self) -> bool {
+        false
+    }
+}
+
+/// Like [`BlockFile::read_into`], for code that may run in a task. If the bytes are not in memory,
+/// another thread takes over the other tasks of this one before it waits for the disk.
+pub fn read_in_place(file: &dyn BlockFile, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    if !task::can_block_in_place() {
+        return file.read_into(offset, out);
+    }
+    match file.read_cached(offset, out.len())? {
+        Some(bytes) => out.copy_from_slice(&bytes),
+        None => task::block_in_place(|| file.read_into(offset, out))?,
+    }
+    Ok(())
 }
 
 /// Returns whether the file system of an empty file, which is open for writing, can punch holes.
@@ -339,6 +358,15 @@ impl DiskIo for Directory {
             boot_id.map_or_else(|_| wire::random::u64().to_string(), |id| id.trim().to_owned())
         });
         Some(format!("{}/{}", *MACHINE, self.device))
+    }
+
+    fn is_rotating(&self) -> bool {
+        let (major, minor) = (rustix::fs::major(self.device), rustix::fs::minor(self.device));
+        // A partition has the queue of its drive.
+        ["queue", "../queue"].iter().any(|queue| {
+            let flag = std::fs::read(format!("/sys/dev/block/{major}:{minor}/{queue}/rotational"));
+            flag.is_ok_and(|flag| flag.starts_with(b"1"))
+        })
     }
 }
 

@@ -18,7 +18,8 @@
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
 //! | `abort` | the end of the process, of a bulkhead, or of a simulated machine |
 //! | `bulkhead`, `scope` | threads that may hang or end without taking the process with them |
-//! | `pages` | checks the pages of a redb file as they are read |
+//! | `pages` | checks the pages of a redb file as they are read; reads all its rows in file order |
+//! | `scan` | the share of a disk's time that scrubs, backups and other scans have |
 //! | `read_ahead` | reads a redb file into the page cache after a start |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
@@ -38,6 +39,7 @@ pub mod net;
 pub mod open_files;
 pub mod pages;
 pub mod read_ahead;
+pub mod scan;
 mod scope;
 pub mod simulated;
 pub mod task;

@@ -23,9 +23,10 @@
 //! file of another format looks damaged, so try a new version of redb with files that the old one
 //! wrote.
 //!
-//! Not here: what becomes of a damaged file (`consensus::state`, and the datanode's `index`).
+//! Only this module knows that format. Not here: the order in which a whole file is read (`walk`),
+//! what becomes of a damaged file (`consensus::state`, and the datanode's `index`).
 
-mod scrub;
+mod walk;
 
 use std::fmt;
 use std::io;
@@ -33,9 +34,9 @@ use std::io;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::disk::BlockFile;
+use crate::disk::{self, BlockFile};
 
-pub use scrub::{PageScrub, read_table};
+pub use walk::{Commit, Finding, ReadFrom, Walk};
 
 /// Size of the smallest page. Larger ones are powers of two of it.
 const PAGE_BYTES: u64 = 4096;
@@ -94,6 +95,9 @@ impl DamagedPage {
 
 /// Whether a row fits the checksum that it carries. Takes the table, the key and the stored value.
 pub type RowCheck = fn(&str, &[u8], &[u8]) -> bool;
+
+/// The key and the value of a row, as redb stores them.
+pub type RawRow<'p> = (&'p [u8], &'p [u8]);
 
 /// What is known of the pages of an open file.
 #[derive(Debug, Default)]
@@ -165,8 +169,7 @@ impl PageChecks {
     ) -> io::Result<Option<DamagedPage>> {
         read_into(file, offset, out)?;
         if offset != 0 {
-            let below = self.check_page(offset, out)?;
-            return Ok(below.is_none().then_some(DamagedPage { offset }));
+            return self.check_page(offset, out);
         }
 
         // Shorter reads only check whether it is a redb file. A file that is being created has no
@@ -178,29 +181,6 @@ impl PageChecks {
         Ok(None)
     }
 
-    /// Reads every page that redb could ask for. Errors are those of [`PageChecks::read`].
-    pub fn read_all(&self, file: &dyn BlockFile) -> io::Result<()> {
-        let mut header = [0; HEADER_BYTES];
-        read_into(file, 0, &mut header)?;
-        let mut level = roots(&header).ok_or_else(|| damaged(0))?;
-        self.remember_checksums(&level)?;
-
-        let mut bytes = Vec::new();
-        while !level.is_empty() {
-            // Level by level and in the order of the file, which is much faster on rotating disks.
-            level.sort_unstable_by_key(|child| child.page);
-            let mut below = Vec::new();
-            for child in level {
-                let offset = child.page * PAGE_BYTES;
-                bytes.resize(child.length as usize, 0);
-                read_into(file, offset, &mut bytes)?;
-                below.extend(self.check_page(offset, &bytes)?.unwrap_or_default());
-            }
-            level = below;
-        }
-        Ok(())
-    }
-
     /// Writes `bytes`, which are a whole page or the header.
     pub fn write(&self, file: &dyn BlockFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         file.write_at(offset, &[bytes])?;
@@ -210,16 +190,16 @@ impl PageChecks {
         Ok(())
     }
 
-    /// Checks a page of a tree. Returns the pages below it, or None if it is a damaged leaf whose
-    /// rows must be checked one by one.
-    fn check_page(&self, offset: u64, bytes: &[u8]) -> io::Result<Option<Vec<PageRef>>> {
+    /// Checks a page of a tree. Returns it if it is a damaged leaf whose rows must be checked one
+    /// by one.
+    fn check_page(&self, offset: u64, bytes: &[u8]) -> io::Result<Option<DamagedPage>> {
         let (method, sum, tree) = self.known.lock().get(offset / PAGE_BYTES);
         let below = match (method, tree) {
             (CheckMethod::Written, _) if xxh3_64(bytes) == sum => Some(Vec::new()),
             (CheckMethod::Tree(_), Some(tree)) => {
                 let part = checked_part(bytes, tree).filter(|part| xxh3_128(part) as u64 == sum);
                 if part.is_none() && self.has_damaged_row(bytes, tree) {
-                    return Ok(None);
+                    return Ok(Some(DamagedPage { offset }));
                 }
                 part.and_then(|part| children(part, tree))
             }
@@ -228,7 +208,7 @@ impl PageChecks {
 
         let below = below.ok_or_else(|| damaged(offset))?;
         self.remember_checksums(&below)?;
-        Ok(Some(below))
+        Ok(None)
     }
 
     /// Whether a damaged page is a leaf whose rows can be checked one by one, and one of them is
@@ -292,7 +272,7 @@ impl PageChecksums {
 }
 
 fn read_into(file: &dyn BlockFile, offset: u64, out: &mut [u8]) -> io::Result<()> {
-    file.read_into(offset, out).map_err(|error| match error.kind() {
+    disk::read_in_place(file, offset, out).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => damaged(offset),
         _ => error,
     })
@@ -400,21 +380,34 @@ fn value_ends(page: &[u8], count: usize, tree: TreeLayout) -> Option<(usize, usi
 
 /// Returns the keys and values of a damaged page, if it is still a leaf of one of our tables whose
 /// rows can be told apart and whose keys are in order.
-fn rows_of(page: &[u8], tree: TreeLayout) -> Option<Vec<(&[u8], &[u8])>> {
-    let count = count_of(page).filter(|_| tree == BYTE_TABLE && page[0] == LEAF)?;
+fn rows_of(page: &[u8], tree: TreeLayout) -> Option<Vec<RawRow<'_>>> {
+    let rows = leaf_rows(page, tree).filter(|_| tree == BYTE_TABLE)?;
+    rows.is_sorted_by(|before, after| before.0 < after.0).then_some(rows)
+}
 
-    // The ends of all keys come first, then those of all values. The bytes follow in the same
-    // order.
-    let (mut begin, mut parts) = (4 + 8 * count, Vec::new());
-    for n in 0..2 * count {
-        let part = page.get(begin..u32_at(page, 4 + 4 * n)? as usize)?;
-        begin += part.len();
-        parts.push(part);
-    }
+fn is_leaf(page: &[u8]) -> bool {
+    page.first() == Some(&LEAF)
+}
 
-    let (keys, values) = parts.split_at(count);
-    let is_in_order = keys.is_sorted_by(|before, after| before < after);
-    is_in_order.then(|| keys.iter().copied().zip(values.iter().copied()).collect())
+/// Returns the rows of a leaf, or None if it is none or its lengths make no sense.
+fn leaf_rows(page: &[u8], tree: TreeLayout) -> Option<Vec<RawRow<'_>>> {
+    let count = count_of(page).filter(|_| is_leaf(page))?;
+
+    // The ends of all keys come first, then those of all values, unless their lengths are fixed. The
+    // bytes follow in the same order.
+    let widths = [tree.key_bytes, tree.value_bytes];
+    let mut ends_at = 4;
+    let mut begin = ends_at + 4 * count * widths.iter().filter(|width| width.is_none()).count();
+    let mut next = |width: Option<usize>| {
+        let end = width.map(|width| begin + width).or_else(|| {
+            ends_at += 4;
+            Some(u32_at(page, ends_at - 4)? as usize)
+        })?;
+        page.get(std::mem::replace(&mut begin, end)..end)
+    };
+
+    let keys: Vec<&[u8]> = (0..count).map(|_| next(tree.key_bytes)).collect::<Option<_>>()?;
+    keys.into_iter().map(|key| Some((key, next(tree.value_bytes)?))).collect()
 }
 
 /// Returns the pages that a checked page names.
@@ -433,11 +426,8 @@ fn children(page: &[u8], tree: TreeLayout) -> Option<Vec<PageRef>> {
     }
 
     let mut roots = Vec::new();
-    let mut begin = value_ends(page, count, tree)?.0;
-    for n in 0..count {
-        let end = u32_at(page, 4 + 4 * (count + n))? as usize;
-        roots.extend(table_root(page.get(begin..end)?, tree.is_internal)?);
-        begin = end;
+    for (_, row) in leaf_rows(page, tree)? {
+        roots.extend(table_root(row, tree.is_internal)?);
     }
     Some(roots)
 }

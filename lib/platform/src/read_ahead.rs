@@ -4,56 +4,104 @@
 //! store would serve a few requests a second for hours. Reading the whole file in order takes
 //! seconds.
 //!
-//! Invariant: a process reads at most half as many bytes ahead as it has memory. Files that are
-//! read at the same time share that budget equally.
+//! Invariant: a process reads at most half as many bytes ahead as it has memory. A preferred file
+//! takes what it needs of that budget first, and the others share the rest equally.
 //!
 //! Not here: checking what is read (`pages`). A read that fails here is left to the first real one.
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
+
+use parking_lot::Mutex;
+use wire::domain::StateMemory;
 
 use crate::disk::BlockFile;
 use crate::machine::is_simulated;
 
 /// Bytes that are read in one step. A hard disk that also serves requests then spends more time on
 /// reading than on seeking.
-const STEP_BYTES: u64 = 16 << 20;
+const STEP_BYTES: u64 = 8 << 20;
+
+/// Bytes of memory that this process can use, or 0 if that is not known.
+static MEMORY: LazyLock<u64> = LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(0));
 
 /// Bytes that this process may still read ahead.
-static BUDGET: LazyLock<AtomicU64> =
-    LazyLock::new(|| AtomicU64::new(memory_bytes(Path::new("/")).unwrap_or(0) / 2));
+static BUDGET: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(*MEMORY / 2));
 
-/// Reads a file into the page cache on a thread of its own, which ends when the file is closed.
-pub fn start(file: &Arc<dyn BlockFile>) {
-    // The simulator has no threads.
-    if is_simulated() {
-        return;
+/// The lengths of the files that need the page cache, because they lie on rotating disks.
+static ROTATING: Mutex<Vec<Weak<AtomicU64>>> = Mutex::new(Vec::new());
+
+/// The reading of one file.
+#[derive(Debug, Clone, Default)]
+pub struct ReadAhead {
+    is_preferred: Arc<AtomicBool>,
+}
+
+impl ReadAhead {
+    /// Reads a file into the page cache on a thread of its own, which ends when the file is closed.
+    pub fn start(file: &Arc<dyn BlockFile>) -> Self {
+        let reading = Self::default();
+        // The simulator has no threads.
+        if !is_simulated() {
+            let (file, own) = (Arc::downgrade(file), reading.clone());
+            let thread = std::thread::Builder::new().name("read-ahead".to_owned());
+            if let Err(error) = thread.spawn(move || own.run(&file, &BUDGET)) {
+                tracing::info!(%error, "did not read a database ahead");
+            }
+        }
+        reading
     }
 
-    let (file, thread) = (Arc::downgrade(file), std::thread::Builder::new());
-    if let Err(error) = thread.name("read-ahead".to_owned()).spawn(move || run(&file, &BUDGET)) {
-        tracing::info!(%error, "did not read a database ahead");
+    /// Lets the rest of this file go first, if memory is too small for all.
+    pub fn prefer(&self) {
+        self.is_preferred.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads until the file or the budget ends, and returns the number of bytes.
+    fn run(&self, file: &Weak<dyn BlockFile>, budget: &AtomicU64) -> u64 {
+        let (mut offset, mut granted, mut total_bytes) = (0, 0, 0);
+        while let Some(file) = file.upgrade()
+            && let Ok(Some(data)) = file.next_data(offset)
+        {
+            let step = (data.end - data.start).min(STEP_BYTES);
+            let is_preferred = self.is_preferred.load(Ordering::Relaxed);
+            let end = if is_preferred { file.length().unwrap_or(0) } else { 0 };
+            let wanted = end.saturating_sub(data.start).max(step).saturating_sub(granted);
+            let take = |left: u64| Some(left.saturating_sub(wanted));
+            let left = budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).unwrap_or(0);
+            granted += wanted.min(left);
+
+            let length = step.min(granted);
+            if length == 0 || file.prefetch(data.start, length).is_err() {
+                break;
+            }
+            (offset, granted) = (data.start + length, granted - length);
+            total_bytes += length;
+        }
+
+        // Holes needed none of it.
+        budget.fetch_add(granted, Ordering::Relaxed);
+        total_bytes
     }
 }
 
-/// Reads until the file or the budget ends, and returns the number of bytes.
-fn run(file: &Weak<dyn BlockFile>, budget: &AtomicU64) -> u64 {
-    let (mut offset, mut total_bytes) = (0, 0);
-    while let Some(file) = file.upgrade()
-        && let Ok(Some(data)) = file.next_data(offset)
-    {
-        let wanted = (data.end - data.start).min(STEP_BYTES);
-        let take = |left: u64| Some(left.saturating_sub(wanted));
-        let left = budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).unwrap_or(0);
-        let length = wanted.min(left);
-        if length == 0 || file.prefetch(data.start, length).is_err() {
-            break;
-        }
-        (offset, total_bytes) = (data.start + length, total_bytes + length);
-    }
-    total_bytes
+/// Counts a state file on a rotating disk in [`state_memory`], for as long as its length lives.
+pub fn count_rotating(length: &Arc<AtomicU64>) {
+    let mut lengths = ROTATING.lock();
+    lengths.retain(|length| length.strong_count() > 0);
+    lengths.push(Arc::downgrade(length));
+}
+
+/// Returns how much memory the state files of this process need and how much it has. `None` if no
+/// state lies on a rotating disk, or if the memory is not known. It touches no disk.
+pub fn state_memory() -> Option<StateMemory> {
+    let lengths = ROTATING.lock();
+    let lengths = lengths.iter().filter_map(Weak::upgrade);
+    let rotating_bytes = lengths.map(|length| length.load(Ordering::Relaxed)).sum();
+    (rotating_bytes > 0 && *MEMORY > 0)
+        .then(|| StateMemory { rotating_bytes, memory_bytes: *MEMORY })
 }
 
 /// Returns the memory of the machine in bytes, or the limit of the process's control group if that
@@ -94,10 +142,13 @@ mod tests {
             file.write_at(offset, &[&vec![1; 2 * MIB as usize]]).unwrap();
         }
 
-        let (weak, budget) = (Arc::downgrade(&file), AtomicU64::new(7 * MIB));
-        assert_eq!([(); 3].map(|()| run(&weak, &budget)), [4 * MIB, 3 * MIB, 0]);
+        let (weak, budget) = (Arc::downgrade(&file), AtomicU64::new(11 * MIB));
+        let (plain, preferred) = (ReadAhead::default(), ReadAhead::default());
+        preferred.prefer();
+        let read = [&preferred, &plain, &preferred, &plain].map(|it| it.run(&weak, &budget));
+        assert_eq!(read, [4 * MIB, 4 * MIB, 3 * MIB, 0]);
         drop(file);
-        assert_eq!(run(&weak, &AtomicU64::new(MIB)), 0);
+        assert_eq!(plain.run(&weak, &AtomicU64::new(MIB)), 0);
     }
 
     #[test]

@@ -44,6 +44,17 @@ fn zero_page() -> Page {
     Arc::clone(ZERO_PAGE.get_or_init(|| Arc::new(ZERO_BYTES)))
 }
 
+/// What was asked of a disk, whether or not its cache had it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReadCounts {
+    /// How often a file was opened.
+    pub opens: u64,
+    /// The number of reads.
+    pub reads: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
 /// A directory of a disk in memory, at first the top one. Clones share the disk.
 #[derive(Debug)]
 pub struct SimulatedDisk {
@@ -91,6 +102,7 @@ struct SimulatedDiskState {
     /// The prefixes of the directories that are locked.
     locks: BTreeSet<String>,
     sync_count: u64,
+    counts: ReadCounts,
     operations: u64,
     crash_at: Option<(u64, u64)>,
     /// Pages that cannot be read from the medium, as (file, page).
@@ -318,6 +330,9 @@ impl SimulatedDiskState {
 
     /// Lets the caller wait for the pages of a range that come from the medium.
     fn wait_for_read(&mut self, file: u64, offset: u64, length: usize, is_uncached: bool) {
+        // An uncached read is an ordinary one too.
+        self.counts.reads += u64::from(!is_uncached);
+        self.counts.bytes += if is_uncached { 0 } else { length as u64 };
         let Some(contents) = self.files.get_mut(&file) else { return };
         let pages = offset / PAGE_BYTES..(offset + length as u64).div_ceil(PAGE_BYTES);
         let count = pages.clone().filter(|page| is_uncached || contents.cold.remove(page)).count();
@@ -361,6 +376,7 @@ impl SimulatedDisk {
             epoch: 0,
             locks: BTreeSet::new(),
             sync_count: 0,
+            counts: ReadCounts::default(),
             operations: 0,
             crash_at: None,
             unreadable: BTreeSet::new(),
@@ -489,6 +505,11 @@ impl SimulatedDisk {
         self.shared.lock().can_punch = can_punch;
     }
 
+    /// Returns how much was opened and read so far.
+    pub fn read_counts(&self) -> ReadCounts {
+        self.shared.lock().counts
+    }
+
     /// Returns how many syncs of files have succeeded.
     pub fn sync_count(&self) -> u64 {
         self.shared.lock().sync_count
@@ -614,6 +635,7 @@ impl DiskIo for SimulatedDisk {
             }
         };
 
+        shared.counts.opens += 1;
         Ok(Arc::new(SimulatedFile { shared: self.shared.clone(), file, epoch: shared.epoch }))
     }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::{Handle, Runtime, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 use crate::machine::{Aborted, Machine, is_simulated};
@@ -127,6 +127,18 @@ fn spawn_boxed_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) 
         false => tokio::task::spawn_blocking(work),
         true => Spawner::current().spawn_as_thread(Box::pin(async move { work() })),
     }
+}
+
+/// Returns whether this thread belongs to a runtime that has other threads for its tasks.
+pub(crate) fn can_block_in_place() -> bool {
+    Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread)
+        && !is_simulated()
+}
+
+/// Runs work that waits for a disk, from code that may run in a task. Another thread takes over the
+/// other tasks of this one meanwhile.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    if can_block_in_place() { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// How much [`spawn_bulk`] lowers the priority of its threads. At 10, Linux gives another thread

@@ -166,10 +166,18 @@ impl Workers {
 pub struct Report(Vec<Weak<Entry>>);
 
 impl Report {
-    /// Returns the status of each, in the order in which they started.
+    /// Returns one status for each name, in the order in which they started. So the workers of a
+    /// node's disks are added up.
     pub fn statuses(&self) -> Vec<WorkerStatus> {
-        let entries = self.0.iter().filter_map(Weak::upgrade);
-        entries.map(|entry| entry.state.lock().status.clone()).collect()
+        let mut statuses: Vec<WorkerStatus> = Vec::new();
+        for entry in self.0.iter().filter_map(Weak::upgrade) {
+            let status = entry.state.lock().status.clone();
+            match statuses.iter_mut().find(|known| known.name == status.name) {
+                Some(known) => known.add(status),
+                None => statuses.push(status),
+            }
+        }
+        statuses
     }
 
     /// Pauses the named workers unless they are essential, and lets all others run.

@@ -146,8 +146,12 @@ pub struct ContainerLocation {
     /// The replicas that may be read.
     pub replicas: Vec<ReplicaLocation>,
     /// The container of which the replicas are shards, if the blocks are erasure-coded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub coded: Option<CodedContainer>,
+    /// Whether the container is closed and has exactly the replicas that it should have. Such a
+    /// location is good until a read from one of them fails.
+    #[serde(default)]
+    pub is_settled: bool,
 }
 
 /// A replica that may be read.

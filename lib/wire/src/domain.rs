@@ -109,4 +109,15 @@ pub struct NodeHardware {
     pub rack: String,
     /// Its disks, if it has several directories.
     pub disk_set: Option<DiskSetStatus>,
+    /// What its replicas of OM and SCM need of its memory, if any lies on a hard disk.
+    pub state_memory: Option<StateMemory>,
+}
+
+/// The state files of a process that lie on hard disks, and the memory that can cache them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateMemory {
+    /// The sum of the files' lengths in bytes.
+    pub rotating_bytes: u64,
+    /// The memory of the machine in bytes, or the limit of the process if that is lower.
+    pub memory_bytes: u64,
 }

@@ -73,6 +73,9 @@ pub struct MemberInfo {
     /// Whether it lacks entries that were committed seconds ago. Only the leader knows this.
     #[serde(default)]
     pub is_behind: bool,
+    /// Why the last snapshot for it failed, if it still needs one. Only the leader knows this.
+    #[serde(default)]
+    pub snapshot_failure: Option<String>,
 }
 
 /// The state of a group, according to one of its replicas.
@@ -114,8 +117,7 @@ pub struct ProtectionInfo {
     pub state: ProtectionState,
     /// When the copy of its state was made, if there is one.
     pub copied_ms: Option<UnixMs>,
-    /// When the last scrub of its files ended without finding damage. None if there was none since
-    /// the replica started.
+    /// When the last scrub of its files ended without finding damage. None if there was none yet.
     pub scrubbed_ms: Option<UnixMs>,
     /// How often it has rebuilt its state file.
     pub rebuilds: u64,

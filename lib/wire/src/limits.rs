@@ -81,6 +81,8 @@ pub const COPY_SHARED_BLOCKS_MAX: usize = 200;
 /// The maximum size of a message between nodes in bytes. Completing an upload of
 /// 10,000 parts needs about 0.6 MiB.
 pub const RPC_BYTES_MAX: usize = 4 << 20;
+/// The same for a request to SCM. A disk's full report takes about 85 bytes for each replica.
+pub const SCM_REQUEST_BYTES_MAX: usize = 64 << 20;
 /// How long a session may be silent before OM ends it, in milliseconds.
 pub const SESSION_SILENCE_MS: u64 = 10 * 60 * 1000;
 

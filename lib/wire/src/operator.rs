@@ -486,6 +486,10 @@ pub struct OmOverview {
     /// The total size of the parts of unfinished uploads in bytes.
     #[serde(default)]
     pub upload_bytes: u64,
+    /// For how many milliseconds lifecycle rules have been looking through buckets without coming to
+    /// an end, under this leader. None if no bucket waits.
+    #[serde(default)]
+    pub lifecycle_pass_ms: Option<u64>,
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.

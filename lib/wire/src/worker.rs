@@ -59,6 +59,25 @@ pub struct WorkerStatus {
     pub last_error: Option<String>,
 }
 
+impl WorkerStatus {
+    /// Adds another worker of the same name. The sum is paused only if both are, and its last turn
+    /// is the older one.
+    pub fn add(&mut self, other: Self) {
+        use WorkerActivity::{Busy, Idle, Paused, Starting};
+
+        let sum =
+            |ours: Option<u64>, theirs| ours.into_iter().chain(theirs).reduce(u64::saturating_add);
+        let both = [self.activity, other.activity];
+        self.activity =
+            [Busy, Starting, Idle].into_iter().find(|it| both.contains(it)).unwrap_or(Paused);
+        self.done = self.done.saturating_add(other.done);
+        self.backlog = sum(self.backlog, other.backlog);
+        self.rate_limit = sum(self.rate_limit, other.rate_limit);
+        self.last_turn_ms = self.last_turn_ms.into_iter().chain(other.last_turn_ms).min();
+        self.last_error = self.last_error.take().or(other.last_error);
+    }
+}
+
 /// A process reports its workers. The answer has the names of the paused ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportWorkers {

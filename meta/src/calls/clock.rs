@@ -160,6 +160,7 @@ impl DueSearch<'_> {
         };
 
         let search = LifecycleSearch {
+            deadline: platform::scan::StepDeadline::NONE,
             bucket,
             single_replica_classes: &self.config.single_replica_classes,
             rules: &rules,

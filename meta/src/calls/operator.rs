@@ -36,7 +36,8 @@ use crate::state::{
 use crate::workers::{lifecycle_status, preview_lifecycle};
 
 impl Handle for GetOmOverview {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<OmOverview, CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmOverview, CallError> {
+        let lifecycle_pass_ms = memory.lifecycle.lock().pass_ms();
         let delete_grace_ms = om.delete_grace_ms();
         let (config, lock_clock) = (om.config().clone(), om.lock_clock().clone());
         let has_peers = om.has_peer_clocks();
@@ -44,7 +45,11 @@ impl Handle for GetOmOverview {
         let read = move |view: &ReadView| {
             let clock = clock::report(view, &lock_clock, has_peers)?;
             let is_clock_held = clock::awaits_confirmation(view, &config, clock)?;
-            Ok(OmOverview { is_clock_held, ..overview(view, delete_grace_ms, clock)? })
+            Ok(OmOverview {
+                is_clock_held,
+                lifecycle_pass_ms,
+                ..overview(view, delete_grace_ms, clock)?
+            })
         };
         om.read_many(false, read).await
     }
@@ -197,6 +202,7 @@ fn overview(
     })?;
 
     Ok(OmOverview {
+        lifecycle_pass_ms: None,
         volumes: view.count_rows(VOLUME)?,
         buckets: bucket::count(view, COUNTED_MAX)? as u64,
         keys: used.keys.max(0) as u64,

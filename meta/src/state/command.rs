@@ -37,7 +37,7 @@ use wire::operator::{
 use wire::reconcile::ConfirmRestore;
 use wire::scm::Lease;
 
-use crate::state::schema::{LifecycleRow, UsageRow};
+use crate::state::schema::{LifecycleRow, ReconciliationRow, UsageRow};
 use crate::state::{Output, Reply, StateError, Txn};
 
 /// What the proposer of a command knows about the time.
@@ -250,6 +250,12 @@ impl DamagedVersions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteLifecycle {
     pub(crate) progress: LifecycleRow,
+}
+
+/// Keep the progress of reconciliation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoteReconciliation {
+    pub(crate) progress: ReconciliationRow,
 }
 
 /// Move versions to other storage classes, as lifecycle rules say. Their data stays where it is.
@@ -474,6 +480,7 @@ commands! {
     56 => KeepWatch,
     57 => TrimWatch,
     58 => LimitJournal,
+    59 => NoteReconciliation,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written

@@ -18,6 +18,7 @@
 use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError, Table};
+use platform::scan::StepDeadline;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
 use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, RuleDue, VersionAge};
@@ -114,6 +115,8 @@ pub(crate) struct LifecycleSearch<'r> {
     pub(crate) rows_max: usize,
     /// Maximum number of actions in a page.
     pub(crate) found_max: usize,
+    /// When a page ends even if it is not full.
+    pub(crate) deadline: StepDeadline,
 }
 
 /// The result of reading one page.
@@ -173,7 +176,9 @@ impl LifecycleSearch<'_> {
     }
 
     fn is_full(&self, page: &LifecyclePage) -> bool {
-        page.rows >= self.rows_max || page.found.len() >= self.found_max
+        page.rows >= self.rows_max
+            || page.found.len() >= self.found_max
+            || (page.rows >= 2 && self.deadline.has_passed())
     }
 
     fn add(

@@ -49,6 +49,7 @@ pub(crate) mod restored;
 pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod settings;
+mod short_row;
 pub(crate) mod subscription;
 pub(crate) mod time;
 pub(crate) mod upload_usage;
@@ -76,7 +77,9 @@ use wire::upgrade::FeatureLevel;
 
 pub(crate) use self::machine::OmState;
 pub(crate) use self::reply::{Lent, Output, Reply};
-use crate::state::schema::{DefaultsRow, META, META_ACCESS_VERSION, META_DEFAULTS, decode, encode};
+use crate::state::schema::{
+    DefaultsRow, KEY, META, META_ACCESS_VERSION, META_DEFAULTS, VERSION, decode, encode,
+};
 use crate::state::usage::UsageDeltas;
 
 /// Why a command or call failed.
@@ -327,6 +330,9 @@ impl Txn<'_, '_> {
         value: &[u8],
     ) -> Result<(), StoreError> {
         self.rows_written += 1;
+        if self.level >= FeatureLevel::FIRST_RELEASE && [KEY, VERSION].contains(&table) {
+            return self.batch.put(table, row_key, &short_row::shorten(value));
+        }
         self.batch.put(table, row_key, value)
     }
 

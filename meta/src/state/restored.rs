@@ -15,12 +15,12 @@ use consensus::{Priority, Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::reconcile::ConfirmRestore;
 
-use crate::state::command::{Apply, EndLeases, NoteSalvage};
+use crate::state::command::{Apply, EndLeases, NoteReconciliation, NoteSalvage};
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
-    META_ACCESS_VERSION, META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RESTORED,
-    META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key,
-    encode, work_row_key,
+    META_ACCESS_VERSION, META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RECONCILIATION,
+    META_RESTORED, META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow,
+    access_row_key, encode, work_row_key,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session, subscription};
 
@@ -31,6 +31,7 @@ pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), St
 
     // A batch that was on its way to SCM is chosen again, under a new number.
     batch.delete(META, META_HANDOVER)?;
+    batch.delete(META, META_RECONCILIATION)?;
     subscription::restart_all(batch, now_ms)?;
     raise_counts(batch, now_ms)
 }
@@ -41,7 +42,20 @@ impl Apply for ConfirmRestore {
     const PRIORITY: Priority = Priority::Freeing;
 
     fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
-        Ok(txn.delete(META, META_RESTORED)? | txn.delete(META, META_SALVAGED)?)
+        let was_awaited = txn.delete(META, META_RESTORED)? | txn.delete(META, META_SALVAGED)?;
+        if was_awaited {
+            txn.delete(META, META_RECONCILIATION)?;
+        }
+        Ok(was_awaited)
+    }
+}
+
+impl Apply for NoteReconciliation {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        Ok(txn.put(META, META_RECONCILIATION, &self.progress)?)
     }
 }
 
@@ -52,6 +66,7 @@ impl Apply for NoteSalvage {
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let now_ms = txn.now_ms;
         txn.put(META, META_SALVAGED, &now_ms)?;
+        txn.delete(META, META_RECONCILIATION)?;
         EndLeases { leases: self.leases }.apply(txn)
     }
 }

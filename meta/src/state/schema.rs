@@ -10,6 +10,8 @@
 //!
 //! Not here: the CRC over key and value of every row (consensus adds and verifies it).
 
+use std::borrow::Cow;
+
 use consensus::{StoreError, Table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
@@ -31,7 +33,10 @@ use wire::om::{
     UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
+use wire::reconcile::ReconciliationPass;
 use wire::upgrade::FeatureLevel;
+
+use crate::state::short_row;
 
 /// name -> a single value: clock, access version, defaults, handover in progress.
 pub(crate) const META: Table = Table::new(0, "meta");
@@ -164,6 +169,8 @@ pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 pub(crate) const META_LIFECYCLE: &[u8] = b"lifecycle";
 /// The number 1 while an operator has paused lifecycle rules.
 pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
+/// [`ReconciliationRow`], from the feature level `FIRST_RELEASE` on. Without it a pass is due.
+pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
 /// The time at which the log was salvaged, until an operator has confirmed that.
@@ -443,13 +450,14 @@ impl KeyRow {
     }
 
     pub(crate) fn decode(row_key: &[u8], value: &[u8]) -> Result<Self, StoreError> {
-        let (head, rest) = message_pack::decode_pair(value).map_err(|_| corrupt(KEY, row_key))?;
+        let value = expand(KEY, row_key, value)?;
+        let (head, rest) = message_pack::decode_pair(&value).map_err(|_| corrupt(KEY, row_key))?;
         Ok(Self { head, rest })
     }
 
     /// Decodes only the head, which is all that a listing needs.
     pub(crate) fn decode_head(row_key: &[u8], value: &[u8]) -> Result<KeyHead, StoreError> {
-        decode(KEY, row_key, value)
+        decode(KEY, row_key, &expand(KEY, row_key, value)?)
     }
 
     /// Returns the place among the versions of its key.
@@ -523,6 +531,7 @@ impl VersionRow {
     }
 
     pub(crate) fn decode(row_key: &[u8], value: &[u8]) -> Result<Self, StoreError> {
+        let value = &*expand(VERSION, row_key, value)?;
         if let VersionHead::Marker(marker) = decode(VERSION, row_key, value)? {
             return Ok(Self::Marker(marker));
         }
@@ -530,6 +539,11 @@ impl VersionRow {
             Ok((VersionHead::Object(head), rest)) => Ok(Self::Object(KeyRow { head, rest })),
             _ => Err(corrupt(VERSION, row_key)),
         }
+    }
+
+    /// Decodes only the head, which is all that a listing needs.
+    pub(crate) fn decode_head(row_key: &[u8], value: &[u8]) -> Result<VersionHead, StoreError> {
+        decode(VERSION, row_key, &expand(VERSION, row_key, value)?)
     }
 
     pub(crate) fn name(&self) -> VersionName {
@@ -725,6 +739,15 @@ pub(crate) struct LifecycleRow {
     pub(crate) place: Option<(BucketId, SearchPlace)>,
     /// All that it has removed.
     pub(crate) removed: LifecycleCounts,
+}
+
+/// How far reconciliation has come, so that it continues there after a start or under a new leader.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReconciliationRow {
+    /// The last container that the pass under way has finished, and what that pass has found.
+    pub(crate) running: Option<(ContainerId, ReconciliationPass)>,
+    /// The last complete pass.
+    pub(crate) last: Option<ReconciliationPass>,
 }
 
 /// Where the search for what lifecycle rules remove continues in a bucket.
@@ -1000,6 +1023,11 @@ pub(crate) fn decode<T: DeserializeOwned>(
     value: &[u8],
 ) -> Result<T, StoreError> {
     message_pack::decode(value).map_err(|_| corrupt(table, row_key))
+}
+
+/// Returns the MessagePack of a row of `key` or `version`, which may be stored in short.
+fn expand<'v>(table: Table, row_key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>, StoreError> {
+    short_row::expand(value).ok_or_else(|| corrupt(table, row_key))
 }
 
 /// Returns the error for a row that cannot be read.

@@ -15,8 +15,8 @@ use wire::om::{ListVersions, VersionItem, VersionName, VersionPage};
 
 use crate::state::listing::{common_prefix, escaped, start_name, text_of, unescaped};
 use crate::state::schema::{
-    KEY, KeyRow, NULL_VERSION, VERSION, VersionHead, corrupt, decode, key_row_key, version_row_key,
-    versions_prefix,
+    KEY, KeyRow, NULL_VERSION, VERSION, VersionHead, VersionRow, corrupt, key_row_key,
+    version_row_key, versions_prefix,
 };
 use crate::state::{Bucket, RowsExt, after, end_of, version};
 
@@ -97,7 +97,7 @@ fn version_of(
         ));
     }
     let name = unescaped(&row_key[base..]).ok_or_else(|| corrupt(VERSION, row_key))?;
-    Ok((name, decode(VERSION, row_key, value)?))
+    Ok((name, VersionRow::decode_head(row_key, value)?))
 }
 
 /// Where the two cursors begin, and the key of which newer versions come before.

@@ -1,6 +1,5 @@
-//! The inspection reads every row of OM once in a leader's term and then once a day, so that damage
-//! is found before somebody needs the row. Without it, operators would hear from users about
-//! damaged rows.
+//! The inspection shows operators the damaged rows that the scrub of the state has found. Without
+//! it, they would hear from users about them.
 //!
 //! SCM also asks for the live blocks of single containers, before it gives up one of their
 //! replicas.
@@ -15,100 +14,60 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ReadView, Rows, StoreError, Table};
-use platform::task;
+use consensus::{Rows, StoreError};
 use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::Notify;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::scm::{BlockListRequest, CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList};
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 
 use super::spec;
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::after;
-use crate::state::schema::{BLOCK, BlockRow, BlockState, TABLES, decode};
+use crate::state::schema::{BLOCK, BlockRow, BlockState, decode};
 
-/// Maximum number of rows that one turn reads. This takes some ten milliseconds.
-const ROWS_MAX: usize = 20_000;
 /// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all
 /// before it answers.
 const LIST_BYTES: u64 = 512 << 20;
-/// Maximum number of rows per second, so that it uses about a hundredth of a processor.
-const ROWS_PER_SECOND: u64 = 20_000;
 /// Milliseconds between two turns that find nothing to do.
 const INTERVAL_MS: u64 = 1000;
 /// How long a failed list is reported while SCM asks for no list, in milliseconds.
 const FAILURE_KEPT_MS: u64 = 60_000;
-/// Pause between two complete passes, in milliseconds.
-const PAUSE_MS: u64 = 24 * 3600 * 1000;
 
-/// Where the inspection continues.
-#[derive(Debug, Clone, Default)]
-struct InspectionCursor {
-    table: usize,
-    from: Vec<u8>,
-    /// Not before this time, in steady milliseconds.
-    not_before_ms: u64,
-}
-
-/// What one turn has read.
-#[derive(Default)]
-struct InspectionPage {
-    damaged: Vec<(Table, Vec<u8>)>,
-    rows: usize,
-    /// None at the end of the last table.
-    next: Option<InspectionCursor>,
-}
-
-/// Reads one page of rows in each turn.
-#[derive(Default)]
-pub(super) struct Inspection {
-    next: InspectionCursor,
-}
+/// Takes over the damaged rows that the scrub has named.
+pub(super) struct Inspection;
 
 impl Worker for Inspection {
     type Owner = Om;
 
     fn spec(&self, _: &Om) -> Spec {
-        Spec { rate_limit: Some(ROWS_PER_SECOND), ..spec("inspection", "rows", INTERVAL_MS) }
+        spec("inspection", "rows", INTERVAL_MS)
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        let memory = &*om.leading()?;
-
-        let now_ms = clock::steady_ns() / 1_000_000;
-        let cursor = self.next.clone();
-        if now_ms < cursor.not_before_ms {
-            return Ok(Progress::done(0));
+        om.leading()?;
+        let rows = om.group().take_damaged_rows();
+        if !rows.is_empty() && !om.has_peers() {
+            rows.iter().for_each(|(table, row_key)| om.note_damaged(table, row_key));
         }
-
-        let view = om.applied_view()?;
-        let read = task::spawn_blocking(move || read_page(&view, cursor)).await;
-        let page = read.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
-        let page = page.map_err(|error| om.fault(&error))?;
-        if !om.has_peers() {
-            for (table, row_key) in page.damaged {
-                om.count_damaged(memory, table, &[row_key]);
-            }
-        }
-
-        let rest = InspectionCursor {
-            not_before_ms: now_ms.saturating_add(PAUSE_MS),
-            ..InspectionCursor::default()
-        };
-        let has_more = page.next.is_some();
-        self.next = page.next.unwrap_or(rest);
-        Ok(Progress { has_more, ..Progress::done(page.rows as u64) })
+        Ok(Progress::done(rows.len() as u64))
     }
 }
 
 /// Sends the lists of live blocks that SCM has asked for.
-#[derive(Default)]
 pub(super) struct BlockLists {
+    memory: Arc<LeaderMemory>,
     /// The failure of the last turn that had work, and its time in steady milliseconds.
     failure: Option<(Failure, u64)>,
+}
+
+impl BlockLists {
+    pub(super) fn new(memory: Arc<LeaderMemory>) -> Self {
+        Self { memory, failure: None }
+    }
 }
 
 impl Worker for BlockLists {
@@ -120,7 +79,7 @@ impl Worker for BlockLists {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        let memory = om.leading()?;
+        let memory = self.memory.clone();
         let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
 
         let (count, now_ms) = (wanted_lists.len() as u64, clock::steady_ns() / 1_000_000);
@@ -136,6 +95,10 @@ impl Worker for BlockLists {
             Some((failure, _)) => Err(failure.clone()),
             None => Ok(Progress::done(count)),
         }
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.memory.lists_wakeup)
     }
 }
 
@@ -153,15 +116,15 @@ async fn send_list(
 
 /// Returns the next live blocks of one container. A block with a damaged row counts as live.
 fn list_live(rows: &impl Rows, request: BlockListRequest) -> Result<CheckBlocks, StoreError> {
-    list_live_within(rows, request.container, request.first, LIST_BYTES)
+    list_live_within(rows, request.container, request.first, |bytes| bytes >= LIST_BYTES)
 }
 
-/// Like [`list_live`], for a list that ends after `bytes_max` bytes of blocks.
+/// Like [`list_live`], for a list that ends when `is_enough` holds for the bytes of its blocks.
 pub(super) fn list_live_within(
     rows: &impl Rows,
     container: ContainerId,
     first: LocalId,
-    bytes_max: u64,
+    is_enough: impl Fn(u64) -> bool,
 ) -> Result<CheckBlocks, StoreError> {
     let mut list = CheckBlocks { container, first, last: LocalId(u64::MAX), live: Vec::new() };
     let [from, to] = [first, list.last].map(|local| BlockId { container, local }.to_row_key());
@@ -175,7 +138,7 @@ pub(super) fn list_live_within(
             bytes += row.map_or(0, |row| row.length);
         }
         count += 1;
-        if count < CHECKED_BLOCKS_MAX && bytes < bytes_max {
+        if count < CHECKED_BLOCKS_MAX && !is_enough(bytes) {
             return ControlFlow::Continue(());
         }
         list.last = local;
@@ -207,37 +170,6 @@ fn push_live(list: &mut CheckBlocks, local: LocalId) {
         Some((first, count)) if first.0 + u64::from(*count) == local.0 => *count += 1,
         _ => list.live.push((local, 1)),
     }
-}
-
-fn read_page(view: &ReadView, mut cursor: InspectionCursor) -> Result<InspectionPage, StoreError> {
-    let mut page = InspectionPage::default();
-    while let Some(table) = TABLES.get(cursor.table) {
-        let from = std::mem::take(&mut cursor.from);
-        let scanned = view.scan(*table, &from, None, &mut |row_key, _| {
-            page.rows += 1;
-            cursor.from = after(row_key);
-            if page.rows < ROWS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        let is_finished = match scanned {
-            Ok(()) => page.rows < ROWS_MAX,
-            Err(StoreError::Corrupt { row_key, .. }) => {
-                cursor.from = after(&row_key);
-                page.rows += 1;
-                page.damaged.push((*table, row_key));
-                false
-            }
-            Err(error) => return Err(error),
-        };
-
-        if is_finished {
-            cursor = InspectionCursor { table: cursor.table + 1, ..InspectionCursor::default() };
-        }
-        if page.rows >= ROWS_MAX {
-            page.next = Some(cursor);
-            break;
-        }
-    }
-    Ok(page)
 }
 
 #[cfg(test)]
@@ -276,7 +208,7 @@ mod tests {
         let row_key = |container, local| {
             BlockId { container: ContainerId(container), local: LocalId(local) }.to_row_key()
         };
-        let mut store = consensus::MemoryStore::new(TABLES);
+        let mut store = consensus::MemoryStore::new(crate::state::schema::TABLES);
         for (container, local) in [(1, 1), (2, 1), (2, 2), (2, 3), (2, 4), (2, 7), (3, 1)] {
             let state = if local == 2 { BlockState::Freed } else { BlockState::Owned };
             store

@@ -130,6 +130,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     memory.set_space_short(synced.is_space_short);
     *memory.coding.lock() = synced.coding;
     *memory.wanted_lists.lock() = synced.wanted_lists;
+    memory.lists_wakeup.notify_one();
 
     let mut done = 0;
     if !returned.is_empty() {

@@ -15,7 +15,8 @@
 //!   one of these has changed, OM refuses, and the next scan judges anew.
 //! * A clock that jumped forward removes nothing early: versions are judged by the time that ends
 //!   object locks.
-//! * It uses at most a quarter of the time of OM's log. While there are other requests it takes
+//! * It uses at most a quarter of the time of OM's log, unless it would fall behind: each round does
+//!   twice as much as others have written during the last one. While there are other writes it takes
 //!   small steps with long pauses, so that nobody waits for it, unless the datanodes are nearly
 //!   full.
 //!
@@ -33,6 +34,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::service::CallError;
 use consensus::{ReadView, StoreError};
+use futures_util::future::join_all;
+use platform::scan::StepDeadline;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
@@ -52,7 +55,7 @@ use wire::status::{Failure, Status};
 use wire::worker::LIFECYCLE_WORKER;
 
 use super::reclaim::propose;
-use super::{check_clock, queue_progress, spec};
+use super::{check_clock, spec};
 use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
@@ -67,11 +70,11 @@ use crate::state::schema::{
 };
 use crate::state::{RowsExt, StateError, bucket, bucket_config, end_of, usage};
 
-/// Maximum number of rows in a page. Reading them takes some ten milliseconds.
+/// Maximum number of rows in a page. Reading them from memory takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
 /// Maximum number of removals and transitions in one turn.
 const ACTIONS_MAX: usize = 1024;
-/// Milliseconds between two pages that removed little. A shorter day shortens it.
+/// Milliseconds between two turns while no bucket waits. A shorter day shortens it.
 const PAGE_INTERVAL_MS: u64 = 1000;
 /// How often the worker looks for buckets that wait. A shorter day shortens it.
 const SCAN_INTERVAL_MS: u64 = 60_000;
@@ -79,11 +82,15 @@ const SCAN_INTERVAL_MS: u64 = 60_000;
 const SAVE_INTERVAL_MS: u64 = 10_000;
 /// The pause after a command, as a multiple of its duration.
 const IDLE_PAUSE_FACTOR: u32 = 3;
-/// The same while there are other requests.
+/// The same while there are other writes.
 const BUSY_PAUSE_FACTOR: u32 = 8;
-/// Maximum number of versions that a command removes or moves while there are other requests,
-/// because they wait for it.
-const BUSY_STEP_MAX: usize = 16;
+/// Number of versions that a round removes or moves while there are few other writes, because these
+/// wait for it.
+const BUSY_ROUND: usize = 16;
+/// A pause ends when others have logged this many commands since the round began.
+const ROUND_WRITES_MAX: usize = 64;
+/// Maximum number of commands that a round proposes at once.
+const ROUND_COMMANDS_MAX: usize = 16;
 /// The longest pause. A command can take long because a disk or a peer hangs.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of examples for each rule in a preview.
@@ -110,9 +117,18 @@ pub(crate) struct LifecycleMemory {
     read: (u64, u64),
     /// The worker's session and the number of its next command.
     session: Option<(SessionId, u64)>,
+    /// The number of the first command of the present round. All earlier ones are answered.
+    round_sequence: u64,
+    /// Since when buckets have been waiting, in steady milliseconds.
+    waiting_since_ms: Option<u64>,
 }
 
 impl LifecycleMemory {
+    /// Returns for how many milliseconds buckets have been waiting without a break.
+    pub(crate) fn pass_ms(&self) -> Option<u64> {
+        self.waiting_since_ms.map(|since_ms| steady_ms().saturating_sub(since_ms))
+    }
+
     fn progress(&self, view: &ReadView) -> Result<LifecycleRow, StoreError> {
         match &self.progress {
             Some(progress) => Ok(progress.clone()),
@@ -173,7 +189,9 @@ fn waiting(
     let ids: BTreeSet<BucketId> = waiting.iter().map(|bucket| bucket.id).collect();
     memory.finished.retain(|id, _| ids.contains(id));
     waiting.retain(|bucket| memory.is_due(bucket, now_ms, om.config().lifecycle_day));
+    memory.waiting_since_ms.get_or_insert_with(steady_ms);
     if waiting.is_empty() {
+        memory.waiting_since_ms = None;
         memory.next_scan_ms =
             steady_ms() + SCAN_INTERVAL_MS.min(om.config().lifecycle_day.ms() / 10);
     }
@@ -230,16 +248,16 @@ impl Worker for LifecycleWorker {
         let (buckets_with_rules, stored) = loaded.map_err(|error| om.fault(&error))?;
         let (waiting, mut place) = waiting(om, memory, buckets_with_rules, stored);
 
-        let (mut rows, mut removed) = (0, 0);
+        let (mut rows, mut removed, mut has_more) = (0, 0, false);
         for bucket in waiting {
             let page = process_page(om, memory, &bucket, std::mem::take(&mut place)).await?;
-            rows += page.0;
-            removed += page.1;
-            if rows >= ROWS_MAX || removed >= ACTIONS_MAX as u64 {
+            (rows, removed) = (rows + page.rows, removed + page.done);
+            has_more = page.has_more || rows >= ROWS_MAX || removed >= ACTIONS_MAX as u64;
+            if has_more {
                 break;
             }
         }
-        Ok(queue_progress(removed))
+        Ok(Progress { has_more, ..Progress::done(removed) })
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {
@@ -251,14 +269,22 @@ impl Worker for LifecycleWorker {
     }
 }
 
-/// Does what is due in the next page of a bucket. Returns how many rows it has read, and how much
-/// it has done.
+/// What came of a page.
+struct PageOutcome {
+    rows: usize,
+    /// Number of removals and transitions.
+    done: u64,
+    /// Whether the bucket has further pages.
+    has_more: bool,
+}
+
+/// Does what is due in the next page of a bucket.
 async fn process_page(
     om: &Om,
     memory: &LeaderMemory,
     info: &BucketInfo,
     place: SearchPlace,
-) -> Result<(usize, u64), Failure> {
+) -> Result<PageOutcome, Failure> {
     let (day, until_ms) = (om.config().lifecycle_day, om.lock_clock().now_ms());
     {
         let mut memory = memory.lifecycle.lock();
@@ -271,10 +297,10 @@ async fn process_page(
         }
     }
 
-    let (view, from) = (om.applied_view()?, place.clone());
+    let from = place.clone();
     let (bucket, single_replica_classes) = (info.id, om.config().single_replica_classes.clone());
-    let read = task::spawn_blocking(move || {
-        let document = bucket_config::get(&view, bucket, &LIFECYCLE)?;
+    let read = om.scan(move |view, deadline| {
+        let document = bucket_config::get(view, bucket, &LIFECYCLE)?;
         let Some(rules) = document.and_then(|document| Lifecycle::decode(&document)) else {
             return Ok(None);
         };
@@ -288,12 +314,12 @@ async fn process_page(
             until_ms,
             rows_max,
             found_max,
+            deadline,
         };
-        search.page(&view, place).map(Some)
+        search.page(view, place).map(Some)
     });
 
-    let page = read.await.map_err(|_| read_died())?;
-    let page = match page {
+    let page = match read.await? {
         // The other buckets must not wait for this one.
         Err(error @ StoreError::Corrupt { .. }) => {
             drop(om.fault(&error));
@@ -316,8 +342,9 @@ async fn process_page(
     memory.lifecycle.lock().read.0 += rows as u64;
     // The rest of a page that an operator has interrupted is for later.
     let next = if is_paused(om)? { Some(from) } else { next };
+    let has_more = next.is_some();
     advance(om, memory, info, next, &done).await?;
-    Ok((rows, done.total()))
+    Ok(PageOutcome { rows, done: done.total(), has_more })
 }
 
 /// Remembers the progress, and stores it now and then.
@@ -381,44 +408,48 @@ async fn run_actions(
     let step = if is_versioned { DELETE_VERSIONS_PER_COMMAND } else { DELETE_KEYS_PER_COMMAND };
     let mut left = [(versions.as_slice(), step), (uploads.as_slice(), 1), (moves.as_slice(), step)];
 
-    let (mut is_unthrottled, mut requests) = (false, om.requests());
-    while let Some((actions, step_max)) = left.iter_mut().find(|(actions, _)| !actions.is_empty()) {
+    let mut round_size = BUSY_ROUND;
+    'rounds: while let Some((actions, step_max)) = left.iter_mut().find(|it| !it.0.is_empty()) {
         if is_paused(om)? {
             break;
         }
-        let step_max = if is_unthrottled { *step_max } else { BUSY_STEP_MAX.min(*step_max) };
-        let (step, later) = actions.split_at(step_max.min(actions.len()));
-        *actions = later;
+        let size = round_size.min(*step_max * ROUND_COMMANDS_MAX).min(actions.len());
+        let steps: Vec<_> =
+            actions.split_off(..size).unwrap_or_default().chunks(*step_max).collect();
 
-        let begun_ns = clock::steady_ns();
-        match take_step(om, memory, info, step).await {
-            Ok(done) => count(&mut counts, done),
-            // The next scan judges by the present rules.
-            Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => break,
-            Err(CallError::Rejected(Rejection::DamagedRow)) if step.len() > 1 => {
-                // One of them needs a damaged row. Take the others.
-                for found in step {
-                    match take_step(om, memory, info, std::slice::from_ref(found)).await {
-                        Ok(done) => count(&mut counts, done),
-                        Err(CallError::Rejected(_)) => {}
-                        Err(error) => return Err(failure_of(error)),
+        let (begun_ns, index) = (clock::steady_ns(), om.group().status().applied_index);
+        begin_round(om, memory).await.map_err(failure_of)?;
+        let outcomes = join_all(steps.iter().map(|step| take_step(om, memory, info, step))).await;
+        for (step, outcome) in steps.iter().zip(outcomes) {
+            match outcome {
+                Ok(done) => count(&mut counts, done),
+                // The next scan judges by the present rules.
+                Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => {
+                    break 'rounds;
+                }
+                Err(CallError::Rejected(Rejection::DamagedRow)) if step.len() > 1 => {
+                    // One of them needs a damaged row. Take the others.
+                    for found in *step {
+                        begin_round(om, memory).await.map_err(failure_of)?;
+                        match take_step(om, memory, info, std::slice::from_ref(found)).await {
+                            Ok(done) => count(&mut counts, done),
+                            Err(CallError::Rejected(_)) => {}
+                            Err(error) => return Err(failure_of(error)),
+                        }
                     }
                 }
+                Err(CallError::Rejected(Rejection::DamagedRow | Rejection::NoSuchUpload)) => {}
+                // What frees space must not wait for what needs some.
+                Err(CallError::Failed(failure))
+                    if failure.status == Status::DiskFull && !step.iter().any(is_freeing) => {}
+                Err(error) => return Err(failure_of(error)),
             }
-            Err(CallError::Rejected(Rejection::DamagedRow | Rejection::NoSuchUpload)) => {}
-            // What frees space must not wait for what needs some.
-            Err(CallError::Failed(failure))
-                if failure.status == Status::DiskFull && !step.iter().any(is_freeing) => {}
-            Err(error) => return Err(failure_of(error)),
         }
 
-        // Pause in proportion to the command's duration, so that requests get most of the log.
-        let pause = if is_unthrottled { IDLE_PAUSE_FACTOR } else { BUSY_PAUSE_FACTOR };
-        let pause = Duration::from_nanos(clock::steady_ns() - begun_ns) * pause;
-        tokio::time::sleep(pause.min(PAUSE_MAX)).await;
-        let requests_now = om.requests();
-        is_unthrottled = requests_now == requests || memory.is_space_short();
-        requests = requests_now;
+        let own_end = index + steps.len() as u64;
+        let others = pause(om, memory, clock::steady_ns() - begun_ns, own_end).await;
+        let is_unthrottled = others == 0 || memory.is_space_short();
+        round_size = (2 * others).max(if is_unthrottled { *step_max } else { BUSY_ROUND });
     }
 
     om.metrics().count_lifecycle(&counts);
@@ -430,6 +461,20 @@ async fn run_actions(
         );
     }
     Ok(counts)
+}
+
+/// Pauses in proportion to a round's duration, so that requests get most of the log. Returns how
+/// many commands others have logged since it began. Without them the log would end at `own_end`.
+async fn pause(om: &Om, memory: &LeaderMemory, took_ns: u64, own_end: u64) -> usize {
+    let others = || om.group().status().applied_index.saturating_sub(own_end) as usize;
+    for count in 0..BUSY_PAUSE_FACTOR {
+        let is_unthrottled = others() == 0 || memory.is_space_short();
+        if others() >= ROUND_WRITES_MAX || (is_unthrottled && count >= IDLE_PAUSE_FACTOR) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_nanos(took_ns).min(PAUSE_MAX / BUSY_PAUSE_FACTOR)).await;
+    }
+    others()
 }
 
 fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f LifecycleAction>) {
@@ -474,7 +519,7 @@ async fn take_step<'f>(
             .collect());
     }
 
-    let context = next_context(om, memory).await?;
+    let context = next_context(memory)?;
     if let [LifecycleAction { key, target: LifecycleTarget::Upload(upload), .. }] = step {
         let abort = AbortUpload { context, bucket, key: key.clone(), upload: *upload };
         check_session(memory, om.propose(abort).await)?;
@@ -509,21 +554,34 @@ async fn take_step<'f>(
 fn check_session<T>(memory: &LeaderMemory, result: Result<T, CallError>) -> Result<T, CallError> {
     if matches!(result, Err(CallError::Rejected(Rejection::SessionEnded))) {
         memory.lifecycle.lock().session = None;
-        return Err(Failure::new(Status::Retry, "the lifecycle worker opens a new session").into());
+        return Err(session_ended().into());
     }
     result
 }
 
-/// Returns the context of the worker's next command. Opens a session for the first one.
-async fn next_context(om: &Om, memory: &LeaderMemory) -> Result<WriteContext, CallError> {
+/// Prepares for commands that are proposed together. Opens a session for the first ones.
+async fn begin_round(om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
     let known = memory.lifecycle.lock().session;
     let (session, sequence) = match known {
         Some(known) => known,
         None => (om.propose(OpenSession { nonce: wire::random::array(), gateway: None }).await?, 1),
     };
     memory.touch(session);
-    memory.lifecycle.lock().session = Some((session, sequence + 1));
-    Ok(WriteContext { session, sequence, acknowledged: sequence })
+    let mut memory = memory.lifecycle.lock();
+    (memory.session, memory.round_sequence) = (Some((session, sequence)), sequence);
+    Ok(())
+}
+
+/// Returns the context of the worker's next command.
+fn next_context(memory: &LeaderMemory) -> Result<WriteContext, Failure> {
+    let mut memory = memory.lifecycle.lock();
+    let (session, sequence) = memory.session.ok_or_else(session_ended)?;
+    memory.session = Some((session, sequence + 1));
+    Ok(WriteContext { session, sequence, acknowledged: memory.round_sequence })
+}
+
+fn session_ended() -> Failure {
+    Failure::new(Status::Retry, "the lifecycle worker opens a new session")
 }
 
 /// Answers `GetLifecycle`, except for what the worker's own status says.
@@ -606,6 +664,7 @@ pub(crate) fn preview(
         until_ms: day.later(now_ms, 30),
         rows_max: ROWS_MAX,
         found_max: ROWS_MAX,
+        deadline: StepDeadline::NONE,
     };
     let page = search.page(view, place)?;
 

@@ -62,8 +62,8 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, lifecycle::LifecycleWorker),
         workers.start(om, watch_expiry::WatchExpiry),
         workers.start(om, journal_quota::JournalQuota),
-        workers.start(om, inspection::BlockLists::default()),
-        workers.start(om, inspection::Inspection::default()),
+        workers.start(om, inspection::BlockLists::new(memory.clone())),
+        workers.start(om, inspection::Inspection),
         workers.start(om, reconciliation::Reconciliation::new(memory)),
     ]
 }

@@ -6,7 +6,9 @@
 //! fetches the latter and proposes to free them. It ends when all datanodes have answered or SCM
 //! has stopped waiting for them.
 //!
-//! A pass begins with each term, once a day, and when an operator asks for one.
+//! A pass begins a week after the last one, after a restore, when an operator asks for one, and when
+//! the replica of an open container has vanished. Its position is kept in a row, so neither a start
+//! nor a new leader makes it begin again.
 //!
 //! Not here: what is an orphan (see `state::orphan`), what happens about missing blocks (SCM).
 
@@ -16,23 +18,24 @@ use std::sync::Arc;
 
 use consensus::{Rows, StoreError};
 use parking_lot::Mutex;
-use platform::task;
+use platform::scan::StepDeadline;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
 use wire::clock;
-use wire::ids::{ContainerId, LocalId};
-use wire::operator::{ListContainers, PAGE_MAX};
+use wire::ids::{BlockId, ContainerId, LocalId};
+use wire::operator::{ListContainers, LivenessInfo, PAGE_MAX, ReplicaInfo};
 use wire::reconcile::{OrphanHold, ReconciliationPass, TakeOrphanCandidates};
 use wire::scm::ContainerState;
 use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
 
 use super::inspection::list_live_within;
 use super::reclaim::propose;
 use super::{STEPS_MAX, spec};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::FreeOrphans;
-use crate::state::schema::BLOCK;
+use crate::state::command::{FreeOrphans, NoteReconciliation};
+use crate::state::schema::{BLOCK, META, META_RECONCILIATION, ReconciliationRow};
 use crate::state::{RowsExt, hold, orphan};
 
 /// The name of the worker.
@@ -47,6 +50,8 @@ const WAITING_INTERVAL_MS: u64 = 250;
 /// Milliseconds between two passes while a restore is unconfirmed. Datanodes are still arriving, and
 /// the operator needs to know which keys are lost.
 const RESTORE_PAUSE_MS: u64 = 60_000;
+/// Milliseconds between two commands that store the position of a pass.
+const SAVE_INTERVAL_MS: u64 = 10_000;
 
 /// What the worker shares with operators' calls.
 #[derive(Default)]
@@ -66,7 +71,7 @@ struct PassState {
 
 impl PassState {
     fn is_due(&self) -> bool {
-        self.is_requested || clock::steady_ns() / 1_000_000 >= self.due_ms
+        self.is_requested || steady_ms() >= self.due_ms
     }
 }
 
@@ -83,20 +88,50 @@ impl ReconciliationMemory {
         (state.is_running || state.is_due(), state.last.clone())
     }
 
-    /// Returns whether a pass must begin, and marks it as running.
-    fn begin_pass(&self) -> bool {
+    /// Returns the pass that must begin, if any, and marks it as running.
+    fn begin_pass(&self) -> Option<Pass> {
         let mut state = self.state.lock();
         state.is_running = state.is_due();
-        state.is_requested = false;
-        state.is_running
+        // An operator's request is stored at once, so that a new leader follows it.
+        let delay_ms = if std::mem::take(&mut state.is_requested) { 0 } else { SAVE_INTERVAL_MS };
+        state.is_running.then(|| Pass { save_ms: steady_ms() + delay_ms, ..Pass::default() })
     }
 
-    fn end_pass(&self, found: ReconciliationPass, pause_ms: u64) {
+    /// Takes over the last complete pass, after which the next one is due in `pause_ms`.
+    fn set_last(&self, last: Option<ReconciliationPass>, pause_ms: u64, is_running: bool) {
+        // A pass with a date in the future has an unknown age.
+        let age_ms = last.as_ref().map_or(u64::MAX, |last| clock::now_ms().abs_diff(last.ended_ms));
         let mut state = self.state.lock();
-        state.due_ms = clock::steady_ns() / 1_000_000 + pause_ms;
-        state.is_running = false;
-        state.last = Some(found);
+        state.due_ms = steady_ms().saturating_add(pause_ms.saturating_sub(age_ms));
+        (state.is_running, state.last) = (is_running, last);
     }
+}
+
+fn steady_ms() -> u64 {
+    clock::steady_ns() / 1_000_000
+}
+
+/// Asks for a pass if a datanode has nothing of an open container in which OM has blocks. SCM takes
+/// such a replica for one that was not written to yet. Returns whether all datanodes have registered.
+async fn check_open(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
+    let (after, state) = (ContainerId(0), Some(ContainerState::Open));
+    let request = ListContainers { after, max: PAGE_MAX, state, datanode: None, health: None };
+    let open = memory.call(request).await?;
+
+    let view = om.applied_view()?;
+    for details in &open {
+        let [from, to] = [0, u64::MAX].map(|local| {
+            BlockId { container: details.container, local: LocalId(local) }.to_row_key()
+        });
+        let is_absent = |it: &ReplicaInfo| it.liveness == LivenessInfo::Live && !it.is_reported;
+        if details.replicas.iter().any(is_absent)
+            && view.seek(BLOCK, &from, Some(&to)).is_ok_and(|row| row.is_some())
+        {
+            memory.reconciliation.request_pass();
+            return Ok(true);
+        }
+    }
+    Ok(open.iter().flat_map(|it| &it.replicas).all(|it| it.liveness != LivenessInfo::Unknown))
 }
 
 /// A pass under way.
@@ -108,18 +143,44 @@ struct Pass {
     first: LocalId,
     /// The last container of the present page. It is the highest id on the last page.
     listed_until: ContainerId,
+    /// The last container that is finished.
+    finished: ContainerId,
     found: ReconciliationPass,
+    /// When the position is stored next, in steady milliseconds.
+    save_ms: u64,
 }
 
 /// Judges the waiting candidates and sends one list in each turn.
 pub(super) struct Reconciliation {
     memory: Arc<LeaderMemory>,
     pass: Option<Pass>,
+    /// Whether the stored progress was read.
+    is_loaded: bool,
+    /// Whether the replicas of the open containers were looked at in this term.
+    has_checked_open: bool,
 }
 
 impl Reconciliation {
     pub(super) fn new(memory: Arc<LeaderMemory>) -> Self {
-        Self { memory, pass: None }
+        Self { memory, pass: None, is_loaded: false, has_checked_open: false }
+    }
+
+    /// Continues where the last leader was. With a damaged row, a new pass begins.
+    fn load(&mut self, om: &Om) -> Result<(), Failure> {
+        let stored = om.applied_view()?.row(META, META_RECONCILIATION);
+        let stored = stored.inspect_err(|error| drop(om.fault(error))).unwrap_or_default();
+        let ReconciliationRow { running, last } = stored.unwrap_or_default();
+
+        self.memory.reconciliation.set_last(last, pause_ms(om)?, running.is_some());
+        self.pass = running.map(|(finished, found)| Pass {
+            listed_until: finished,
+            finished,
+            found,
+            save_ms: steady_ms() + SAVE_INTERVAL_MS,
+            ..Pass::default()
+        });
+        self.is_loaded = true;
+        Ok(())
     }
 }
 
@@ -133,11 +194,25 @@ impl Worker for Reconciliation {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        let memory = &*self.memory;
-        if self.pass.is_none() && !memory.reconciliation.begin_pass() {
-            return Ok(Progress::done(0));
+        if !self.is_loaded {
+            self.load(om)?;
         }
-        let pass = self.pass.get_or_insert_default();
+        let memory = &*self.memory;
+        if self.pass.is_none() && !self.has_checked_open {
+            // While SCM does not answer, the next turn asks again.
+            self.has_checked_open = check_open(om, memory).await.unwrap_or(false);
+        }
+        if self.pass.is_none() {
+            self.pass = memory.reconciliation.begin_pass();
+        }
+        let Some(pass) = &mut self.pass else { return Ok(Progress::done(0)) };
+
+        if steady_ms() >= pass.save_ms {
+            let running = Some((pass.finished, pass.found.clone()));
+            save(om, ReconciliationRow { running, last: memory.reconciliation.progress().1 })
+                .await?;
+            pass.save_ms = steady_ms() + SAVE_INTERVAL_MS;
+        }
 
         // The keys come with the first comparison of leases, which notices an OM that began anew.
         memory.wait_token_keys().await?;
@@ -158,13 +233,10 @@ impl Worker for Reconciliation {
             return Ok(Progress { has_more: judged > 0, ..Progress::done(judged) });
         }
 
-        let is_restored =
-            hold::is_restore_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };
+        save(om, ReconciliationRow { running: None, last: Some(found.clone()) }).await?;
         tracing::info!(?found, "a pass of reconciliation ended");
-        let pause_ms =
-            if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms };
-        memory.reconciliation.end_pass(found, pause_ms);
+        memory.reconciliation.set_last(Some(found), pause_ms(om)?, false);
         self.pass = None;
 
         // Another pass may have been requested meanwhile.
@@ -173,6 +245,24 @@ impl Worker for Reconciliation {
 
     fn wake_signal(&self) -> Option<&Notify> {
         Some(&self.memory.reconciliation.wakeup)
+    }
+}
+
+/// Returns the milliseconds between two passes.
+fn pause_ms(om: &Om) -> Result<u64, Failure> {
+    let is_restored =
+        hold::is_restore_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
+    Ok(if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms })
+}
+
+/// Stores the progress, if the feature level and the disk allow it. Otherwise work is repeated.
+async fn save(om: &Om, progress: ReconciliationRow) -> Result<(), Failure> {
+    if om.group().status().level < FeatureLevel::FIRST_RELEASE {
+        return Ok(());
+    }
+    match propose(om, NoteReconciliation { progress }).await {
+        Err(failure) if failure.status != Status::DiskFull => Err(failure),
+        _ => Ok(()),
     }
 }
 
@@ -245,14 +335,12 @@ async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Res
     let request =
         ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
     let of_scm = memory.call(request).await?;
-    let of_om = containers_after(&om.applied_view()?, after).map_err(|error| om.fault(&error))?;
+    let of_om = om.scan(move |view, deadline| containers_after(view, after, deadline)).await?;
+    let (of_om, om_end) = of_om.map_err(|error| om.fault(&error))?;
 
     // The page ends where the first of the two lists that is cut off does.
-    let end = |last: Option<ContainerId>, count: usize| {
-        last.filter(|_| count >= PAGE_MAX as usize).unwrap_or(ContainerId(u64::MAX))
-    };
-    let scm_end = end(of_scm.last().map(|details| details.container), of_scm.len());
-    let until = scm_end.min(end(of_om.last().copied(), of_om.len()));
+    let scm_end = of_scm.last().filter(|_| of_scm.len() >= PAGE_MAX as usize);
+    let until = scm_end.map_or(om_end, |details| details.container.min(om_end));
 
     let in_use = of_scm.iter().filter(|details| {
         !matches!(details.state, ContainerState::Deleting | ContainerState::Deleted)
@@ -263,11 +351,21 @@ async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Res
     Ok(())
 }
 
-/// Returns the next containers that have rows in `block`, at most [`PAGE_MAX`].
-fn containers_after(rows: &impl Rows, after: ContainerId) -> Result<Vec<ContainerId>, StoreError> {
+/// Returns the next containers that have rows in `block`, at most [`PAGE_MAX`], and the id up to
+/// which that list is complete.
+fn containers_after(
+    rows: &impl Rows,
+    after: ContainerId,
+    deadline: StepDeadline,
+) -> Result<(Vec<ContainerId>, ContainerId), StoreError> {
     let mut found = Vec::new();
     let mut next = after.0.checked_add(1);
-    while let Some(from) = next.take().filter(|_| found.len() < PAGE_MAX as usize) {
+    while let Some(from) = next.take() {
+        if let Some(&last) = found.last()
+            && (found.len() >= PAGE_MAX as usize || deadline.has_passed())
+        {
+            return Ok((found, last));
+        }
         rows.scan_readable(BLOCK, &from.to_be_bytes(), None, &mut |row_key, _| {
             let container = row_key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
             found.extend(container.map(ContainerId));
@@ -275,7 +373,7 @@ fn containers_after(rows: &impl Rows, after: ContainerId) -> Result<Vec<Containe
             Ok(ControlFlow::Break(()))
         })?;
     }
-    Ok(found)
+    Ok((found, ContainerId(u64::MAX)))
 }
 
 /// Sends the next list of a container. Returns how many blocks it names, or `None` if SCM is busy.
@@ -285,9 +383,11 @@ async fn send_list(
     pass: &mut Pass,
     container: ContainerId,
 ) -> Result<Option<u64>, Failure> {
-    let (view, first) = (om.applied_view()?, pass.first);
-    let read = task::spawn_blocking(move || list_live_within(&view, container, first, u64::MAX));
-    let listed = read.await.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
+    let first = pass.first;
+    let listed = om.scan(move |view, deadline| {
+        list_live_within(view, container, first, |_| deadline.has_passed())
+    });
+    let listed = listed.await?;
 
     let (count, last) = match listed {
         Ok(list) => {
@@ -310,6 +410,7 @@ async fn send_list(
     pass.first = LocalId(last.0.wrapping_add(1));
     if last.0 == u64::MAX {
         pass.containers.remove(&container);
+        pass.finished = container;
         pass.found.containers += 1;
     }
     Ok(Some(count))

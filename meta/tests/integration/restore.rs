@@ -59,7 +59,7 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
     fixture.set_secret("old").await;
 
     let mut backup = Vec::new();
-    let mut pieces = fixture.om.backup();
+    let mut pieces = fixture.om.backup(platform::scan::ScanSpeed::Full);
     while let Some(piece) = pieces.next().await {
         backup.extend_from_slice(&piece.unwrap());
     }

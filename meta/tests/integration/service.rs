@@ -657,6 +657,7 @@ async fn locations_are_remembered_until_a_reader_asks_anew() {
             index: 0,
         }],
         coded: None,
+        is_settled: true,
     };
     let read = async |fixture: &OmFixture| {
         fixture.call(OmFixture::lookup(&bucket, "k")).await.unwrap().layout.unwrap().locations

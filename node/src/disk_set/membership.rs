@@ -412,6 +412,7 @@ mod tests {
     ) -> Option<Step> {
         let here: BTreeMap<_, _> = here.iter().copied().collect();
         let member = |raft_id: &u64| MemberInfo {
+            snapshot_failure: None,
             member: Member {
                 raft_id: *raft_id,
                 incarnation: Uuid::nil(),

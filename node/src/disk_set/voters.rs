@@ -23,6 +23,7 @@ use futures_util::future::join_all;
 use parking_lot::RwLock;
 use peers::HttpPeers;
 use platform::bulkhead::Bulkhead;
+use platform::scan::ScanSpeed;
 use platform::{task, watch};
 use wire::group::Member;
 use wire::om::{OmReply, OmRequest};
@@ -241,11 +242,11 @@ impl Voters {
     }
 
     /// Returns the bytes of a backup, from the leader if it is here.
-    pub(crate) fn backup(&self) -> Option<SnapshotStream> {
+    pub(crate) fn backup(&self, speed: ScanSpeed) -> Option<SnapshotStream> {
         let (replica, service) = self.choose(true)?;
         Some(replica.isolate(match service {
-            Service::Om(om) => om.backup(),
-            Service::Scm(scm) => scm.backup(),
+            Service::Om(om) => om.backup(speed),
+            Service::Scm(scm) => scm.backup(speed),
         }))
     }
 

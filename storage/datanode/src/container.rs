@@ -42,7 +42,7 @@ use crate::error::BlockError;
 use crate::extent::{
     ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES, TRAILER_BYTES, extent_bytes,
 };
-use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
+use crate::index::{ContainerRow, Extent, IndexBatch, IndexError, RowHeader};
 use crate::layout::ContainerLayout;
 use crate::metrics;
 use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
@@ -78,6 +78,10 @@ pub(crate) struct ContainerInner {
     pub(crate) allocated_end: u64,
     /// Whether the seal is durable.
     pub(crate) is_sealed: bool,
+    /// Whether only the row is known, because the file was not opened since the start.
+    pub(crate) is_unchecked: bool,
+    /// Whether the sealed file may hold more than the rows say, so that the next start must read it.
+    pub(crate) needs_recovery: bool,
     /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is under
     /// way.
     pub(crate) is_closing: bool,
@@ -249,14 +253,14 @@ impl Container {
         header: ContainerHeader,
         layout: &'static dyn ContainerLayout,
         disk: Arc<Disk>,
-        file: Arc<dyn BlockFile>,
+        file: Option<Arc<dyn BlockFile>>,
         state: ContainerInner,
     ) -> Self {
         Self {
             header,
             layout,
             disk,
-            file: Mutex::new(Some(file)),
+            file: Mutex::new(file),
             growth: Mutex::new(()),
             state: Mutex::new(state),
             is_cut_short: platform::watch::Sender::default(),
@@ -271,8 +275,13 @@ impl Container {
         BlockId { container: self.id(), local }
     }
 
-    /// Returns the file, reopening it if the cache had closed it.
+    /// Returns the file, and opens it if it is closed.
     pub(crate) fn file(self: &Arc<Self>) -> Result<Arc<dyn BlockFile>, BlockError> {
+        let open = self.file.try_lock().and_then(|slot| slot.clone());
+        open.map_or_else(|| platform::task::block_in_place(|| self.open_file()), Ok)
+    }
+
+    fn open_file(self: &Arc<Self>) -> Result<Arc<dyn BlockFile>, BlockError> {
         let mut slot = self.file.lock();
         if let Some(file) = &*slot {
             return Ok(file.clone());
@@ -290,10 +299,37 @@ impl Container {
             return Err(BlockError::NoContainer(self.id()));
         }
         let file = opened.map_err(|error| self.disk.io_failed("open a container", error))?;
+        if self.state.lock().is_unchecked {
+            self.check_file(&*file)?;
+        }
         *slot = Some(file.clone());
         drop(slot);
         self.disk.files.opened(self);
         Ok(file)
+    }
+
+    /// Compares a file that is opened for the first time with its row. They differ only if somebody
+    /// has replaced the file or the index. A damaged header page is left to the scrub.
+    fn check_file(self: &Arc<Self>, file: &dyn BlockFile) -> Result<(), BlockError> {
+        let length =
+            file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
+        let page = file.read_at(0, PAGE_BYTES as usize).unwrap_or_default();
+        let is_another = ContainerHeader::decode(&page).is_some_and(|found| found != self.header);
+
+        let mut state = self.state.lock();
+        state.is_unchecked = false;
+        if !is_another && length <= state.next_offset {
+            return Ok(());
+        }
+        // A repair must not overwrite extents that the rows do not know.
+        state.next_offset = state.next_offset.max(length.next_multiple_of(PAGE_BYTES));
+        state.needs_recovery = true;
+        drop(state);
+        self.disk.mark_dirty(self);
+        if is_another {
+            self.record_damage("its file is not the one that the index describes");
+        }
+        Ok(())
     }
 
     /// Checks that the file still has its name. An open file stays readable without one, so no read
@@ -482,6 +518,14 @@ impl Container {
         let _growth = self.growth.lock();
         if !self.disk.has_space_for_repair(size)? {
             return Err(BlockError::DiskFull);
+        }
+
+        // After a crash, the start must look at what the repair has appended.
+        if !std::mem::replace(&mut self.state.lock().needs_recovery, true) {
+            self.disk.mark_dirty(self);
+            self.disk
+                .flush_index(true)
+                .inspect_err(|_| self.state.lock().needs_recovery = false)?;
         }
 
         let offset = {
@@ -832,7 +876,7 @@ impl Container {
     pub(crate) fn row(
         &self,
         state: &ContainerInner,
-        deletion: Option<&BlockDeletion<'_>>,
+        deletion: Option<&BlockDeletion>,
     ) -> ContainerRow {
         let mut row = ContainerRow {
             generation: self.header.generation,
@@ -852,6 +896,11 @@ impl Container {
             has_unlisted_damage: state.unlisted_damage > 0,
             digest_sum: state.digest_sum,
             shard: self.header.shard,
+            header: RowHeader::of(&self.header),
+            is_settled: state.is_sealed
+                && !state.needs_recovery
+                && state.to_punch.is_empty()
+                && deletion.is_none_or(|it| it.removed.is_empty() && it.suspects.is_empty()),
         };
 
         if let Some(deletion) = deletion {
@@ -873,7 +922,7 @@ impl Container {
     pub(crate) fn collect(
         &self,
         batch: &mut IndexBatch,
-        deletion: Option<&BlockDeletion<'_>>,
+        deletion: Option<&BlockDeletion>,
     ) -> Vec<LocalId> {
         let state = self.state.lock();
         if state.is_dropped {
@@ -890,7 +939,7 @@ impl Container {
 
     /// Updates the state after a commit of what [`Self::collect`] returned. The caller holds the
     /// index writer.
-    pub(crate) fn collected(&self, locals: &[LocalId], deletion: Option<&BlockDeletion<'_>>) {
+    pub(crate) fn collected(&self, locals: &[LocalId], deletion: Option<&BlockDeletion>) {
         let mut state = self.state.lock();
         for local in locals {
             state.recent.remove(local);

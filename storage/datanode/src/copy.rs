@@ -806,10 +806,11 @@ impl CopyFile {
         // copy's by then.
         let _writer = disk.index_writer.lock();
         mark(true);
-        disk.io.rename(&copy_name(id), &file_name(id)).map_err(|error| {
-            mark(false);
-            disk.io_failed("name a copy", error)
-        })
+        let renamed = disk.unsettle(id).and_then(|()| {
+            let renamed = disk.io.rename(&copy_name(id), &file_name(id));
+            renamed.map_err(|error| disk.io_failed("name a copy", error))
+        });
+        renamed.inspect_err(|_| mark(false))
     }
 
     /// Gives the file its final name, enters its blocks into the index and adds it to the replicas
@@ -859,7 +860,7 @@ impl CopyFile {
             self.header,
             self.layout,
             disk.clone(),
-            self.file.clone(),
+            Some(self.file.clone()),
             state,
         ));
 
@@ -890,7 +891,7 @@ fn add_to_index(
     let (id, disk) = (container.id(), &container.disk);
     let commit = |batch, is_durable| {
         let _writer = disk.index_writer.lock();
-        disk.flush_index_with(batch, is_durable, None)
+        disk.flush_index_with(batch, is_durable, &[])
     };
 
     commit(IndexBatch { purge: vec![id], ..IndexBatch::default() }, false)?;

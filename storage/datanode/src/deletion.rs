@@ -6,10 +6,13 @@
 //! the last reader has finished, the extent is punched and the hole synced. (4) The intent is
 //! removed. Space is never reused, so punching again after a crash is harmless.
 //!
+//! All orders that are waiting share that commit, and each file is synced once.
+//!
 //! Invariants:
 //! * An extent is punched only if its header or trailer names the block, or if it begins with zeros.
 //! * Repeating a deletion transaction changes nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -26,92 +29,101 @@ use crate::metrics;
 use crate::stored_block::ExtentReader;
 
 /// A deletion that is being committed to the index.
-pub(crate) struct BlockDeletion<'a> {
-    pub(crate) container: &'a Arc<Container>,
+pub(crate) struct BlockDeletion {
+    pub(crate) container: Arc<Container>,
+    /// The last transaction that it carries out.
     pub(crate) transaction: u64,
+    /// The ids of all its transactions.
+    blocks: BTreeSet<LocalId>,
     /// Live blocks to remove.
     pub(crate) removed: Vec<(LocalId, Extent)>,
     /// Suspect extents with these ids. They can go as well, since OM has freed the ids.
     pub(crate) suspects: Vec<(LocalId, Extent)>,
 }
 
-/// Deletes `blocks` durably; their space is freed once their readers have finished. Transactions
-/// must come in order, because the recorded number means that all earlier ones are done too. Those
-/// up to `purged` were done here even if the index that recorded them is lost: SCM forgets a
-/// transaction only after every replica has reported it.
-pub(crate) fn delete_blocks(
-    container: &Arc<Container>,
-    transaction: u64,
-    blocks: &[LocalId],
-    purged: u64,
-) -> Result<(), BlockError> {
-    let disk = &container.disk;
-    disk.check(container.id())?;
-    {
-        let _writer = disk.index_writer.lock();
-        disk.check_index_space()?;
+/// SCM's order to carry out one deletion transaction.
+pub(crate) struct DeletionOrder {
+    pub(crate) container: Arc<Container>,
+    pub(crate) transaction: u64,
+    pub(crate) blocks: Vec<LocalId>,
+    /// The transactions up to this one were done here, even if the index that recorded them is
+    /// lost. SCM forgets a transaction only after every replica has reported it.
+    pub(crate) purged: u64,
+}
 
-        // The ids are barred before the look-up. Then a write that is settled later is refused, and
-        // one settled earlier is found. OM has freed the ids forever, so they stay barred even if
-        // the rest fails.
-        let (recent, suspects) = {
-            let mut state = container.state.lock();
-            // The rows of the index may describe a file that has replaced this one.
-            if state.is_dropped {
-                return Err(BlockError::NoContainer(container.id()));
-            }
-            if state.deletion_done >= transaction {
-                return Ok(());
-            }
-            if state.deletion_done.max(purged) != transaction - 1 {
-                return Err(BlockError::Refused(
-                    container.id(),
-                    "an earlier deletion is not done here",
-                ));
-            }
-            if state.bars_deleted() {
-                state.deleted.extend(blocks);
-            }
-            let recent: Vec<Option<Extent>> =
-                blocks.iter().map(|local| state.recent.get(local).copied()).collect();
-            let suspects = state.suspects.iter().filter(|(local, _)| blocks.contains(local));
-            (recent, suspects.copied().collect::<Vec<_>>())
-        };
-
-        let mut removed = Vec::new();
-        for (local, recent) in blocks.iter().zip(recent) {
-            let indexed = disk.index.block(container.id(), *local);
-            // A damaged row does not tell what to punch. The block is deleted, but its space is not
-            // freed.
-            let extent = recent.or(indexed.unwrap_or(None));
-            removed.extend(extent.map(|extent| (*local, extent)));
-        }
-
-        let to_punch = removed.iter().chain(&suspects);
-        let mut batch = IndexBatch {
-            remove_blocks: blocks.iter().map(|local| (container.id(), *local)).collect(),
-            put_intents: to_punch
-                .map(|(local, extent)| (container.id(), *local, *extent))
-                .collect(),
-            remove_suspects: suspects
-                .iter()
-                .map(|(_, extent)| (container.id(), extent.offset))
-                .collect(),
-            ..IndexBatch::default()
-        };
-        if container.state.lock().bars_deleted() {
-            batch.put_deleted = batch.remove_blocks.clone();
-        }
-
-        let deletion = BlockDeletion { container, transaction, removed, suspects };
-        metrics::blocks_deleted(deletion.removed.len() as u64);
-        disk.flush_index_with(batch, true, Some(&deletion))?;
-        wire::failpoint::hit("datanode_delete_intent");
+/// Deletes blocks durably; their space is freed once their readers have finished. Orders that are
+/// not carried out come again.
+pub(crate) fn delete_blocks(disk: &Disk, orders: Vec<DeletionOrder>) -> Result<(), BlockError> {
+    let mut by_container = BTreeMap::<_, Vec<_>>::new();
+    for order in orders {
+        by_container.entry(order.container.id()).or_default().push(order);
     }
 
-    container.forget_unreadable(|local| blocks.contains(&local));
-    disk.changed(container.id());
-    punch_deleted(container)
+    let (mut batch, mut deletions) = (IndexBatch::default(), Vec::new());
+    let writer = disk.index_writer.lock();
+    disk.check_index_space()?;
+    for (id, orders) in by_container {
+        disk.check(id)?;
+        deletions.extend(prepare(orders, &mut batch));
+    }
+    if deletions.is_empty() {
+        return Ok(());
+    }
+    disk.flush_index_with(batch, true, &deletions)?;
+    wire::failpoint::hit("datanode_delete_intent");
+    drop(writer);
+
+    for deletion in &deletions {
+        metrics::blocks_deleted(deletion.removed.len() as u64);
+        deletion.container.forget_unreadable(|local| deletion.blocks.contains(&local));
+        disk.changed(deletion.container.id());
+    }
+    deletions.iter().try_for_each(|deletion| punch_deleted(&deletion.container))
+}
+
+/// Adds the orders for one container to a batch. Transactions are taken only in order, because the
+/// recorded number means that all earlier ones are done too. The caller holds the index writer.
+fn prepare(mut orders: Vec<DeletionOrder>, batch: &mut IndexBatch) -> Option<BlockDeletion> {
+    orders.sort_by_key(|order| order.transaction);
+    let container = orders.first()?.container.clone();
+    let (id, mut state) = (container.id(), container.state.lock());
+    let (mut transaction, mut blocks) = (state.deletion_done, BTreeSet::new());
+    for order in orders.iter().filter(|order| Arc::ptr_eq(&order.container, &container)) {
+        if order.transaction == transaction.max(order.purged) + 1 {
+            transaction = order.transaction;
+            blocks.extend(&order.blocks);
+        } else if order.transaction > transaction {
+            tracing::warn!(container = %id, "a deletion waits, because an earlier one is not done");
+        }
+    }
+    // The rows of the index may describe a file that has replaced this one.
+    if state.is_dropped || transaction == state.deletion_done {
+        return None;
+    }
+
+    // The ids are barred before the look-up. Then a write that is settled later is refused, and one
+    // settled earlier is found. OM has freed the ids forever, so they stay barred even if the rest
+    // fails.
+    let rows = blocks.iter().map(|local| (id, *local));
+    if state.bars_deleted() {
+        state.deleted.extend(&blocks);
+        batch.put_deleted.extend(rows.clone());
+    }
+    batch.remove_blocks.extend(rows);
+    let recent: Vec<_> = blocks.iter().map(|local| state.recent.get(local).copied()).collect();
+    let mut suspects = state.suspects.clone();
+    suspects.retain(|(local, _)| blocks.contains(local));
+    drop(state);
+
+    // A damaged row does not tell what to punch. The block is deleted, but its space is not freed.
+    let find = |(local, recent): (&LocalId, Option<Extent>)| {
+        Some((*local, recent.or_else(|| container.disk.index.block(id, *local).ok()?)?))
+    };
+    let removed: Vec<_> = blocks.iter().zip(recent).filter_map(find).collect();
+    let to_punch = removed.iter().chain(&suspects);
+    batch.put_intents.extend(to_punch.map(|(local, extent)| (id, *local, *extent)));
+    batch.remove_suspects.extend(suspects.iter().map(|(_, extent)| (id, extent.offset)));
+    Some(BlockDeletion { container, transaction, blocks, removed, suspects })
 }
 
 /// Punches the extents of deleted blocks that have no readers left.
@@ -148,13 +160,15 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     disk.sync("sync a punched container", container.id(), || file.sync_all())?;
     wire::failpoint::hit("datanode_delete_punched");
 
-    container.state.lock().to_punch.retain(|entry| !due.contains(entry));
+    let offsets: BTreeSet<u64> = due.iter().map(|(_, extent)| extent.offset).collect();
+    container.state.lock().to_punch.retain(|(_, extent)| !offsets.contains(&extent.offset));
+    disk.mark_dirty(container);
     let batch = IndexBatch {
         remove_intents: due.iter().map(|(_, extent)| (container.id(), extent.offset)).collect(),
         ..IndexBatch::default()
     };
     // This need not be durable: an intent that reappears after a crash is processed again.
-    disk.flush_index_with(batch, false, None)
+    disk.flush_index_with(batch, false, &[])
 }
 
 /// Checks that an extent belongs to the deleted block, so that a wrong index cannot destroy another
@@ -253,7 +267,7 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     // reappear do no harm.
     let _writer = disk.index_writer.lock();
     let batch = IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
-    if let Err(error) = disk.flush_index_with(batch, false, None) {
+    if let Err(error) = disk.flush_index_with(batch, false, &[]) {
         tracing::warn!(
             container = %container.id(),
             %error,

@@ -38,7 +38,7 @@ use crate::error::BlockError;
 use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
-use crate::index::{Index, IndexBatch};
+use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
 use crate::turns::{Stretch, TurnQueue};
@@ -452,17 +452,17 @@ impl Disk {
     /// bytes are synced.
     pub(crate) fn flush_index(&self, is_durable: bool) -> Result<(), BlockError> {
         let _writer = self.index_writer.lock();
-        self.flush_index_with(IndexBatch::default(), is_durable, None)
+        self.flush_index_with(IndexBatch::default(), is_durable, &[])
     }
 
     /// Commits `batch` together with all waiting changes. The caller holds the index writer. A
-    /// `deletion` changes its container's numbers in memory after the commit; if the commit fails,
+    /// deletion changes its container's numbers in memory after the commit; if the commit fails,
     /// the containers' state is unchanged.
     pub(crate) fn flush_index_with(
         &self,
         mut batch: IndexBatch,
         is_durable: bool,
-        deletion: Option<&BlockDeletion<'_>>,
+        deletions: &[BlockDeletion],
     ) -> Result<(), BlockError> {
         if self.is_failed() {
             return Err(BlockError::Index("the disk is out of service".to_owned()));
@@ -473,12 +473,13 @@ impl Disk {
 
         batch.put_disk_rows.extend(self.scrub.take_unsaved_repairs());
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
-        if let Some(deletion) = deletion {
+        let deletions: BTreeMap<_, _> =
+            deletions.iter().map(|it| (it.container.id(), it)).collect();
+        for deletion in deletions.values() {
             dirty.insert(deletion.container.id(), deletion.container.clone());
         }
         self.recent_count.store(0, Ordering::Relaxed);
-        let deletion_of =
-            |id: ContainerId| deletion.filter(|deletion| deletion.container.id() == id);
+        let deletion_of = |id: ContainerId| deletions.get(&id).copied();
         let collected: Vec<_> = dirty
             .iter()
             .map(|(id, container)| container.collect(&mut batch, deletion_of(*id)))
@@ -502,6 +503,18 @@ impl Disk {
             self.unsaved_since_ns.store(unsaved, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Makes the next start read the file of a container, whatever its row says. The caller holds
+    /// the index writer.
+    pub(crate) fn unsettle(&self, container: ContainerId) -> Result<(), BlockError> {
+        let row = match self.index.container(container) {
+            Ok(Some(row)) => ContainerRow { is_settled: false, ..row },
+            Ok(None) | Err(IndexError::Corrupt(_)) => return Ok(()),
+            Err(error) => return Err(BlockError::Index(error.to_string())),
+        };
+        let batch = IndexBatch { put_containers: vec![(container, row)], ..IndexBatch::default() };
+        self.flush_index_with(batch, true, &[])
     }
 
     fn is_checkpoint_due(&self) -> bool {
@@ -574,7 +587,7 @@ impl Disk {
             drop_container: Some((container, generation, now_ms)),
             ..IndexBatch::default()
         };
-        self.flush_index_with(batch, true, None)
+        self.flush_index_with(batch, true, &[])
     }
 }
 

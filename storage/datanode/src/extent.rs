@@ -42,7 +42,7 @@ const CODED: u8 = 2;
 
 /// Random bytes of a container that never leave the node. They make headers and trailers
 /// unforgeable.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Salt(pub [u8; 16]);
 
 impl Salt {

@@ -9,7 +9,7 @@
 //! to be dropped, the answer is *dropped*. If it was certainly never created, an empty one is
 //! created. Otherwise the answer is *lost*.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use wire::status::Failure;
 
 use crate::container::{Container, FIRST_GENERATION, RemovedFile};
 use crate::copy::{self, CopyAdmission, CopyOrder, CopySource};
-use crate::deletion;
+use crate::deletion::{self, DeletionOrder};
 use crate::disk::ChangedContainers;
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
@@ -39,19 +39,20 @@ const INTERVAL_MS_RANGE: std::ops::RangeInclusive<u64> = 10..=60_000;
 /// Milliseconds between two full reports: an hour.
 const FULL_REPORT_MS: u64 = 60 * 60 * 1000;
 
-/// Maximum number of waiting commands. SCM repeats those that do not fit.
-const COMMANDS_MAX: usize = 1024;
+/// Maximum number of answers of SCM whose commands wait. SCM repeats those that do not fit.
+const BATCHES_MAX: usize = 64;
 
 /// Creates the queue between the receipt of a command and its execution. They are separate because
 /// dropping a replica may take longer than SCM waits for a heartbeat.
-pub(crate) fn commands() -> (mpsc::Sender<DatanodeCommand>, mpsc::Receiver<DatanodeCommand>) {
-    mpsc::channel(COMMANDS_MAX)
+pub(crate) fn commands()
+-> (mpsc::Sender<Vec<DatanodeCommand>>, mpsc::Receiver<Vec<DatanodeCommand>>) {
+    mpsc::channel(BATCHES_MAX)
 }
 
 /// Registers, then sends heartbeats.
 pub(crate) struct Heartbeats {
     scm: Arc<dyn ScmService>,
-    commands: mpsc::Sender<DatanodeCommand>,
+    commands: mpsc::Sender<Vec<DatanodeCommand>>,
     changes: Arc<ChangedContainers>,
     interval_ms: u64,
     is_registered: bool,
@@ -63,7 +64,7 @@ impl Heartbeats {
     pub(crate) fn new(
         node: &DatanodeInner,
         scm: Arc<dyn ScmService>,
-        commands: mpsc::Sender<DatanodeCommand>,
+        commands: mpsc::Sender<Vec<DatanodeCommand>>,
     ) -> Self {
         Self {
             scm,
@@ -135,7 +136,7 @@ impl ReportHistory {
 async fn register(
     node: &Arc<DatanodeInner>,
     scm: &dyn ScmService,
-    commands: &mpsc::Sender<DatanodeCommand>,
+    commands: &mpsc::Sender<Vec<DatanodeCommand>>,
     interval_ms: &mut u64,
     history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
@@ -175,7 +176,7 @@ async fn register(
 async fn send_heartbeat(
     node: &Arc<DatanodeInner>,
     scm: &dyn ScmService,
-    commands: &mpsc::Sender<DatanodeCommand>,
+    commands: &mpsc::Sender<Vec<DatanodeCommand>>,
     history: &mut ReportHistory,
 ) -> Result<bool, Failure> {
     let now_ns = wire::clock::steady_ns();
@@ -233,12 +234,13 @@ impl DatanodeInner {
 
 fn enqueue_commands(
     node: &DatanodeInner,
-    queue: &mpsc::Sender<DatanodeCommand>,
-    commands: Vec<DatanodeCommand>,
+    queue: &mpsc::Sender<Vec<DatanodeCommand>>,
+    mut commands: Vec<DatanodeCommand>,
 ) {
-    for command in commands.into_iter().filter(|command| node.accepts_term(command)) {
-        // If the queue is full, SCM repeats the command.
-        let _ = queue.try_send(command);
+    commands.retain(|command| node.accepts_term(command));
+    if !commands.is_empty() {
+        // If the queue is full, SCM repeats them.
+        let _ = queue.try_send(commands);
     }
 }
 
@@ -247,9 +249,10 @@ pub(crate) async fn command_loop(
     node: Arc<DatanodeInner>,
     scm: Arc<dyn ScmService>,
     datanodes: Arc<Datanodes>,
-    mut queue: mpsc::Receiver<DatanodeCommand>,
+    mut queue: mpsc::Receiver<Vec<DatanodeCommand>>,
 ) {
-    while let Some(command) = queue.recv().await {
+    let mut waiting = VecDeque::new();
+    while let Some(command) = next_command(&node, &mut queue, &mut waiting).await {
         // The term is checked again, since the command has waited.
         if !node.accepts_term(&command) {
             continue;
@@ -320,6 +323,58 @@ pub(crate) async fn command_loop(
     }
 }
 
+/// Returns the next command that is no deletion. Deletions that have arrived together are carried out
+/// together, after the other commands that came with them.
+async fn next_command(
+    node: &Arc<DatanodeInner>,
+    queue: &mut mpsc::Receiver<Vec<DatanodeCommand>>,
+    waiting: &mut VecDeque<DatanodeCommand>,
+) -> Option<DatanodeCommand> {
+    let is_deletion =
+        |it: &DatanodeCommand| matches!(it.action, DatanodeAction::DeleteBlocks { .. });
+    loop {
+        if let Some(at) = waiting.iter().position(|command| !is_deletion(command)) {
+            return waiting.remove(at);
+        }
+        if !waiting.is_empty() {
+            let (node, commands) = (node.clone(), std::mem::take(waiting));
+            let done = platform::task::spawn_blocking(move || delete_blocks(&node, commands));
+            if done.await.is_err() {
+                tracing::error!("a deletion panicked");
+            }
+        }
+
+        let mut batches = Vec::new();
+        if queue.recv_many(&mut batches, BATCHES_MAX).await == 0 {
+            return None;
+        }
+        waiting.extend(batches.into_iter().flatten());
+    }
+}
+
+/// Carries out or refuses orders to delete blocks.
+fn delete_blocks(node: &DatanodeInner, commands: VecDeque<DatanodeCommand>) {
+    let named: BTreeSet<ContainerId> = commands.iter().map(|command| command.container).collect();
+    let mut orders = Vec::new();
+    for command in commands.into_iter().filter(|command| node.accepts_term(command)) {
+        match (replica_for_command(node, &command), command.action) {
+            (Ok(Some(container)), DatanodeAction::DeleteBlocks { transaction, blocks, purged }) => {
+                orders.push(DeletionOrder { container, transaction, blocks, purged });
+            }
+            (Err(error), _) => {
+                tracing::warn!(container = %command.container, %error, "a deletion was refused");
+            }
+            _ => {}
+        }
+    }
+
+    if let Err(error) = deletion::delete_blocks(&node.disk, orders) {
+        tracing::warn!(%error, "deletions were not done: they will come again");
+    }
+    node.changes.add_all(&named);
+    node.changes.urgent.notify_one();
+}
+
 fn copy_order(command: &DatanodeCommand) -> Option<CopyOrder> {
     let (source, token, bytes_per_second) = match &command.action {
         DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } => {
@@ -353,13 +408,8 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
     let done = match &command.action {
         DatanodeAction::Close => replica_for_command(node, &command)
             .and_then(|found| found.map_or(Ok(()), |found| deletion::close(&found))),
-        DatanodeAction::DeleteBlocks { transaction, blocks, purged } => {
-            replica_for_command(node, &command).and_then(|found| {
-                found.map_or(Ok(()), |found| {
-                    deletion::delete_blocks(&found, *transaction, blocks, *purged)
-                })
-            })
-        }
+        // See `delete_blocks`.
+        DatanodeAction::DeleteBlocks { .. } => Ok(()),
         DatanodeAction::DeleteReplica => drop_replica(node, id, generation),
         DatanodeAction::CheckBlocks(check) => match node.container(id) {
             Ok(found) if found.header.generation == generation => {

@@ -10,10 +10,10 @@
 //! redb does not distinguish disk errors from damage, so the file underneath records whether the
 //! disk failed.
 //!
-//! A damaged index is rebuilt from the container files, which hold everything it knows about
-//! blocks. Each start reads the whole index to find damage. If a damaged page is found later, the
-//! process ends, and its next start rebuilds the index. Taking the disk out of service instead
-//! would lead people to replace it, although all of its blocks are there.
+//! Pages are checked as they are read, and by the scrub. If one is damaged, the process starts again.
+//! That start keeps the intact rows (`salvage`), and finds the other blocks in the container files.
+//! Taking the disk out of service instead would lead people to replace it, although all of its
+//! blocks are there.
 //!
 //! Rows of blocks, extents and containers carry a CRC over key and value. A block row has fixed
 //! fields: offset, extent size, length, digest, CRC. A container row is MessagePack, so that later
@@ -24,16 +24,18 @@
 //! * Every extent below a container's `checkpoint_end` is in the index or the remains of a failed
 //!   write.
 
+mod salvage;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend,
-    TableDefinition, WriteTransaction,
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
+    StorageBackend, TableDefinition, WriteTransaction,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,11 +43,18 @@ use wire::block::Replication;
 use wire::chunk::BlockDigest;
 use wire::clock::UnixMs;
 use wire::erasure::Shard;
-use wire::ids::{ContainerId, Generation, LocalId};
+use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::message_pack;
 
-use platform::disk::BlockFile;
-use platform::pages::{DamagedPage, PageChecks};
+use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
+use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
+
+use crate::extent::{ContainerHeader, Salt};
+
+pub(crate) use salvage::is_salvageable;
+
+/// Name of the file that asks the next start to salvage the index.
+pub(crate) const SALVAGE_NOTE_NAME: &str = "index.salvage";
 
 const BLOCK: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("block");
 const CONTAINER: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("container");
@@ -132,8 +141,49 @@ pub(crate) struct ContainerRow {
     #[serde(default)]
     pub(crate) digest_sum: u64,
     /// Which shard the replica is, if its container is coded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(crate) shard: Option<Shard>,
+    /// The rest of the file's header page. None in the rows of 0.3.0, and if that page was lost.
+    #[serde(default)]
+    pub(crate) header: Option<RowHeader>,
+    /// Whether the file is sealed and exactly what the rows say, and nothing waits to be punched. A
+    /// start does not open such a file. This is durably false before the file changes otherwise.
+    #[serde(default)]
+    pub(crate) is_settled: bool,
+}
+
+/// The fields of a [`ContainerHeader`] that a row has no other use for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RowHeader {
+    layout: u32,
+    is_copy: bool,
+    cluster: ClusterId,
+    salt: Salt,
+}
+
+impl RowHeader {
+    /// Returns None for a stand-in of a lost header.
+    pub(crate) fn of(header: &ContainerHeader) -> Option<Self> {
+        let ContainerHeader { layout, is_copy, cluster, salt, .. } = *header;
+        (salt != Salt::UNKNOWN).then_some(Self { layout, is_copy, cluster, salt })
+    }
+}
+
+impl ContainerRow {
+    /// Returns the header of the container's file, if the row has it.
+    pub(crate) fn header(&self, container: ContainerId) -> Option<ContainerHeader> {
+        let Self { generation, replication, shard, .. } = *self;
+        self.header.map(|RowHeader { layout, is_copy, cluster, salt }| ContainerHeader {
+            layout,
+            container,
+            generation,
+            replication,
+            shard,
+            is_copy,
+            cluster,
+            salt,
+        })
+    }
 }
 
 /// An error of the index. The text is for logs.
@@ -155,6 +205,13 @@ pub(crate) enum IndexError {
     Corrupt(&'static str),
 }
 
+impl IndexError {
+    /// Describes a failure of the disk.
+    pub(crate) fn of_disk(error: &io::Error) -> Self {
+        Self::Io { reason: error.to_string(), is_full: crate::error::is_full(error) }
+    }
+}
+
 fn fail<E: Into<redb::Error>>(error: E) -> IndexError {
     IndexError::Redb(error.into().to_string())
 }
@@ -168,7 +225,60 @@ pub(crate) struct Index {
     /// costs more than finding a row.
     blocks: Mutex<Option<Arc<BlockTable>>>,
     database: Database,
+    file: Arc<dyn BlockFile>,
     io_error: Arc<FirstIoError>,
+    health: Arc<IndexHealth>,
+}
+
+/// What happens about damage to the index of a disk.
+#[derive(Debug)]
+pub(crate) struct IndexHealth {
+    disk: Arc<dyn DiskIo>,
+    /// Whether a page was found damaged or unreadable.
+    is_damaged: AtomicBool,
+    /// Set when the start is through. It says whether that start has salvaged the index.
+    was_salvaged: OnceLock<bool>,
+}
+
+impl IndexHealth {
+    pub(crate) fn new(disk: &Arc<dyn DiskIo>) -> Arc<Self> {
+        Arc::new(Self {
+            disk: disk.clone(),
+            is_damaged: false.into(),
+            was_salvaged: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Acquire)
+    }
+
+    /// Notes that the start is through. From now on damage ends the process.
+    pub(crate) fn begin_use(&self, was_salvaged: bool) {
+        let _ = self.was_salvaged.set(was_salvaged);
+    }
+
+    /// Asks the next start to salvage the index. Returns whether that is durable.
+    fn note(&self) -> bool {
+        let created = self.disk.open(SALVAGE_NOTE_NAME, OpenMode::Either);
+        created.and_then(|_| self.disk.sync_names()).is_ok()
+    }
+
+    /// Ends the process if the index is in use. It starts again by itself, unless that has just
+    /// failed to help.
+    pub(crate) fn found_damage(&self, damage: &dyn std::fmt::Display) {
+        self.is_damaged.store(true, Ordering::Release);
+        let Some(was_salvaged) = self.was_salvaged.get() else { return };
+        let why = format!("a block index is damaged: {damage}");
+        tracing::error!(
+            disk = %self.disk.name(),
+            "{why}. No wrong answer was given, and no block is lost. The next start mends the index"
+        );
+        if self.note() && !was_salvaged {
+            platform::abort::restart(&why);
+        }
+        platform::abort::abort(&why)
+    }
 }
 
 /// The first error of the index's file: its message, and whether the disk was full.
@@ -220,30 +330,23 @@ pub(crate) struct IndexBatch {
 impl Index {
     /// Opens the index in `file`, creating it if needed. [`IndexError::Redb`] means that the file
     /// is damaged.
-    pub(crate) fn open(file: Arc<dyn BlockFile>, cache_bytes: usize) -> Result<Self, IndexError> {
+    pub(crate) fn open(
+        file: Arc<dyn BlockFile>,
+        cache_bytes: usize,
+        health: &Arc<IndexHealth>,
+    ) -> Result<Self, IndexError> {
         let io_error = Arc::new(FirstIoError::default());
-        let in_use = Arc::new(AtomicBool::new(false));
-        let backend = IndexBackend {
-            file,
-            checks: PageChecks::default(),
-            io_error: io_error.clone(),
-            in_use: in_use.clone(),
-        };
-
-        let checked = backend.check_all();
-        let opened =
-            checked.and_then(|()| Self::open_backend(backend, cache_bytes, io_error.clone()));
-        in_use.store(opened.is_ok(), Ordering::Release);
-        opened.map_err(|error| prefer_io_error(&io_error, error))
+        let (checks, health) = (PageChecks::default(), health.clone());
+        let backend = IndexBackend { file, checks, io_error: io_error.clone(), health };
+        Self::open_backend(backend, cache_bytes).map_err(|error| prefer_io_error(&io_error, error))
     }
 
-    fn open_backend(
-        backend: IndexBackend,
-        cache_bytes: usize,
-        io_error: Arc<FirstIoError>,
-    ) -> Result<Self, IndexError> {
+    fn open_backend(backend: IndexBackend, cache_bytes: usize) -> Result<Self, IndexError> {
+        let (file, io_error) = (backend.file.clone(), backend.io_error.clone());
+        let health = backend.health.clone();
         let builder = Database::builder().set_cache_size(cache_bytes).create_with_backend(backend);
-        let index = Self { blocks: Mutex::default(), database: builder.map_err(fail)?, io_error };
+        let database = builder.map_err(fail)?;
+        let index = Self { blocks: Mutex::default(), database, file, io_error, health };
 
         let txn = index.begin(true)?;
         txn.open_table(BLOCK).map_err(fail)?;
@@ -255,6 +358,20 @@ impl Index {
         txn.open_table(DISK).map_err(fail)?;
         txn.commit().map_err(fail)?;
         Ok(index)
+    }
+
+    pub(crate) fn health(&self) -> &IndexHealth {
+        &self.health
+    }
+
+    /// Returns the last commit, to be read from the medium, and the transaction that keeps its
+    /// pages from being reused. That commit must be durable, and the caller holds the index writer.
+    pub(crate) fn pin(&self) -> Result<(Commit, ReadTransaction), IndexError> {
+        let commit = Commit::newest(&self.file, ReadFrom::Medium);
+        Ok((
+            commit.map_err(|it| IndexError::of_disk(&it))?,
+            self.database.begin_read().map_err(fail)?,
+        ))
     }
 
     fn begin(&self, is_durable: bool) -> Result<WriteTransaction, IndexError> {
@@ -611,19 +728,10 @@ struct IndexBackend {
     file: Arc<dyn BlockFile>,
     checks: PageChecks,
     io_error: Arc<FirstIoError>,
-    /// Whether the index was opened successfully. Damage found after that ends the process.
-    in_use: Arc<AtomicBool>,
+    health: Arc<IndexHealth>,
 }
 
 impl IndexBackend {
-    /// Reads the whole file, if there is one, to find damaged pages.
-    fn check_all(&self) -> Result<(), IndexError> {
-        let checked = self.len().and_then(|length| {
-            if length == 0 { Ok(()) } else { PageChecks::default().read_all(&*self.file) }
-        });
-        self.record_error(checked).map_err(|error| IndexError::Redb(error.to_string()))
-    }
-
     fn record_error<T>(&self, done: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &done
             && DamagedPage::behind(error).is_none()
@@ -643,16 +751,13 @@ impl StorageBackend for IndexBackend {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let read = self.record_error(self.checks.read(&*self.file, offset, out)).map(|_| ());
-        if let Err(error) = &read
-            && let Some(damage) = DamagedPage::behind(error)
-            && self.in_use.load(Ordering::Acquire)
-        {
-            tracing::error!(
-                "a block index is damaged: {damage}. No wrong answer was given, and no block is \
-                 lost. The process ends; its next start makes the index again from the \
-                 containers"
-            );
-            platform::abort::abort(&format!("a block index is damaged: {damage}"));
+        match read.as_ref().map_err(|error| (DamagedPage::behind(error), error)) {
+            Err((Some(damage), _)) => self.health.found_damage(&damage),
+            // The disk leaves service. If only a sector is bad, its next start can do without it.
+            Err((None, error)) if !is_process_error(error) && offset != 0 => {
+                self.health.note();
+            }
+            _ => {}
         }
         read
     }

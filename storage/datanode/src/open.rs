@@ -1,17 +1,20 @@
 //! Opens the disk of a datanode: formats an empty one, refuses that of another cluster, and recovers
 //! after a crash.
 //!
+//! A start opens no file whose row says that it is settled, and reads no row of its blocks.
+//!
 //! After an orderly shutdown the index is complete and open containers stay open. After any other
 //! end, containers that are not sealed are scanned beyond the last checkpoint (`recovery`). The
 //! blocks found are indexed durably, and the containers are sealed, since a container that a crash
-//! interrupted takes no further blocks. A damaged index is rebuilt from the files.
+//! interrupted takes no further blocks. A damaged index keeps its intact rows, and the others are
+//! rebuilt from the files.
 //!
 //! An unreadable sector makes one container unhealthy. The disk stays in service.
 //!
 //! Open deletion intents are resumed afterwards, by the datanode's housekeeping.
 //!
-//! Invariant: an index is rebuilt only if its bytes can be read and are wrong, because only the
-//! index knows tombstones and deletions.
+//! Invariant: rows other than those of blocks and containers are given up only if their bytes can be read and are
+//! wrong, because only the index knows tombstones and deletions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -30,14 +33,18 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
 use crate::identity::{self, Identity};
-use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
+use crate::index::{ContainerRow, Index, IndexBatch, IndexError, IndexHealth, SALVAGE_NOTE_NAME};
 use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::metrics;
 use crate::recovery::{ContainerScan, scan};
 use crate::rewrite_recovery;
-use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
+use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::pages::{Commit, DamagedPage, ReadFrom};
+use platform::read_ahead::ReadAhead;
 
-/// The name that an index gets if it could not be opened because of damage.
+/// The name of an index that is being filled from a damaged one.
+const INDEX_NEW_NAME: &str = "index.new";
+/// The name that an index gets if nothing of it could be salvaged.
 const INDEX_DAMAGED_NAME: &str = "index.damaged";
 /// How long a tombstone is kept: one day. Block tokens expire after half an hour.
 const TOMBSTONE_LIFE_MS: u64 = 24 * 60 * 60 * 1000;
@@ -77,25 +84,68 @@ pub(crate) fn open_disk(
     now_ms: u64,
 ) -> Result<OpenedDisk, OpenError> {
     let identity = identify(config, &*io)?;
+    let names = io.list().map_err(|source| OpenError::Io { disk: io.name(), source })?;
+    let has = |wanted: &str| names.iter().any(|name| name == wanted);
+    let was_clean = has(CLEAN_NAME);
+
+    let has_note = has(SALVAGE_NOTE_NAME);
+    if has_note {
+        salvage_index(&io, config.index_cache_bytes, true)?;
+    }
+    let mut is_salvaged = false;
+    let (opened, to_seal) = loop {
+        let health = IndexHealth::new(&io);
+        match recover_disk(config, &io, changes, &identity, &health, was_clean, now_ms) {
+            Err(_) if health.is_damaged() && !is_salvaged => {
+                salvage_index(&io, config.index_cache_bytes, false)?;
+                is_salvaged = true;
+            }
+            recovered => break recovered?,
+        }
+    };
+    opened.disk.index.health().begin_use(is_salvaged || has_note);
+
+    for container in to_seal {
+        deletion::seal(&container).map_err(|error| match error {
+            BlockError::DiskFull => OpenError::Full { disk: io.name() },
+            error => {
+                let text = format!("container {} cannot be sealed: {error}", container.id());
+                OpenError::Io { disk: io.name(), source: io::Error::other(text) }
+            }
+        })?;
+    }
+    Ok(opened)
+}
+
+/// Opens the index and the containers. Also returns those that must be sealed. It can be repeated
+/// after an error, like a start after a crash.
+fn recover_disk(
+    config: &DatanodeConfig,
+    io: &Arc<dyn DiskIo>,
+    changes: &Arc<ChangedContainers>,
+    identity: &Identity,
+    health: &Arc<IndexHealth>,
+    was_clean: bool,
+    now_ms: u64,
+) -> Result<(OpenedDisk, Vec<Arc<Container>>), OpenError> {
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let mut names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
-    let was_clean = names.contains(CLEAN_NAME);
 
     // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an
     // orderly shutdown.
-    let index = open_index(&*io, config.index_cache_bytes)?;
-    if was_clean {
+    let index = open_index(io, config.index_cache_bytes, health)?;
+    if names.contains(CLEAN_NAME) {
         // Removed before anything is written: from here on, only another orderly shutdown sets the
         // mark again.
         io.remove(CLEAN_NAME).and_then(|()| io.sync_names()).map_err(failed)?;
     }
 
-    let index_failed = |error: IndexError| index_failure(&*io, error);
-    rewrite_recovery::recover(&*io, &index, &mut names, index_failed)?;
+    let index_failed = |error: IndexError| index_failure(&**io, error);
+    rewrite_recovery::recover(&**io, &index, &mut names, index_failed)?;
     let space = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
     let files = Arc::new(FileCache::new(config.open_files_max));
-    let disk = Disk::new(io.clone(), index, files, changes.clone(), config, space, &identity);
+    let disk = Disk::new(io.clone(), index, files, changes.clone(), config, space, identity);
     if let Err(error) = disk.check_index_space() {
         tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without room for its index");
     }
@@ -121,6 +171,8 @@ pub(crate) fn open_disk(
 
     // Recover each container file.
     let mut to_seal = Vec::new();
+    let mut rows: BTreeMap<_, _> =
+        disk.index.containers().map_err(index_failed)?.into_iter().collect();
     for name in &names {
         if name.ends_with(".new") || name.ends_with(COPY_SUFFIX) {
             // A `.new` file holds nothing that was acknowledged, and an unfinished copy nothing
@@ -129,7 +181,18 @@ pub(crate) fn open_disk(
             continue;
         }
         let Some(container) = container_of(name) else { continue };
-        match recover_container(&disk, container, was_clean, &opened.tombstones, &mut batch)? {
+        // A damaged row is treated like a missing one, since the file holds the same facts.
+        let row = rows.remove(&container).flatten();
+        let is_dropped =
+            |row: &ContainerRow| opened.tombstones.get(&container) >= Some(&row.generation);
+        if let Some(row) = row.as_ref().filter(|row| !is_dropped(row))
+            && let Some(settled) = settled_container(&disk, container, row).map_err(index_failed)?
+        {
+            opened.containers.insert(container, Arc::new(settled));
+            continue;
+        }
+
+        match recover_container(&disk, container, row, was_clean, &opened.tombstones, &mut batch)? {
             RecoveredContainer::Gone => {}
             RecoveredContainer::Unreadable => {
                 let report = lost_report(container, None, &disk.io.name());
@@ -147,11 +210,9 @@ pub(crate) fn open_disk(
     }
 
     // A row without a file is a lost replica.
-    for (container, row) in disk.index.containers().map_err(index_failed)? {
-        if !names.contains(&file_name(container)) {
-            tracing::error!(%container, "the file of a container is gone");
-            opened.lost.insert(container, lost_report(container, row.as_ref(), &disk.io.name()));
-        }
+    for (container, row) in rows {
+        tracing::error!(%container, "the file of a container is gone");
+        opened.lost.insert(container, lost_report(container, row.as_ref(), &disk.io.name()));
     }
 
     let is_empty = opened.containers.is_empty();
@@ -159,17 +220,7 @@ pub(crate) fn open_disk(
 
     // Durable before the seals are written, because a seal states that the index knows the file.
     disk.index.commit(&batch, true).map_err(index_failed)?;
-    for container in to_seal {
-        deletion::seal(&container).map_err(|error| match error {
-            BlockError::DiskFull => OpenError::Full { disk: disk.io.name() },
-            error => failed(io::Error::other(format!(
-                "container {} cannot be sealed: {error}",
-                container.id()
-            ))),
-        })?;
-    }
-
-    Ok(opened)
+    Ok((opened, to_seal))
 }
 
 fn index_failure(io: &dyn DiskIo, error: IndexError) -> OpenError {
@@ -179,41 +230,115 @@ fn index_failure(io: &dyn DiskIo, error: IndexError) -> OpenError {
     }
 }
 
-/// Opens the index. A damaged one is set aside and rebuilt from the container files. One that could
-/// not be read or had no room is not rebuilt, because it is intact, and only it knows tombstones
-/// and deletions.
-fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
-    let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
-    let open = || {
-        let file = io.open(INDEX_NAME, OpenMode::Either).map_err(failed)?;
-        io.sync_names().map_err(failed)?;
-        platform::read_ahead::start(&file);
-        Ok(Index::open(file, cache_bytes))
-    };
-
-    let mut opened = open()?;
-    if matches!(opened, Err(IndexError::Io { is_full: true, .. }))
-        && io.remove(BALLAST_NAME).is_ok()
-    {
-        tracing::warn!(disk = %io.name(), "disk is full: its ballast was given to the index");
-        opened = open()?;
+fn remove_salvage_note(io: &dyn DiskIo) -> io::Result<()> {
+    match io.remove(SALVAGE_NOTE_NAME) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
+}
 
-    match opened {
-        Ok(index) => Ok(index),
-        Err(error @ IndexError::Io { .. }) => Err(index_failure(io, error)),
-        Err(error) => {
-            tracing::error!(
-                disk = %io.name(),
-                %error,
-                "block index is damaged: it is made again from the containers"
-            );
-            io.rename(INDEX_NAME, INDEX_DAMAGED_NAME).map_err(failed)?;
-            let file = io.open(INDEX_NAME, OpenMode::Fresh).map_err(failed)?;
-            io.sync_names().map_err(failed)?;
-            Index::open(file, cache_bytes).map_err(|error| index_failure(io, error))
+/// Opens the index, and tells `health` if it is damaged.
+fn open_index(
+    io: &Arc<dyn DiskIo>,
+    cache_bytes: usize,
+    health: &Arc<IndexHealth>,
+) -> Result<Index, OpenError> {
+    let opened = with_ballast(&**io, || {
+        let file = io.open(INDEX_NAME, OpenMode::Either);
+        let file = file.and_then(|file| io.sync_names().map(|()| file));
+        let file = file.map_err(|error| IndexError::of_disk(&error))?;
+        ReadAhead::start(&file);
+        Index::open(file, cache_bytes, health)
+    });
+    if let Err(IndexError::Redb(damage)) = &opened {
+        health.found_damage(damage);
+    }
+    opened.map_err(|error| index_failure(&**io, error))
+}
+
+/// Runs `write`, and again without the ballast if the disk is full.
+fn with_ballast<T>(
+    io: &dyn DiskIo,
+    write: impl Fn() -> Result<T, IndexError>,
+) -> Result<T, IndexError> {
+    match write() {
+        Err(IndexError::Io { is_full: true, .. }) if io.remove(BALLAST_NAME).is_ok() => {
+            tracing::warn!(disk = %io.name(), "disk is full: its ballast was given to the index");
+            write()
         }
+        outcome => outcome,
     }
+}
+
+/// Replaces the index by one with its intact rows. If even its list of tables is damaged, it is set
+/// aside. After a crash at any step the old index is salvaged again, or the new one is complete.
+/// An index that `is_suspected` by a note stays if all its pages are right.
+fn salvage_index(
+    io: &Arc<dyn DiskIo>,
+    cache_bytes: usize,
+    is_suspected: bool,
+) -> Result<(), OpenError> {
+    let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
+    let old = io.open(INDEX_NAME, OpenMode::Either).map_err(failed)?;
+    old.sync_all().map_err(failed)?;
+
+    // A read error may have passed, and the disk may have no room for a second index.
+    if is_suspected && Commit::newest(&old, ReadFrom::Medium).and_then(|it| it.check()).is_ok() {
+        return remove_salvage_note(&**io).map_err(failed);
+    }
+
+    let copied = with_ballast(&**io, || {
+        let walk = Commit::newest(&old, ReadFrom::Medium).and_then(|commit| commit.walk(|_| true));
+        let walk = match walk {
+            Err(error) if DamagedPage::behind(&error).is_some() => return Ok(None),
+            walk => walk.map_err(|error| IndexError::of_disk(&error))?,
+        };
+        let new =
+            io.open(INDEX_NEW_NAME, OpenMode::Fresh).map_err(|it| IndexError::of_disk(&it))?;
+        let left_out =
+            Index::open(new.clone(), cache_bytes, &IndexHealth::new(io))?.salvage(walk)?;
+        new.sync_all().map_err(|error| IndexError::of_disk(&error))?;
+        Ok(Some(left_out))
+    });
+
+    let disk = io.name();
+    let renamed = match copied {
+        Ok(Some(containers)) => {
+            tracing::error!(%disk, containers, "block index was damaged: its intact rows are kept");
+            io.rename(INDEX_NEW_NAME, INDEX_NAME)
+        }
+        Ok(None) => {
+            tracing::error!(%disk, "block index is damaged: it is made again from the containers");
+            io.rename(INDEX_NAME, INDEX_DAMAGED_NAME)
+        }
+        Err(error) => {
+            // If this fails, the next start removes the file.
+            let _ = io.remove(INDEX_NEW_NAME);
+            return Err(index_failure(&**io, error));
+        }
+    };
+    renamed.and_then(|()| io.sync_names()).map_err(failed)?;
+    remove_salvage_note(&**io).map_err(failed)
+}
+
+/// Returns the replica of a row without opening its file, if the row is settled.
+fn settled_container(
+    disk: &Arc<Disk>,
+    id: ContainerId,
+    row: &ContainerRow,
+) -> Result<Option<Container>, IndexError> {
+    let header = row.header(id).filter(|_| row.is_settled);
+    let Some((header, rules)) = header.and_then(|it| Some((it, layout(it.layout)?))) else {
+        return Ok(None);
+    };
+    let state = ContainerInner {
+        allocated_end: row.next_offset,
+        is_sealed: true,
+        is_unchecked: true,
+        suspects: disk.index.suspects_of(id)?,
+        ..state_of(Some(row), None, rules.first_extent())
+    };
+    Ok(Some(Container::new(header, rules, disk.clone(), None, state)))
 }
 
 /// Returns the report about a replica that was here and cannot be read.
@@ -250,6 +375,7 @@ enum RecoveredContainer {
 fn recover_container(
     disk: &Arc<Disk>,
     id: ContainerId,
+    row: Option<ContainerRow>,
     was_clean: bool,
     tombstones: &BTreeMap<ContainerId, Generation>,
     batch: &mut IndexBatch,
@@ -275,14 +401,13 @@ fn recover_container(
         read => read.map_err(failed),
     };
     let (page, seal_page) = (read_page(0)?, read_page(PAGE_BYTES)?);
-    let row = match disk.index.container(id) {
-        Ok(row) => row,
-        // A damaged row is treated like a missing one, since the file holds the same facts.
-        Err(IndexError::Corrupt(_)) => None,
-        Err(error) => return Err(index_failed(error)),
-    };
 
-    let decoded = ContainerHeader::decode(&page).filter(|header| header.container == id);
+    // The row has the header too, and the scrub restores the page from it. A sealed file must show by
+    // its seal that it is the row's.
+    let of_row = row.as_ref().and_then(|row| {
+        row.header(id).filter(|it| !row.is_sealed || decode_seal(&seal_page, it).is_some())
+    });
+    let decoded = ContainerHeader::decode(&page).filter(|header| header.container == id).or(of_row);
     let is_header_right = decoded.is_some();
     let Some(header) = decoded.or_else(|| row.as_ref().map(|row| header_of_row(id, row))) else {
         tracing::error!(
@@ -371,7 +496,7 @@ fn recover_container(
     let is_to_seal = !state.is_sealed && (!was_clean || is_unreadable || had_seal);
     state.is_closing = is_to_seal;
 
-    let container = Container::new(header, rules, disk.clone(), file as Arc<dyn BlockFile>, state);
+    let container = Container::new(header, rules, disk.clone(), Some(file), state);
     let row = container.row(&container.state.lock(), None);
     batch.put_containers.push((id, row));
     Ok(RecoveredContainer::Here(Box::new(container), is_to_seal))
@@ -520,7 +645,7 @@ pub(crate) fn create_container(
         allocated_end,
         ..ContainerInner::default()
     };
-    let container = Arc::new(Container::new(header, rules, disk.clone(), file, state));
+    let container = Arc::new(Container::new(header, rules, disk.clone(), Some(file), state));
     disk.files.opened(&container);
     disk.mark_dirty(&container);
     disk.prepare_soon(&container);

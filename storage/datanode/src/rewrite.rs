@@ -216,7 +216,7 @@ impl Rewrite {
         // A row that is left of an earlier rewrite would make a start take this file for complete.
         {
             let _writer = disk.index_writer.lock();
-            disk.flush_index_with(no_rewrite(), true, None)?;
+            disk.flush_index_with(no_rewrite(), true, &[])?;
         }
 
         let failed = |error| disk.io_failed("rewrite a container", error);
@@ -387,7 +387,8 @@ impl Rewrite {
             new_state
         };
 
-        let new = Container::new(old.header, old.layout, disk.clone(), self.file.clone(), state);
+        let new =
+            Container::new(old.header, old.layout, disk.clone(), Some(self.file.clone()), state);
         let batch = IndexBatch {
             purge: vec![id],
             put_blocks: kept.iter().map(|block| (id, block.local, block.to)).collect(),
@@ -396,7 +397,7 @@ impl Rewrite {
             put_disk_rows: vec![DiskRow::Rewrite.with(&Some((id, self.end)))],
             ..IndexBatch::default()
         };
-        if let Err(error) = disk.flush_index_with(batch, true, None) {
+        if let Err(error) = disk.flush_index_with(batch, true, &[]) {
             // Either nothing was committed, or the disk has failed and its next start decides.
             if !disk.is_failed() {
                 let mut state = old.state.lock();
@@ -415,7 +416,7 @@ impl Rewrite {
         }
         wire::failpoint::hit("datanode_rewrite_named");
         // If this fails, the next start or the next rewrite clears the row.
-        let _ = disk.flush_index_with(no_rewrite(), true, None);
+        let _ = disk.flush_index_with(no_rewrite(), true, &[]);
 
         let new = Arc::new(new);
         node.containers.write().insert(id, new.clone());

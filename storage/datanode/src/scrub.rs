@@ -2,7 +2,7 @@
 //! replicas can still repair it.
 //!
 //! A *pass* visits the replicas of a disk in the order of their ids, and their extents in file
-//! order. It begins half a period after the last one began, or when an operator has asked for it. A
+//! order. At its end it walks the index. It begins half a period after the last one began, or when an operator has asked for it. A
 //! request waits for the pass under way, so that frequent requests cannot keep the end of a disk
 //! from being read.
 //!
@@ -28,6 +28,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use platform::disk::is_process_error;
+use platform::pages::{DamagedPage, Finding};
+use platform::scan::{ScanShare, ScanSpeed};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock;
@@ -39,9 +41,9 @@ use wire::status::{Failure, Status};
 use crate::container::{Container, RemovedFile};
 use crate::disk::Disk;
 use crate::error::BlockError;
-use crate::extent::{PAGE_BYTES, Salt, decode_seal, encode_seal};
+use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, decode_seal, encode_seal};
 use crate::extent_check::{ExtentCheck, READ_BYTES_MAX};
-use crate::index::{DiskRow, Extent, IndexBatch, IndexError};
+use crate::index::{DiskRow, Extent, IndexBatch, IndexError, is_salvageable};
 use crate::layout::ContainerLayout;
 use crate::metrics;
 use crate::node::DatanodeInner;
@@ -100,6 +102,21 @@ impl Worker for Scrub {
             };
         }
 
+        // The walk keeps pages of the index from being reused, so no pause may interrupt it.
+        if self.state.lock().is_index_due && !node.disk.is_failed() {
+            self.rest = Duration::from_nanos(REST_NS_MAX);
+            match check_index(&node.disk).await {
+                // Reading a bad sector again and again would take the disk out of service.
+                Err(error) if error.status != Status::NotReady && !node.disk.is_failed() => {
+                    outcome = Err(error);
+                }
+                checked => checked?,
+            }
+            let (scrub, node) = (self.state.clone(), node.clone());
+            let ended = task::spawn_blocking(move || scrub.lock().end_pass(&node)).await;
+            ended.map_err(|_| Failure::new(Status::Internal, "a scrub panicked"))??;
+        }
+
         let mut scrub = self.state.lock();
         let pass = scrub.record.running.filter(|_| !scrub.disk.is_failed());
         let backlog = pass.map_or(0, |pass| pass.total_bytes.saturating_sub(pass.checked_bytes));
@@ -149,6 +166,8 @@ struct DiskScrub {
     saved_at_ns: u64,
     replica: Option<ReplicaScrub>,
     throttle: ScrubThrottle,
+    /// Whether only the index is left of the running pass.
+    is_index_due: bool,
 }
 
 /// The listed extents of a replica that remain to be checked.
@@ -172,6 +191,7 @@ impl DiskScrub {
             saved_at_ns: clock::steady_ns(),
             replica: None,
             throttle: ScrubThrottle::default(),
+            is_index_due: false,
         }
     }
 
@@ -220,7 +240,7 @@ impl DiskScrub {
         let mut done = 0;
         for _ in 0..TURN_STEPS_MAX {
             let begun_ns = clock::steady_ns();
-            if self.record.running.is_none() || begun_ns >= turn_end_ns || self.wait_ns() > 0 {
+            if self.is_index_due || begun_ns >= turn_end_ns || self.wait_ns() > 0 {
                 break;
             }
 
@@ -283,7 +303,7 @@ impl DiskScrub {
 
         let put_disk_rows = vec![DiskRow::Scrub.with(&self.record)];
         let batch = IndexBatch { put_disk_rows, ..IndexBatch::default() };
-        match self.disk.flush_index_with(batch, true, None) {
+        match self.disk.flush_index_with(batch, true, &[]) {
             // A full disk is scrubbed all the same. After a restart it continues further back.
             Ok(()) | Err(BlockError::DiskFull) => {}
             Err(error) => return Err(error),
@@ -293,7 +313,7 @@ impl DiskScrub {
         Ok(())
     }
 
-    /// Lists more extents, makes one read, or ends the pass. Returns the number of bytes read.
+    /// Lists more extents, or makes one read. Returns the number of bytes read.
     fn step(&mut self, node: &DatanodeInner) -> Result<u64, BlockError> {
         let Some(mut replica) = self.replica.take() else { return self.list_next(node) };
         let id = self.record.position.0;
@@ -319,7 +339,7 @@ impl DiskScrub {
         Ok(bytes)
     }
 
-    /// Lists the extents at the position, or ends the pass if no replica is left.
+    /// Lists the extents at the position, or turns to the index if no replica is left.
     fn list_next(&mut self, node: &DatanodeInner) -> Result<u64, BlockError> {
         let (id, offset) = self.record.position;
         let next = {
@@ -328,7 +348,7 @@ impl DiskScrub {
             rest.find(|container| !container.state.lock().is_dropped).cloned()
         };
         let Some(container) = next.filter(|next| next.id() <= self.record.last_container) else {
-            self.end_pass();
+            self.is_index_due = true;
             return Ok(0);
         };
 
@@ -348,8 +368,9 @@ impl DiskScrub {
         Ok(if offset == 0 { 2 * PAGE_BYTES } else { 0 })
     }
 
-    fn end_pass(&mut self) {
-        let Some(pass) = self.record.running.take() else { return };
+    fn end_pass(&mut self, node: &DatanodeInner) -> Result<(), BlockError> {
+        self.is_index_due = false;
+        let Some(pass) = self.record.running.take() else { return Ok(()) };
         self.record.completed = Some(pass);
         tracing::info!(
             disk = %self.disk.io.name(),
@@ -357,6 +378,7 @@ impl DiskScrub {
             damaged_blocks = pass.damaged_blocks,
             "disk scrubbed"
         );
+        self.save(node)
     }
 
     /// Makes one read, and checks all extents that it covers. Returns the number of their bytes.
@@ -465,6 +487,54 @@ impl ReplicaScrub {
     }
 }
 
+/// Reads every page of the index from the medium. Damage ends the process, whose next start mends it.
+async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
+    let (share, own) = (ScanShare::default(), disk.clone());
+    let begun = share.step(ScanSpeed::Background, move |_| {
+        let writer = own.index_writer.lock();
+        own.flush_index_with(IndexBatch::default(), true, &[])?;
+        let (commit, view) = own.index.pin().map_err(|error| index_failed(&own, &error))?;
+        drop(writer);
+        let walk = commit.check_internal_tables().and_then(|()| commit.walk(|_| true));
+        walk.map(|walk| (walk, view)).map_err(|error| index_page_failed(&own, "", error))
+    });
+    let mut next = match begun.await? {
+        // No commit can be pinned on a full disk, whose blocks are scrubbed all the same.
+        Err(BlockError::DiskFull) => None,
+        begun => Some(begun?),
+    };
+
+    while let Some((mut walk, view)) = next {
+        let own = disk.clone();
+        let stepped = share.step(ScanSpeed::Background, move |_| {
+            let mut lost = None;
+            let stepped = walk.step(|table, finding| {
+                if let Finding::Lost(error) = finding {
+                    lost = Some((table.to_owned(), error));
+                }
+            });
+            match lost {
+                Some((table, error)) => Err(index_page_failed(&own, &table, error)),
+                None => Ok(stepped.map_err(BlockError::Short)?.map(|_| (walk, view))),
+            }
+        });
+        next = stepped.await??;
+    }
+    Ok(())
+}
+
+/// Handles a page of the index that is damaged or cannot be read.
+fn index_page_failed(disk: &Disk, table: &str, error: std::io::Error) -> BlockError {
+    // If the whole disk has failed, the error says nothing about this page.
+    if DamagedPage::behind(&error).is_none() {
+        disk.probe();
+    }
+    if !disk.is_failed() && is_salvageable(table, &error) {
+        disk.index.health().found_damage(&error);
+    }
+    disk.read_failed("read the index", error)
+}
+
 /// Reads a range of a container file from the medium. Returns None if it has a bad sector.
 fn read(container: &Arc<Container>, range: Range<u64>) -> Result<Option<Vec<u8>>, BlockError> {
     container.disk.check(container.id())?;
@@ -518,13 +588,19 @@ fn index_failed(disk: &Disk, error: &IndexError) -> BlockError {
 /// Checks the header page and the seal of a container file, and restores them from memory.
 fn check_first_pages(container: &Arc<Container>) -> Result<(), BlockError> {
     let header = &container.header;
-    // The page was damaged before the start, so memory has nothing to restore it from.
+    // The page was lost before a row had it, so there is nothing to restore it from.
     if header.salt == Salt::UNKNOWN {
         return Ok(());
     }
 
     let page = header.encode();
-    if read(container, 0..PAGE_BYTES)?.as_ref() != Some(&page) {
+    let found = read(container, 0..PAGE_BYTES)?;
+    // Another valid header may be all that is known of somebody's file.
+    if found.as_deref().and_then(ContainerHeader::decode).is_some_and(|found| found != *header) {
+        container.record_damage("its file is not the one that the index describes");
+        return Ok(());
+    }
+    if found.as_ref() != Some(&page) {
         restore_page(container, 0, &page)?;
     }
 

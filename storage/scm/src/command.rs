@@ -84,6 +84,8 @@ pub(crate) enum Command {
     DiscardStandby(ContainerId),
     /// Begins to decode a shard from the others.
     RebuildShard(RebuildShard),
+    /// [`Self::PassDeletions`] for several containers.
+    PassManyDeletions(Vec<PassDeletions>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

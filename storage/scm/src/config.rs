@@ -60,8 +60,8 @@ pub struct ScmConfig {
     /// How long a closed container keeps its replicas before it is erasure-coded, unless space is
     /// short. 1 h, because much data is deleted soon after it was written.
     pub coding_delay_ms: u64,
-    /// Maximum number of containers visited in one step. 4096 take about 10 ms, and heartbeats wait
-    /// meanwhile.
+    /// Maximum number of containers judged in one step. 512 take about 10 ms, and heartbeats wait
+    /// meanwhile. The audit judges half as many in each heartbeat interval.
     pub scan_batch_size: usize,
     /// Interval between new block token keys. 24 h, so that a stolen key is not useful for long.
     pub token_key_rotation_ms: u64,
@@ -94,7 +94,7 @@ impl ScmConfig {
             copy_silence_ms: 2 * 60 * 1000,
             maintenance_replicas: 2,
             coding_delay_ms: 60 * 60 * 1000,
-            scan_batch_size: 4096,
+            scan_batch_size: 512,
             token_key_rotation_ms: 24 * 60 * 60 * 1000,
             log_segment_bytes: 16 << 20,
             cache_bytes: 16 << 20,

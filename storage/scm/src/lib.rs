@@ -43,6 +43,8 @@ mod topology;
 pub use config::ScmConfig;
 pub use error::ScmError;
 
+#[doc(hidden)]
+pub use schema::TABLES;
 pub use server::Scm;
 pub use server::open::restore;
 pub use server::salvage::StoppedScm;

@@ -17,6 +17,12 @@ pub(crate) fn deletions_logged(blocks: usize) {
     counter!("scm_deletion_blocks_total").increment(blocks as u64);
 }
 
+/// Changes of containers that only the audit noticed. Each shows a bug, and has delayed a repair or
+/// the status.
+pub(crate) fn audit_finding() {
+    counter!("scm_audit_findings_total").increment(1);
+}
+
 /// Heartbeats answered.
 pub(crate) fn heartbeat() {
     counter!("scm_heartbeats_total").increment(1);

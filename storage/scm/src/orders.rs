@@ -6,6 +6,8 @@
 //! rows do no harm. Datanodes still refuse them once they know a later term. An order is repeated
 //! until a report shows its effect.
 //!
+//! A heartbeat looks only at the containers that its datanode is due an order for. They take turns.
+//!
 //! Invariants:
 //! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it does not
 //!   belong to its container: the container is known, the generation was given, and the replica is
@@ -26,26 +28,32 @@ use wire::scm::{
     RepairSource, ReplicaCondition,
 };
 
+use crate::command::Command;
 use crate::containers::ContainerView;
-use crate::deletion::transactions::deletion_orders;
+use crate::deletion::transactions::{DeletionBudget, deletion_orders, lagging_report};
 use crate::nodes::{ClusterView, Fleet, OrderKind, StoredReplicaId};
+use crate::replication::Activity;
+use crate::replication::activity::{OrderClass, OrderVisit};
 use crate::replication::block_repair::due_repair;
-use crate::replication::{Activity, DiskSlots};
-use crate::schema::{
-    ContainerRow, META, ReplicaRow, ReplicaState, active_containers, container,
-    containers_with_deletions, load, meta, replicating_containers,
-};
+use crate::replication::unlisted::keep_unlisted;
+use crate::schema::{ContainerRow, META, ReplicaRow, ReplicaState, container, load, meta};
 use crate::state::{address, location, serving};
 
-/// Maximum number of deletion transactions sent to a datanode per heartbeat.
-const HEARTBEAT_DELETIONS_MAX: usize = 16;
-/// Maximum number of other orders sent to a datanode per heartbeat.
+/// Maximum number of containers that a heartbeat looks at for one class of orders.
+const HEARTBEAT_VISITS_MAX: usize = 128;
+/// Maximum number of orders sent to a datanode per heartbeat, besides deletion transactions.
 const HEARTBEAT_ORDERS_MAX: usize = 64;
+/// Maximum number of replicas that one heartbeat has listed. Each takes a command.
+const HEARTBEAT_UNLISTED_MAX: usize = 32;
 
 /// What one answer to a datanode contains.
 #[derive(Debug, Default)]
 pub(crate) struct DatanodeOrders {
     pub(crate) commands: Vec<DatanodeCommand>,
+    /// Commands for replicas that the rows do not list. The caller proposes them.
+    pub(crate) unlisted: Vec<Command>,
+    /// The containers that were looked at. The caller records them in the `Activity`.
+    pub(crate) visits: Vec<OrderVisit>,
     /// Reported replicas that need no further check.
     cleared: Vec<StoredReplicaId>,
     /// Reports of replicas that are gone, as the rows say too.
@@ -70,91 +78,92 @@ pub(crate) struct OrderWriter<'a, R> {
 impl<R: Rows> OrderWriter<'_, R> {
     /// Returns the orders at this time. The caller records them with [`note_orders`].
     pub(crate) fn write(mut self) -> Result<DatanodeOrders, StoreError> {
-        let Self { cluster, rows, datanode, term, .. } = self;
-        if cluster.fleet.node(datanode).is_none() {
+        if self.cluster.fleet.node(self.datanode).is_none() {
             return Ok(self.orders);
         }
 
-        self.close_orders()?;
-        self.copy_and_drop_orders()?;
-        self.stray_orders()?;
-        self.read_back_orders();
-        self.repair_orders()?;
-
-        let mut budget = HEARTBEAT_DELETIONS_MAX;
-        for id in containers_with_deletions(self.rows)? {
-            if budget == 0 {
-                break;
-            }
-            let deletions = deletion_orders(cluster, rows, datanode, id, term, budget)?;
-            budget -= deletions.len();
-            self.orders.commands.extend(deletions);
+        for class in [OrderClass::Close, OrderClass::Copy, OrderClass::ReadBack] {
+            self.replica_orders(class)?;
         }
+        self.repair_orders()?;
+        self.replica_orders(OrderClass::Drop)?;
+        self.stray_orders()?;
+        self.deletion_orders()?;
         Ok(self.orders)
     }
 
-    fn close_orders(&mut self) -> Result<(), StoreError> {
-        let (fleet, datanode) = (self.cluster.fleet, self.datanode);
-        for id in active_containers(self.rows)? {
-            let Some(row) = container(self.rows, id)? else { continue };
-            let Some(replica) = row.on(datanode) else { continue };
+    /// Returns the row of a container, if the datanode is still due an order of a class in it.
+    fn visit(
+        &mut self,
+        class: OrderClass,
+        id: ContainerId,
+    ) -> Result<Option<(ContainerRow, ReplicaRow)>, StoreError> {
+        let due = container(self.rows, id)?.and_then(|row| {
+            let replica = row.on(self.datanode)?.clone();
+            self.activity
+                .is_due(class, self.cluster.fleet, (id, &row), &replica)
+                .then_some((row, replica))
+        });
+        self.orders.visits.push((class, id, due.is_some()));
+        Ok(due)
+    }
 
-            let report = fleet.report(datanode, id, replica.generation);
-            let needs_it = report.is_none_or(|report| {
-                !report.is_sealed
-                    && matches!(
-                        report.condition,
-                        ReplicaCondition::Whole | ReplicaCondition::CopyVerified
-                    )
-            });
-            if row.state == ContainerState::Closing
-                && needs_it
-                && self.may_order((id, replica.generation), OrderKind::Close)
-            {
-                self.push(
-                    (id, replica.generation),
-                    row.shard_of(id, replica),
-                    DatanodeAction::Close,
-                );
+    /// Adds the orders of one class that concern whole replicas.
+    fn replica_orders(&mut self, class: OrderClass) -> Result<(), StoreError> {
+        let (activity, datanode) = (self.activity, self.datanode);
+        for id in activity.due(datanode, class).take(HEARTBEAT_VISITS_MAX) {
+            if self.orders.commands.len() >= HEARTBEAT_ORDERS_MAX {
+                break;
+            }
+            let Some((row, replica)) = self.visit(class, id)? else { continue };
+
+            let (replica_id, shard) = ((id, replica.generation), row.shard_of(id, &replica));
+            match class {
+                OrderClass::Close if self.may_order(replica_id, OrderKind::Close) => {
+                    self.push(replica_id, shard, DatanodeAction::Close);
+                }
+                OrderClass::Drop if self.may_order(replica_id, OrderKind::Drop) => {
+                    self.push(replica_id, shard, DatanodeAction::DeleteReplica);
+                }
+                OrderClass::Copy if self.may_order(replica_id, OrderKind::Copy) => {
+                    if let Some(action) = self.copy_action(id, &row, &replica)? {
+                        self.push(replica_id, shard, action);
+                    }
+                }
+                OrderClass::ReadBack => {
+                    if let Some((page, ticket, generation)) =
+                        activity.read_backs.page_for(id, datanode)
+                        && self.may_order((id, generation), OrderKind::ReadBack(ticket))
+                    {
+                        let action = DatanodeAction::ReadBack { ticket, blocks: page.clone() };
+                        self.push((id, generation), None, action);
+                    }
+                }
+                _ => {}
             }
         }
         Ok(())
     }
 
-    fn copy_and_drop_orders(&mut self) -> Result<(), StoreError> {
-        let (fleet, datanode, mut slots) = (self.cluster.fleet, self.datanode, None);
-        for (id, row) in replicating_containers(self.rows)? {
-            let Some(replica) = row.on(datanode) else { continue };
+    fn deletion_orders(&mut self) -> Result<(), StoreError> {
+        let Self { cluster, rows, activity, datanode, term, .. } = *self;
+        let Some(node) = cluster.fleet.node(datanode) else { return Ok(()) };
+        let class = OrderClass::DeleteBlocks;
+        let mut budget = DeletionBudget::beside(node.awaited_deletions(cluster.now_ns));
 
-            let (replica_id, shard) = ((id, replica.generation), row.shard_of(id, replica));
-            let report = fleet.report(datanode, id, replica.generation);
-            match replica.state {
-                ReplicaState::Deleting => {
-                    let is_there = fleet.has_up_to(datanode, id, replica.generation);
-                    if is_there && self.may_order(replica_id, OrderKind::Drop) {
-                        self.push(replica_id, shard, DatanodeAction::DeleteReplica);
-                    }
-                }
-                // Repeated even while the copy is under way. The datanode may have forgotten the
-                // order, and its share of the bandwidth changes as other copies begin and end.
-                ReplicaState::Copying => {
-                    let is_over = report.is_some_and(|report| {
-                        !matches!(report.condition, ReplicaCondition::Copying { .. })
-                    });
-                    if is_over || !self.may_order(replica_id, OrderKind::Copy) {
-                        continue;
-                    }
-                    let slots = match &slots {
-                        Some(slots) => slots,
-                        None => {
-                            slots.insert(DiskSlots::load(self.cluster, self.rows, self.activity)?)
-                        }
-                    };
-                    if let Some(action) = self.copy_action(id, &row, replica, slots)? {
-                        self.push(replica_id, shard, action);
-                    }
-                }
-                ReplicaState::Valid | ReplicaState::Invalid => {}
+        for id in activity.due(datanode, class).take(HEARTBEAT_VISITS_MAX) {
+            if budget.is_spent() {
+                break;
+            }
+            // In order and without gaps, because the datanode records only the last one. So nothing
+            // more is sent until what was sent is done, or its answer counts as lost.
+            if node.awaits_deletion(id, cluster.now_ns) {
+                self.orders.visits.push((class, id, true));
+            } else if let Some((row, replica)) = self.visit(class, id)?
+                && let Some(report) = lagging_report(cluster.fleet, id, &row, &replica)
+            {
+                let orders = deletion_orders(rows, &row, (&replica, report), term, &mut budget)?;
+                self.orders.commands.extend(orders);
             }
         }
         Ok(())
@@ -165,12 +174,11 @@ impl<R: Rows> OrderWriter<'_, R> {
         id: ContainerId,
         row: &ContainerRow,
         replica: &ReplicaRow,
-        slots: &DiskSlots<'_>,
     ) -> Result<Option<DatanodeAction>, StoreError> {
         let Some(key) = self.key else { return Ok(None) };
-        let at_source = replica.source.map_or(0, |(source, _)| slots.transfers(source));
+        let at_source = replica.source.map_or(0, |(source, _)| self.activity.transfers(source));
         let bytes_per_second =
-            self.bandwidth_share(at_source.max(slots.transfers(replica.datanode)) as u64);
+            self.bandwidth_share(at_source.max(self.activity.transfers(replica.datanode)) as u64);
         if row.is_coded() {
             return self.build_action(id, row, replica, key, bytes_per_second);
         }
@@ -211,7 +219,7 @@ impl<R: Rows> OrderWriter<'_, R> {
         let older = self.cluster.fleet.stored(shard.datanode, id).filter(|older| {
             older.is_sealed
                 && older.generation < shard.generation
-                && older.shard == row.shard_of(id, shard)
+                && older.shard() == row.shard_of(id, shard)
         });
         replicas.sort_by_key(|replica| Some(replica.key()) != shard.source);
         let replicas = replicas.into_iter().map(|replica| (replica, replica.generation));
@@ -293,28 +301,17 @@ impl<R: Rows> OrderWriter<'_, R> {
         }
     }
 
-    fn read_back_orders(&mut self) {
-        for (page, ticket, generation) in self.activity.read_backs.pages_for(self.datanode) {
-            let replica_id = (page.container, generation);
-            if self.may_order(replica_id, OrderKind::ReadBack(ticket)) {
-                let action = DatanodeAction::ReadBack { ticket, blocks: page.clone() };
-                self.push(replica_id, None, action);
-            }
-        }
-    }
-
     /// Orders the deletion of replicas that do not belong to their container.
     fn stray_orders(&mut self) -> Result<(), StoreError> {
         let (fleet, datanode) = (self.cluster.fleet, self.datanode);
         let Some(node) = fleet.node(datanode) else { return Ok(()) };
-        let last: u64 = load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0);
 
         for replica_id in node.suspects() {
             let (id, generation) = replica_id;
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So
                 // nothing is ordered.
-                if id.0 > last {
+                if id.0 > load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0u64) {
                     self.orders.never_opened.push(replica_id);
                 }
                 self.orders.cleared.push(replica_id);
@@ -365,8 +362,14 @@ impl<R: Rows> OrderWriter<'_, R> {
                 .is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
                 None | Some(ReplicaCondition::Dropped) => self.orders.stale.push(replica_id),
-                // It stays a suspect, so that `keep_unlisted` finds it.
-                Some(_) if !row.is_retired() && is_readable => {}
+                // It stays a suspect until it is listed.
+                Some(_) if !row.is_retired() && is_readable => {
+                    let report =
+                        report.filter(|_| self.orders.unlisted.len() < HEARTBEAT_UNLISTED_MAX);
+                    self.orders
+                        .unlisted
+                        .extend(report.and_then(|it| keep_unlisted(&row, datanode, it)));
+                }
                 Some(_) => {
                     if self.may_order(replica_id, OrderKind::Drop) {
                         self.push(replica_id, None, DatanodeAction::DeleteReplica);

@@ -26,7 +26,7 @@ pub(crate) const CONTAINER: Table = Table::new(1, "container");
 pub(crate) const ACTIVE: Table = Table::new(2, "active");
 /// Datanodes by id.
 pub(crate) const DATANODE: Table = Table::new(3, "datanode");
-/// Pipelines by id.
+/// The pipelines of 0.3.0, by id.
 pub(crate) const PIPELINE: Table = Table::new(4, "pipeline");
 /// Leases not yet returned, by id.
 pub(crate) const LEASE: Table = Table::new(5, "lease");
@@ -41,7 +41,7 @@ pub(crate) const TOKEN_KEY: Table = Table::new(8, "token_key");
 pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
 /// Every table, in order.
-pub(crate) const TABLES: &[Table] = &[
+pub const TABLES: &[Table] = &[
     META,
     CONTAINER,
     ACTIVE,
@@ -220,6 +220,9 @@ pub(crate) struct LeaseRow {
     pub(crate) count: u64,
     /// OM's number of the request it answered.
     pub(crate) request: u64,
+    /// Whom it writes to. Leases of 0.3.0 have this in [`PIPELINE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pipeline: Option<PipelineRow>,
 }
 
 /// A deletion transaction.
@@ -350,15 +353,9 @@ pub(crate) fn active_containers(rows: &impl Rows) -> Result<Vec<ContainerId>, St
     ids_in(rows, ACTIVE)
 }
 
-/// Returns the containers that have a COPYING or DELETING replica, ascending.
-pub(crate) fn replicating_containers(
-    rows: &impl Rows,
-) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
-    let mut found = Vec::new();
-    for id in ids_in(rows, REPLICATING)? {
-        found.extend(container(rows, id)?.map(|row| (id, row)));
-    }
-    Ok(found)
+/// Returns the ids in [`REPLICATING`], ascending.
+pub(crate) fn replicating_containers(rows: &impl Rows) -> Result<Vec<ContainerId>, StoreError> {
+    ids_in(rows, REPLICATING)
 }
 
 /// Calls `visit` for every container after `after`, ascending, until it breaks.
@@ -403,18 +400,6 @@ fn ids_in(rows: &impl Rows, table: Table) -> Result<Vec<ContainerId>, StoreError
         ids.push(ContainerId(parse_number(table, row_key)?));
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(ids)
-}
-
-/// Returns the containers that have deletion transactions, ascending. Takes one seek for each.
-pub(crate) fn containers_with_deletions(rows: &impl Rows) -> Result<Vec<ContainerId>, StoreError> {
-    let mut ids = Vec::new();
-    let mut from = deletion_key(ContainerId(0), 0);
-    while let Some((row_key, _)) = rows.seek(DELETION, &from, None)? {
-        let (id, _) = parse_deletion_key(&row_key)?;
-        ids.push(id);
-        from = deletion_key(ContainerId(id.0 + 1), 0);
-    }
     Ok(ids)
 }
 

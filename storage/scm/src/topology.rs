@@ -104,9 +104,21 @@ impl<'a> Topology<'a> {
         Spread { racks, nodes, disks }
     }
 
-    /// Returns the spread of `holders` together with one more datanode.
-    pub(crate) fn spread_with(self, holders: &[DatanodeId], added: DatanodeId) -> Spread {
-        self.spread(holders.iter().copied().chain([added]))
+    /// Returns a function that gives the spread of `holders` together with one more datanode.
+    pub(crate) fn spread_with(
+        self,
+        holders: &[DatanodeId],
+    ) -> impl Fn(DatanodeId) -> Spread + use<'a> {
+        let before = self.spread(holders.iter().copied());
+        let taken: [Vec<_>; 3] = FailureDomain::ALL
+            .map(|kind| holders.iter().map(|id| self.domain_of(kind, *id)).collect());
+        move |added| {
+            let [disks, nodes, racks] = std::array::from_fn(|at| {
+                let kind = FailureDomain::ALL[at];
+                before.of(kind) + usize::from(!taken[at].contains(&self.domain_of(kind, added)))
+            });
+            Spread { racks, nodes, disks }
+        }
     }
 
     /// Counts the failure domains that contain these datanodes. That many replicas fit on them.

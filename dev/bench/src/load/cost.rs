@@ -54,7 +54,7 @@ impl ResourceUsage {
 }
 
 /// Returns the processor time that a process (an id or `self`) has used so far.
-pub(super) fn cpu_ms(process: &str) -> Result<f64> {
+pub(crate) fn cpu_ms(process: &str) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))
         .context("read a process's processor time")?;
     let ticks = ticks(&stat).context("parse a process's processor time")?;

@@ -45,7 +45,7 @@ pub(crate) async fn watch(run: Rc<Run>) {
     }
 }
 
-/// Asks for the daily reconciliation again and again. SCM keeps no deletions for a shard on a disk
+/// Asks for the weekly reconciliation again and again. SCM keeps no deletions for a shard on a disk
 /// that is out of service, so only that makes up for them if the disk returns.
 pub(crate) async fn reconcile(run: Rc<Run>) {
     while !run.has_failed() {

@@ -58,8 +58,9 @@ impl RpcExchange {
     pub(crate) async fn receive_message<Q: Message>(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
+        bytes_max: usize,
     ) -> Result<(Self, Q), Response> {
-        let (exchange, bytes) = Self::receive(verifier, request, RPC_BYTES_MAX).await?;
+        let (exchange, bytes) = Self::receive(verifier, request, bytes_max).await?;
         match Q::decode(&bytes) {
             Ok(message) => Ok((exchange, message)),
             Err(error) => Err(exchange.malformed(format!("cannot decode the request: {error}"))),

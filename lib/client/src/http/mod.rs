@@ -20,7 +20,8 @@
 //! * `throttle`: limits wrong signatures on the ports of users and operators.
 //!
 //! Invariants:
-//! * No body is buffered beyond its limit: `RPC_BYTES_MAX` for messages, one frame for streams.
+//! * No body is buffered beyond its limit: `RPC_BYTES_MAX` for messages (more for reports to SCM),
+//!   one frame for streams.
 //! * A stream without its end frame is never taken for complete.
 //! * A failure says whether the call may have taken effect. `Retry` means that it has not.
 //!

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use wire::cluster_key::body_digest;
 use wire::gateway::{GatewayReply, GatewayRequest};
 use wire::host::HostPort;
-use wire::limits::RPC_BYTES_MAX;
+use wire::limits::{RPC_BYTES_MAX, SCM_REQUEST_BYTES_MAX};
 use wire::message::{Message, RpcResponse};
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
@@ -129,7 +129,7 @@ fn om_route(path: &str, om: Arc<dyn OmService>, verifier: Arc<Verifier>) -> Rout
         State((om, verifier)): State<(Arc<dyn OmService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match RpcExchange::receive_message(&verifier, request).await {
+        match RpcExchange::receive_message(&verifier, request, RPC_BYTES_MAX).await {
             Ok((exchange, request)) => exchange.respond(om.handle(request).await),
             Err(refusal) => refusal,
         }
@@ -153,7 +153,7 @@ fn scm_route(path: &str, scm: Arc<dyn ScmService>, verifier: Arc<Verifier>) -> R
         State((scm, verifier)): State<(Arc<dyn ScmService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match RpcExchange::receive_message(&verifier, request).await {
+        match RpcExchange::receive_message(&verifier, request, SCM_REQUEST_BYTES_MAX).await {
             Ok((exchange, request)) => {
                 exchange.respond(scm.handle(request).await.map_err(CallError::Failed))
             }
@@ -170,7 +170,7 @@ pub fn gateway_router(gateway: Arc<dyn GatewayService>, verifier: Arc<Verifier>)
         State((gateway, verifier)): State<(Arc<dyn GatewayService>, Arc<Verifier>)>,
         request: Request<Body>,
     ) -> Response {
-        match RpcExchange::receive_message(&verifier, request).await {
+        match RpcExchange::receive_message(&verifier, request, RPC_BYTES_MAX).await {
             Ok((exchange, request)) => exchange.respond(gateway.handle(request).await),
             Err(refusal) => refusal,
         }
@@ -198,9 +198,11 @@ async fn exchange(
     path: &str,
     request: Vec<u8>,
 ) -> Result<Bytes, Failure> {
-    if request.len() > RPC_BYTES_MAX {
+    let is_scm = [SCM_PATH, SCM_RELAY_PATH].contains(&path);
+    let bytes_max = if is_scm { SCM_REQUEST_BYTES_MAX } else { RPC_BYTES_MAX };
+    if request.len() > bytes_max {
         let message =
-            format!("a request of {} bytes is over the limit of {RPC_BYTES_MAX}", request.len());
+            format!("a request of {} bytes is over the limit of {bytes_max}", request.len());
         return Err(Failure::new(Status::Invalid, message));
     }
 

@@ -62,6 +62,8 @@ pub(crate) struct AdmissionControl {
     free_min: u64,
     /// Size of the log's current segment. The limits of the log are shares of it.
     pub(super) segment_bytes: u64,
+    /// Bytes of free space beyond the minimum, at the last check.
+    pub(super) spare_bytes: u64,
     /// What the disk's free space allowed at the last check.
     disk: Admission,
     is_unknown: bool,
@@ -84,6 +86,7 @@ impl AdmissionControl {
             reserve,
             free_min,
             segment_bytes,
+            spare_bytes: u64::MAX,
             disk: Admission::All,
             is_unknown: false,
             own: Admission::All,
@@ -137,7 +140,10 @@ impl AdmissionControl {
 
     fn check_disk(&mut self, group: &str) {
         match self.reserve.admission(self.free_min) {
-            Ok(found) => (self.disk, self.is_unknown) = (found, false),
+            Ok((found, free)) => {
+                (self.disk, self.is_unknown) = (found, false);
+                self.spare_bytes = free.saturating_sub(self.free_min);
+            }
             Err(error) if !self.is_unknown => {
                 tracing::warn!(group, %error, "cannot look at the disk's free space");
                 self.is_unknown = true;
@@ -169,7 +175,7 @@ impl<R: Send + 'static> Driver<R> {
         if found != Admission::Nothing {
             self.admission.late_bytes_left = self.admission.batch_bytes_max() as u64;
         }
-        if of_log != Admission::All || found == Admission::Nothing {
+        if found != Admission::All {
             // The log may have kept entries for peers, which it can give back now.
             self.checkpoint_seen = 0;
         }

@@ -380,6 +380,7 @@ impl<R: Send + 'static> Driver<R> {
                 is_active: leads.then(|| self.is_active(raft_id)),
                 is_full: self.is_full(raft_id),
                 is_behind: self.is_behind(raft_id),
+                snapshot_failure: self.snapshots.failure(raft_id),
             }
         };
         *self.shared.member_infos.lock() = self.membership.members.values().map(info).collect();

@@ -1,13 +1,13 @@
 //! The driver's part in sending snapshots: to which peers, when, and what raft learns of it.
 //!
 //! ```text
-//!  raft wants one for a peer --> a view is taken, off this thread --> raft is given its index
+//!  raft wants one for a peer --> apply pins a checkpoint --> raft is given its index
 //!      --> raft's message --> a task streams message, head and rows --> raft learns the outcome
 //! ```
 //!
 //! Raft asks again with every heartbeat until it gets a snapshot, so no request is remembered here.
-//! The log keeps the entries after a snapshot that is on its way, within a limit. Otherwise the
-//! peer would need the next one at once.
+//! A large state takes hours to send and to merge, so a transfer has no deadline. It goes on while
+//! the peer's packets report progress.
 //!
 //! Invariants:
 //! * One snapshot per peer, [`TRANSFERS_MAX`] in all, each read piece by piece.
@@ -16,25 +16,19 @@
 //! Not here: the stream's bytes (see `state::snapshot`), taking one in (see `install`, `incoming`).
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use futures_util::stream;
-use platform::task;
-use raft::SnapshotStatus;
+use platform::scan::ScanSpeed;
 use raft::eraftpb::{Message, SnapshotMetadata};
+use raft::{ProgressState, SnapshotStatus};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 use wire::status::{Failure, Status};
 
 use super::Driver;
 use crate::abort::fatal;
 use crate::error::SnapshotError;
 use crate::packet::encode_call;
-use crate::peer::SnapshotStream;
 use crate::shared::DriverInput;
 use crate::state::snapshot::SnapshotSource;
 
@@ -56,25 +50,17 @@ const BACKOFF_TICKS_MAX: u64 = 300;
 /// Ticks to wait for the report of a task that has ended. A task that panicked sends none.
 const REPORT_TIMEOUT_TICKS: u64 = 10;
 
-/// A stream has failed if the receiver takes nothing for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The time that a receiver has to install a snapshot that it has taken completely.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Ticks that a peer has to come near the log's end after it has installed a snapshot.
-const CATCH_UP_TICKS: u64 = 600;
-
-/// While a snapshot is on its way, the log keeps this many times the usual number of entries.
-const HOLD_FACTOR: u64 = 10;
+/// Ticks without progress, a minute, after which a peer is given up. That holds while it takes a
+/// snapshot, and while it catches up afterwards.
+const PROGRESS_TIMEOUT_TICKS: u64 = 600;
 
 /// All snapshots for peers.
 #[derive(Default)]
 pub(super) struct SnapshotTransfers {
     by_peer: BTreeMap<u64, SnapshotTransfer>,
     backoffs: BTreeMap<u64, SnapshotBackoff>,
-    /// Peers that catch up after a snapshot: the index that they have reached, and the tick when
-    /// the wait ends.
+    /// Peers that catch up after a snapshot: the index that they have reached, and the tick at
+    /// which they did.
     catching_up: BTreeMap<u64, (u64, u64)>,
     last_number: u64,
 }
@@ -93,12 +79,15 @@ enum TransferStage {
     Preparing,
     /// Raft may have it until this tick.
     Prepared(Box<SnapshotSource>, u64),
-    Streaming,
+    /// The peer's count of steps, and the tick at which it last changed.
+    Streaming(u64, u64),
 }
 
 struct SnapshotBackoff {
     until: u64,
     ticks: u64,
+    /// Why the last transfer failed.
+    reason: String,
 }
 
 /// The outcome of making a snapshot, or of sending it.
@@ -118,17 +107,28 @@ impl SnapshotTransfers {
         sent.chain(self.catching_up.values().map(|(index, _)| *index)).min()
     }
 
+    /// Returns why the last snapshot for a peer failed, if it still needs one.
+    pub(super) fn failure(&self, to: u64) -> Option<String> {
+        self.backoffs.get(&to).map(|backoff| backoff.reason.clone())
+    }
+
+    /// Records the count of steps that a peer has reported.
+    pub(super) fn note_steps(&mut self, from: u64, steps: u64, now: u64) {
+        if let Some(transfer) = self.by_peer.get_mut(&from)
+            && matches!(transfer.stage, TransferStage::Streaming(known, _) if known != steps)
+        {
+            transfer.stage = TransferStage::Streaming(steps, now);
+        }
+    }
+
     fn is_backing_off(&self, to: u64, now: u64) -> bool {
         self.backoffs.get(&to).is_some_and(|backoff| now < backoff.until)
     }
 
-    fn back_off(&mut self, to: u64, now: u64) {
-        let backoff = self
-            .backoffs
-            .entry(to)
-            .or_insert(SnapshotBackoff { until: 0, ticks: BACKOFF_TICKS_MIN / 2 });
-        backoff.ticks = (backoff.ticks * 2).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
-        backoff.until = now + backoff.ticks;
+    fn back_off(&mut self, to: u64, now: u64, reason: String) {
+        let before = self.backoffs.get(&to).map_or(0, |backoff| backoff.ticks);
+        let ticks = (before * 2).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
+        self.backoffs.insert(to, SnapshotBackoff { until: now + ticks, ticks, reason });
     }
 }
 
@@ -152,15 +152,12 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     fn make_snapshot(&mut self, to: u64) {
-        let Some(db) = self.shared.db.read().clone() else { return };
-        let (tables, cluster_id) = (self.shared.tables, self.config.cluster_id);
+        let (shared, cluster_id) = (Arc::clone(&self.shared), self.config.cluster_id);
         let number = self.next_transfer_number();
         let inbox = self.inbox.clone();
 
         let task = self.config.spawner.spawn(async move {
-            let prepared =
-                task::spawn_blocking(move || SnapshotSource::new(&db, tables, cluster_id)).await;
-            let Ok(prepared) = prepared else { return };
+            let prepared = shared.begin_snapshot(cluster_id).await;
             if let Some(inbox) = inbox.upgrade() {
                 // An error means that the driver is gone.
                 let _ = inbox
@@ -242,23 +239,27 @@ impl<R: Send + 'static> Driver<R> {
             Some(transport),
         ) = (prepared, self.config.transport.clone())
         else {
-            return self.fail_snapshot(to);
+            return self.fail_snapshot(to, "it was given up before it was sent");
         };
         let Some(member) = self.routes.to(to, &self.membership).cloned() else {
             self.shared.metrics.messages_unroutable.increment(1);
-            return self.fail_snapshot(to);
+            return self.fail_snapshot(to, "the address of its receiver is not known");
         };
 
         tracing::info!(group = %self.shared.name, to, index, "sending a snapshot");
         let call = encode_call(&self.head_to(&member), message, &source.head().encode());
         let number = self.next_transfer_number();
         let (inbox, group) = (self.inbox.clone(), self.shared.name.clone());
+        let (shared, scans) = (Arc::clone(&self.shared), Arc::clone(&self.shared.scans));
 
         let task = self.config.spawner.spawn(async move {
-            let progress = Arc::new(StreamProgress::default());
-            let body = stream_of(group.clone(), source, Arc::clone(&progress));
-            let sent = transport.send_snapshot(&group, &member, call, body);
-            let outcome = with_idle_timeout(sent, &progress).await;
+            // The damage must not spread, and a replica with peers does not go on with it either.
+            let on_damage = move |error: &SnapshotError| {
+                shared.db.read().as_ref().inspect(|db| db.health().note());
+                fatal(&shared.name, "this replica's rows cannot be sent", error)
+            };
+            let body = source.into_stream(scans, ScanSpeed::Full, on_damage);
+            let outcome = transport.send_snapshot(&group, &member, call, body).await;
             if let Some(inbox) = inbox.upgrade() {
                 let _ = inbox
                     .send(DriverInput::SnapshotTransfer(to, number, SnapshotEvent::Sent(outcome)))
@@ -267,12 +268,18 @@ impl<R: Send + 'static> Driver<R> {
         });
         self.snapshots.by_peer.insert(
             to,
-            SnapshotTransfer { number, index, stage: TransferStage::Streaming, task, ended: None },
+            SnapshotTransfer {
+                number,
+                index,
+                stage: TransferStage::Streaming(0, self.now),
+                task,
+                ended: None,
+            },
         );
     }
 
-    fn fail_snapshot(&mut self, to: u64) {
-        self.snapshots.back_off(to, self.now);
+    fn fail_snapshot(&mut self, to: u64, reason: &str) {
+        self.snapshots.back_off(to, self.now, reason.to_owned());
         self.node.report_snapshot(to, SnapshotStatus::Failure);
     }
 
@@ -283,7 +290,7 @@ impl<R: Send + 'static> Driver<R> {
                 tracing::info!(group = %self.shared.name, to, index, "a snapshot is installed");
                 self.shared.metrics.snapshots_sent.increment(1);
                 self.snapshots.backoffs.remove(&to);
-                self.snapshots.catching_up.insert(to, (index, self.now + CATCH_UP_TICKS));
+                self.snapshots.catching_up.insert(to, (index, self.now));
                 self.node.report_snapshot(to, SnapshotStatus::Finish);
             }
             Err(failure) => {
@@ -295,16 +302,18 @@ impl<R: Send + 'static> Driver<R> {
                     "a snapshot did not arrive"
                 );
                 self.shared.metrics.snapshots_failed.increment(1);
-                self.fail_snapshot(to);
+                self.fail_snapshot(to, &failure.message);
             }
         }
         self.observe_raft_state();
     }
 
-    /// Gives up snapshots that raft does not take, and tasks that have ended without a report.
+    /// Gives up snapshots that raft does not take or that make no progress, and tasks that have
+    /// ended without a report.
     pub(super) fn tick_snapshots(&mut self) {
         let now = self.now;
         let (mut untaken, mut lost) = (Vec::new(), Vec::new());
+        let first_index = self.node.store().log().first_index();
         for (to, transfer) in &mut self.snapshots.by_peer {
             let is_member = self.membership.contains(*to);
             match &transfer.stage {
@@ -312,11 +321,17 @@ impl<R: Send + 'static> Driver<R> {
                     untaken.push(*to)
                 }
                 TransferStage::Prepared(..) => {}
-                TransferStage::Preparing | TransferStage::Streaming => {
+                TransferStage::Streaming(_, since) if now >= since + PROGRESS_TIMEOUT_TICKS => {
+                    lost.push((*to, "its receiver made no progress for a minute"));
+                }
+                TransferStage::Streaming(..) if transfer.index + 1 < first_index => {
+                    lost.push((*to, "the disk had no room for the log that must follow it"));
+                }
+                TransferStage::Preparing | TransferStage::Streaming(..) => {
                     let is_over = transfer.task.is_finished()
                         && now >= *transfer.ended.get_or_insert(now) + REPORT_TIMEOUT_TICKS;
                     if is_over || !is_member {
-                        lost.push(*to);
+                        lost.push((*to, "its transfer has ended"));
                     }
                 }
             }
@@ -326,22 +341,23 @@ impl<R: Send + 'static> Driver<R> {
             self.snapshots.by_peer.remove(&to);
             self.node.mut_store().snapshot_requests().prepared.remove(&to);
         }
-        for to in lost {
-            if let Some(transfer) = self.snapshots.by_peer.remove(&to) {
-                transfer.task.abort();
-            }
-            self.fail_snapshot(to);
-            self.observe_raft_state();
+        for (to, reason) in lost {
+            self.snapshots.by_peer.get(&to).inspect(|transfer| transfer.task.abort());
+            self.note_sent(to, Err(Failure::new(Status::Retry, reason)));
         }
 
-        // Forget peers that have left, have caught up, or took too long.
-        let (membership, keep) = (&self.membership, self.config.log_keep_entries);
-        self.snapshots.backoffs.retain(|to, _| membership.contains(*to));
-        let last = self.node.raft.raft_log.last_index();
+        // Forget peers that have left, have caught up, or have stopped to.
         let progress = self.node.raft.prs();
-        self.snapshots.catching_up.retain(|to, (index, until)| {
-            *index = (*index).max(progress.get(*to).map_or(0, |progress| progress.matched));
-            now < *until && membership.contains(*to) && *index + keep < last
+        let caught_up = self.shared.checkpoint_index.load(Ordering::Acquire);
+        self.snapshots.backoffs.retain(|to, _| {
+            progress.get(*to).is_some_and(|peer| peer.state != ProgressState::Replicate)
+        });
+        self.snapshots.catching_up.retain(|to, (index, since)| {
+            let Some(peer) = progress.get(*to) else { return false };
+            if peer.matched > *index {
+                (*index, *since) = (peer.matched, now);
+            }
+            now < *since + PROGRESS_TIMEOUT_TICKS && peer.matched < caught_up.max(*index)
         });
     }
 
@@ -354,91 +370,5 @@ impl<R: Send + 'static> Driver<R> {
         self.snapshots.backoffs.clear();
         self.snapshots.catching_up.clear();
         *self.node.mut_store().snapshot_requests() = Default::default();
-    }
-
-    /// Returns the index up to which the log may be recycled without cutting off a snapshot that is
-    /// on its way.
-    pub(super) fn recyclable_during_snapshots(&self, checkpoint: u64) -> u64 {
-        let oldest = self.snapshots.oldest_index().unwrap_or(u64::MAX);
-        oldest.max(
-            checkpoint.saturating_sub(self.config.log_keep_entries.saturating_mul(HOLD_FACTOR)),
-        )
-    }
-}
-
-/// How much of a stream was taken.
-#[derive(Default)]
-struct StreamProgress {
-    pieces: AtomicU64,
-    is_complete: AtomicBool,
-}
-
-/// Returns the pieces of a snapshot. Each is read off the reactor when it is asked for.
-fn stream_of(
-    group: String,
-    source: Box<SnapshotSource>,
-    progress: Arc<StreamProgress>,
-) -> SnapshotStream {
-    Box::pin(stream::unfold(Some(source), move |source| {
-        let (group, progress) = (group.clone(), Arc::clone(&progress));
-        async move {
-            let mut source = source?;
-            let read = task::spawn_blocking(move || {
-                let piece = source.next_piece();
-                (source, piece)
-            });
-            let (source, piece) = match read.await {
-                Ok(read) => read,
-                Err(error) => return Some((Err(unreadable(&error)), None)),
-            };
-
-            progress.pieces.fetch_add(1, Ordering::AcqRel);
-            match piece {
-                Ok(Some(piece)) => Some((Ok::<Bytes, Failure>(piece), Some(source))),
-                Ok(None) => {
-                    progress.is_complete.store(true, Ordering::Release);
-                    None
-                }
-                Err(
-                    error @ (SnapshotError::HashMismatch
-                    | SnapshotError::Store(crate::StoreError::Corrupt { .. })),
-                ) => {
-                    // The damage must not spread, and a replica with peers does not go on with it
-                    // either.
-                    fatal(&group, "this replica's rows cannot be sent", &error)
-                }
-                Err(error) => Some((Err(unreadable(&error)), None)),
-            }
-        }
-    }))
-}
-
-fn unreadable(error: &dyn std::error::Error) -> Failure {
-    Failure::new(Status::Internal, format!("the snapshot cannot be read: {error}"))
-}
-
-/// Waits for the outcome as long as pieces are taken, and then for the receiver to install them.
-async fn with_idle_timeout(
-    sent: impl Future<Output = Result<(), Failure>>,
-    progress: &StreamProgress,
-) -> Result<(), Failure> {
-    let mut sent = pin!(sent);
-    loop {
-        let before = progress.pieces.load(Ordering::Acquire);
-        let timeout = if progress.is_complete.load(Ordering::Acquire) {
-            INSTALL_TIMEOUT
-        } else {
-            IDLE_TIMEOUT
-        };
-        tokio::select! {
-            biased;
-            outcome = &mut sent => return outcome,
-            () = sleep(timeout) => {
-                if progress.pieces.load(Ordering::Acquire) == before {
-                    let reason = "the receiver took nothing for too long";
-                    return Err(Failure::new(Status::Retry, reason));
-                }
-            }
-        }
     }
 }

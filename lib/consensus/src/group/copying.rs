@@ -1,24 +1,22 @@
 //! Makes a new copy of a sole voter's state in short steps: writes it, reads it back from the
 //! medium, and only then lets it replace the last one.
 //!
-//! The rows come from a view, so commands are applied meanwhile.
+//! The rows come from a pinned checkpoint, so commands are applied meanwhile.
 //!
 //! Not here: the file (see `state::copy`), when a copy is due (see `protection`).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use wire::group::ProtectionState;
 
 use crate::config::GroupConfig;
-use crate::error::{OpenError, SnapshotError, StoreError};
+use crate::error::{OpenError, SnapshotError};
 use crate::notes::remove_if_present;
 use crate::protection::{COPY_NEW, Protection};
 use crate::replica::io_error;
-use crate::state::StateDb;
 use crate::state::copy::{CopyReader, CopyWriter};
 use crate::state::snapshot::SnapshotSource;
-use crate::store::Table;
+use crate::state::{PinnedCheckpoint, StateDb};
 
 /// A copy that is being made.
 pub(super) enum CopyJob {
@@ -27,25 +25,28 @@ pub(super) enum CopyJob {
 }
 
 impl CopyJob {
-    /// Begins a copy, if one is due and the disk has room for it.
-    pub(super) fn begin_if_due(
+    /// Returns whether a copy is due and the disk has room for it. Then the log is kept from now on,
+    /// and the caller must pin a checkpoint and begin the copy.
+    pub(super) fn is_due(
         config: &GroupConfig,
         protection: &Protection,
-        db: &Arc<StateDb>,
-        tables: &'static [Table],
-    ) -> Result<Option<CopyJob>, SnapshotError> {
+        db: &StateDb,
+    ) -> Result<bool, SnapshotError> {
         let state_bytes = db.length().load(Ordering::Relaxed);
         if !protection.is_copy_due(&config.program, state_bytes) {
-            return Ok(None);
+            return Ok(false);
         }
         let space = config.disk.space().map_err(io_error("look at", &*config.disk, ""))?;
-        if !protection.begin_copy(space.available, state_bytes) {
-            return Ok(None);
-        }
+        Ok(protection.begin_copy(space.available, state_bytes))
+    }
 
-        let source = SnapshotSource::new(db, tables, config.cluster_id)?;
-        let writer = CopyWriter::begin(&config.disk, &config.program, source)?;
-        Ok(Some(CopyJob::Writing(Box::new(writer))))
+    /// Begins to copy a checkpoint.
+    pub(super) fn begin(
+        config: &GroupConfig,
+        checkpoint: PinnedCheckpoint,
+    ) -> Result<CopyJob, SnapshotError> {
+        let source = SnapshotSource::new(checkpoint, config.cluster_id)?;
+        Ok(CopyJob::Writing(Box::new(CopyWriter::begin(&config.disk, &config.program, source)?)))
     }
 
     /// Takes the next step and returns its bytes. Returns `None` when the job has ended.
@@ -89,11 +90,10 @@ pub(super) fn note_failure(
     error: &SnapshotError,
 ) -> bool {
     let reason = match error {
-        SnapshotError::HashMismatch | SnapshotError::Store(StoreError::Corrupt { .. }) => {
-            ProtectionState::Damaged
+        error if error.is_state_damaged() => ProtectionState::Damaged,
+        SnapshotError::File(OpenError::Full { .. }) | SnapshotError::OutOfSpace { .. } => {
+            ProtectionState::NoSpace
         }
-        SnapshotError::Store(error) if error.damaged_page().is_some() => ProtectionState::Damaged,
-        SnapshotError::File(OpenError::Full { .. }) => ProtectionState::NoSpace,
         _ => ProtectionState::Failed,
     };
     protection.fail_copy(reason);

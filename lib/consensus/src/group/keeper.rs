@@ -1,6 +1,8 @@
 //! The worker that looks after a replica's state file. It makes a sole voter's copies, and scrubs.
 //!
-//! A scrub reads the state file past the page cache, then the copy, then the log since the copy.
+//! A scrub reads the state file past the page cache, then the copy, then the log since the copy. It
+//! begins when its interval has passed, however often the replica has started since, and as soon as
+//! a reader has met damage. It names the damaged rows.
 //!
 //! | damage in | sole voter with a copy | other replicas |
 //! | --- | --- | --- |
@@ -9,7 +11,7 @@
 //!
 //! A replica with peers does not end for damage that only the scrub has met. It may be needed for
 //! the quorum, and it still answers correctly from its caches. The members of a group divide the
-//! scrub interval among them by the wall clock, so that only one of them scrubs at a time.
+//! scrub interval among them by the wall clock, so that they do not begin together.
 //!
 //! Invariant: nothing is written after [`StateKeeper::stop`], because another process may then
 //! have the directory.
@@ -19,37 +21,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use platform::disk::{OpenMode, is_process_error};
-use platform::pages::PageScrub;
-use platform::task;
+use platform::disk::is_process_error;
+use platform::pages::{ReadFrom, Walk};
+use platform::scan::ScanSpeed;
 use platform::worker::{Progress, Spec, Worker};
-use wire::clock;
+use wire::clock::{self, UnixMs};
 use wire::group::ProtectionState;
 use wire::status::{Failure, Status};
 
 use super::copying::{CopyJob, note_failure};
 use crate::abort::{fatal, with_causes};
 use crate::config::GroupConfig;
-use crate::error::{LogError, SnapshotError};
+use crate::error::{LogError, SnapshotError, StoreError};
 use crate::log::reader::EntryReader;
-use crate::notes::remove_if_present;
+use crate::notes::{Note, SCRUB_DONE, remove_if_present};
 use crate::protection::{COPY, COPY_NEW, CopyInfo};
 use crate::shared::GroupShared;
-use crate::state::STATE;
+use crate::state::PinnedCheckpoint;
 use crate::state::copy::CopyReader;
+use crate::store::Table;
 
 /// The rest between two turns that find nothing to do.
 const IDLE_REST: Duration = Duration::from_secs(1);
 
-/// The longest time from a start to its first scrub. A server that is restarted daily must scrub
-/// too, but not while it fills its caches.
-const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(600);
-
-/// Bytes of the state file that one turn scrubs.
-const SCRUB_STEP_BYTES: u64 = 256 << 10;
-
-/// A scrub rests this many times as long as it has read, so that a busy disk slows it down.
-const SCRUB_REST_FACTOR: u32 = 9;
+/// No scrub is due this soon after a start, while the caches fill, or after one that was
+/// interrupted.
+const SCRUB_DELAY: Duration = Duration::from_secs(600);
 
 /// The last part in this many of a member's time for scrubs is not used, because clocks differ.
 const SLOT_MARGIN_PARTS: u64 = 8;
@@ -66,8 +63,14 @@ pub(super) struct StateKeeper {
 struct KeeperJobs {
     copy: Option<CopyJob>,
     scrub: Option<ScrubStage>,
-    /// The steady time at which the next scrub is due.
-    next_scrub_ns: u64,
+    /// When the last complete scrub began. `None` until its note was read.
+    last_scrub_ms: Option<UnixMs>,
+    /// When the present scrub began.
+    scrub_begun_ms: UnixMs,
+    /// The damaged row that the present scrub has found last, if any.
+    damaged_row: Option<StoreError>,
+    /// No scrub is due before this steady time.
+    not_before_ns: u64,
     /// Why the last copy failed, until one succeeds.
     copy_failure: Option<String>,
     /// The damage that the last scrub found and that nothing repairs.
@@ -76,7 +79,7 @@ struct KeeperJobs {
 
 /// What a scrub reads next, and for which copy.
 enum ScrubStage {
-    State(PageScrub),
+    State(Box<(PinnedCheckpoint, Walk)>),
     Copy(Box<CopyReader>),
     Log(Box<EntryReader>, CopyInfo),
 }
@@ -90,17 +93,28 @@ enum ScrubError {
     Interrupted(String),
 }
 
+#[derive(Clone, Copy)]
+enum KeeperJob {
+    Copy,
+    Scrub,
+}
+
 /// The outcome of a turn.
 struct KeeperTurn {
     bytes: u64,
-    rest: Duration,
+    /// The job that can begin as soon as it has a checkpoint.
+    due: Option<KeeperJob>,
+    /// The speed of the next turn. `None` if nothing is left to do.
+    speed: Option<ScanSpeed>,
     /// What an operator should know.
     problem: Option<String>,
 }
 
 /// The worker of a [`StateKeeper`].
+#[derive(Default)]
 struct KeeperWorker {
-    rest: Duration,
+    due: Option<KeeperJob>,
+    speed: Option<ScanSpeed>,
 }
 
 impl Worker for KeeperWorker {
@@ -109,21 +123,24 @@ impl Worker for KeeperWorker {
     fn spec(&self, keeper: &StateKeeper) -> Spec {
         // Failures are logged when they are found, and reported at every turn.
         let essential = Some("a copy that waits would make the state file grow without limit");
-        Spec {
-            essential,
-            is_quiet: true,
-            ..Spec::new(keeper.config.worker_name, "bytes", self.rest)
-        }
+        let rest = if self.speed.is_some() { Duration::ZERO } else { IDLE_REST };
+        Spec { essential, is_quiet: true, ..Spec::new(keeper.config.worker_name, "bytes", rest) }
     }
 
     async fn turn(&mut self, keeper: &Arc<StateKeeper>) -> Result<Progress, Failure> {
-        let keeper = Arc::clone(keeper);
-        self.rest = IDLE_REST;
-        let turn = task::spawn_blocking(move || keeper.turn()).await;
-        let turn = turn.map_err(|_| Failure::new(Status::Internal, "a turn has died"))?;
+        let Self { due, speed } = std::mem::take(self);
+        let pinned = match due {
+            Some(job) => Some((job, keeper.shared.pin_checkpoint().await)),
+            None => None,
+        };
 
-        let Some(KeeperTurn { bytes, rest, problem }) = turn else { return Ok(Progress::done(0)) };
-        self.rest = rest;
+        // A turn that only looks for work does not wait for the other scans.
+        let (own, speed) = (Arc::clone(keeper), speed.unwrap_or(ScanSpeed::Full));
+        let turn = keeper.shared.scans.step(speed, move |_| own.turn(pinned)).await?;
+        let Some(KeeperTurn { bytes, due, speed, problem }) = turn else {
+            return Ok(Progress::done(0));
+        };
+        *self = Self { due, speed };
         match problem {
             Some(problem) => Err(Failure::new(Status::Corrupt, problem)),
             None => Ok(Progress::done(bytes)),
@@ -134,18 +151,20 @@ impl Worker for KeeperWorker {
 impl StateKeeper {
     /// Starts the worker. It ends when the keeper is dropped.
     pub(super) fn start(config: &GroupConfig, shared: &Arc<GroupShared>) -> Arc<StateKeeper> {
-        let delay = config.scrub_interval.min(FIRST_SCRUB_DELAY);
         let jobs = KeeperJobs {
             copy: None,
             scrub: None,
-            next_scrub_ns: clock::steady_ns() + delay.as_nanos() as u64,
+            last_scrub_ms: None,
+            scrub_begun_ms: 0,
+            damaged_row: None,
+            not_before_ns: after_delay(config),
             copy_failure: None,
             damage: None,
         };
 
         let (shared, jobs) = (Arc::clone(shared), Mutex::new(Some(jobs)));
         let keeper = Arc::new(StateKeeper { config: config.clone(), shared, jobs });
-        config.workers.start(&keeper, KeeperWorker { rest: IDLE_REST });
+        config.workers.start(&keeper, KeeperWorker::default());
         keeper
     }
 
@@ -157,49 +176,105 @@ impl StateKeeper {
         }
     }
 
-    /// Takes one step of a copy, or else of a scrub. Returns `None` once the group has stopped.
-    fn turn(&self) -> Option<KeeperTurn> {
+    /// Begins the job whose checkpoint was pinned, or takes one step of the job that is under way,
+    /// or looks for one that is due. Returns `None` once the group has stopped.
+    fn turn(
+        &self,
+        pinned: Option<(KeeperJob, Result<PinnedCheckpoint, SnapshotError>)>,
+    ) -> Option<KeeperTurn> {
         let mut jobs = self.jobs.lock();
         let jobs = jobs.as_mut()?;
-        let started_ns = clock::steady_ns();
-
-        // A copy does not rest, because its view keeps pages of the state file from being reused.
-        let (bytes, rest) = if let Some(bytes) = self.continue_copy(jobs) {
-            (bytes, Duration::ZERO)
-        } else if let Some(bytes) = self.continue_scrub(jobs) {
-            (bytes, Duration::from_nanos(clock::steady_ns() - started_ns) * SCRUB_REST_FACTOR)
-        } else {
-            (0, IDLE_REST)
-        };
-
-        let problem = jobs.damage.clone().or_else(|| jobs.copy_failure.clone());
-        Some(KeeperTurn { bytes, rest, problem })
-    }
-
-    /// Takes a step of a copy and returns its bytes, if a copy is under way or due.
-    fn continue_copy(&self, jobs: &mut KeeperJobs) -> Option<u64> {
+        let (mut bytes, mut due) = (0, None);
         let (config, protection) = (&self.config, &*self.shared.protection);
-        let db = self.shared.db.read().clone()?;
-        let stepped = match &mut jobs.copy {
-            Some(job) => job.step(config, protection),
-            None if self.shared.alone.load(Ordering::Acquire) => {
-                CopyJob::begin_if_due(config, protection, &db, self.shared.tables).map(|job| {
-                    jobs.copy = job;
-                    jobs.copy.as_ref().map(|_| 0)
-                })
+
+        match pinned {
+            Some((KeeperJob::Copy, checkpoint)) => {
+                let begun = checkpoint.and_then(|checkpoint| CopyJob::begin(config, checkpoint));
+                let begun = begun.map(|job| jobs.copy = Some(job));
+                self.note_copy_step(jobs, begun.map(|()| Some(0)));
+            }
+            Some((KeeperJob::Scrub, checkpoint)) => {
+                (jobs.scrub_begun_ms, jobs.damaged_row) = (clock::now_ms(), None);
+                self.note_scrub_step(jobs, begin_scrub(checkpoint).map_err(of_state));
             }
             None => {
-                jobs.copy_failure = None;
-                return None;
+                if let Some(job) = &mut jobs.copy {
+                    let stepped = job.step(config, protection);
+                    bytes = self.note_copy_step(jobs, stepped).unwrap_or(0);
+                } else if let Some(stage) = jobs.scrub.take() {
+                    let stepped = self.scrub_step(stage, &mut jobs.damaged_row);
+                    bytes = self.note_scrub_step(jobs, stepped);
+                } else {
+                    due = self.find_due_job(jobs);
+                }
             }
-        };
+        }
 
+        let speed = match (&jobs.copy, &jobs.scrub) {
+            (Some(CopyJob::Writing(writer)), _) => {
+                Some(writer.source.checkpoint().speed(ScanSpeed::Background))
+            }
+            (_, Some(ScrubStage::State(scan))) => Some(scan.0.speed(ScanSpeed::Background)),
+            (None, None) => due.map(|_| ScanSpeed::Full),
+            _ => Some(ScanSpeed::Background),
+        };
+        let problem = jobs.damage.clone().or_else(|| jobs.copy_failure.clone());
+        Some(KeeperTurn { bytes, due, speed, problem })
+    }
+
+    fn find_due_job(&self, jobs: &mut KeeperJobs) -> Option<KeeperJob> {
+        let db = self.shared.db.read().clone()?;
+        if !self.shared.alone.load(Ordering::Acquire) {
+            jobs.copy_failure = None;
+        } else {
+            match CopyJob::is_due(&self.config, &self.shared.protection, &db) {
+                Ok(true) => return Some(KeeperJob::Copy),
+                Ok(false) => {}
+                Err(error) => drop(self.note_copy_step(jobs, Err(error))),
+            }
+        }
+
+        // A scrub with a date in the future has an unknown age.
+        let last_ms = *jobs.last_scrub_ms.get_or_insert_with(|| self.read_scrub_note());
+        let age = Duration::from_millis(clock::now_ms().abs_diff(last_ms));
+        let is_due = age >= self.config.scrub_interval
+            && clock::steady_ns() >= jobs.not_before_ns
+            && self.is_own_slot();
+        (db.health().take_scrub_request() || is_due).then_some(KeeperJob::Scrub)
+    }
+
+    /// Returns when the last complete scrub began. The interval of a new replica begins now.
+    fn read_scrub_note(&self) -> UnixMs {
+        let note = Note::read(&*self.config.disk, SCRUB_DONE);
+        let Some(Note { numbers: [begun_ms, ended_ms], .. }) = note.unwrap_or_default() else {
+            self.write_scrub_note([clock::now_ms(), 0]);
+            return clock::now_ms();
+        };
+        if ended_ms > 0 {
+            self.shared.protection.set_scrubbed_ms(ended_ms);
+        }
+        begun_ms
+    }
+
+    fn write_scrub_note(&self, numbers: [UnixMs; 2]) {
+        let note = Note { numbers, reason: "the last scrub began and ended".to_owned() };
+        if let Err(error) = note.write(&*self.config.disk, SCRUB_DONE) {
+            tracing::info!(group = %self.config.name, %error, "did not note the time of a scrub");
+        }
+    }
+
+    /// Acts on the outcome of a step of a copy. Returns its bytes if the copy goes on.
+    fn note_copy_step(
+        &self,
+        jobs: &mut KeeperJobs,
+        stepped: Result<Option<u64>, SnapshotError>,
+    ) -> Option<u64> {
+        let (config, protection) = (&self.config, &*self.shared.protection);
+        // If the state was closed during the step, `stop` cleans up.
+        let db = self.shared.db.read().clone()?;
         match stepped {
             Ok(Some(bytes)) => return Some(bytes),
-            Ok(None) if jobs.copy.is_some() => jobs.copy_failure = None,
-            Ok(None) => {}
-            // The state was closed during the step. `stop` cleans up.
-            Err(_) if self.shared.db.read().is_none() => return None,
+            Ok(None) => jobs.copy_failure = None,
             Err(error) => {
                 let cause = with_causes(&error);
                 if note_failure(config, protection, &error) {
@@ -214,39 +289,31 @@ impl StateKeeper {
         None
     }
 
-    /// Takes a step of a scrub and returns its bytes, if a scrub is under way or due.
-    fn continue_scrub(&self, jobs: &mut KeeperJobs) -> Option<u64> {
+    /// Acts on the outcome of a step of a scrub, and returns its bytes.
+    fn note_scrub_step(
+        &self,
+        jobs: &mut KeeperJobs,
+        stepped: Result<(u64, Option<ScrubStage>), ScrubError>,
+    ) -> u64 {
         let (group, protection) = (&self.config.name, &self.shared.protection);
-        let now_ns = clock::steady_ns();
-        if (jobs.scrub.is_none() && now_ns < jobs.next_scrub_ns) || !self.is_own_slot() {
-            return None;
-        }
-        let stage = jobs.scrub.take().unwrap_or_else(|| {
-            let interval_ns = u64::try_from(self.config.scrub_interval.as_nanos());
-            jobs.next_scrub_ns = now_ns.saturating_add(interval_ns.unwrap_or(u64::MAX));
-            ScrubStage::State(PageScrub::default())
-        });
-
-        match self.scrub_step(stage) {
-            Ok((bytes, next)) => {
-                if next.is_none() {
-                    jobs.damage = None;
+        match stepped {
+            Ok((bytes, Some(next))) => {
+                jobs.scrub = Some(next);
+                return bytes;
+            }
+            Ok((_, None)) => match jobs.damaged_row.take() {
+                // The service of a sole voter names the rows, and an operator can delete them.
+                Some(_) if self.shared.alone.load(Ordering::Acquire) => {
+                    jobs.last_scrub_ms = Some(jobs.scrub_begun_ms);
+                }
+                Some(row) => self.report_damage(jobs, &row.to_string()),
+                None => {
+                    (jobs.damage, jobs.last_scrub_ms) = (None, Some(jobs.scrub_begun_ms));
+                    self.write_scrub_note([jobs.scrub_begun_ms, clock::now_ms()]);
                     protection.note_scrubbed();
                 }
-                jobs.scrub = next;
-                return Some(bytes);
-            }
-            Err(ScrubError::State(what)) => {
-                if protection.copy().is_some() {
-                    protection.found_damage(&what);
-                }
-                let damage =
-                    format!("the state file in {} is damaged: {what}", self.config.disk.name());
-                if jobs.damage.is_none() {
-                    tracing::error!(group, "{damage}. `ferrozone admin status` says what to do");
-                }
-                jobs.damage = Some(damage);
-            }
+            },
+            Err(ScrubError::State(what)) => self.report_damage(jobs, &what),
             // Files that were given up meanwhile may have been reused.
             Err(ScrubError::Copy(copy, _)) if protection.copy().as_ref() != Some(&copy) => {}
             Err(ScrubError::Copy(_, what)) => {
@@ -258,35 +325,62 @@ impl StateKeeper {
                 if let Err(error) = protection.give_up(ProtectionState::Copying) {
                     fatal(group, "cannot remove the copy of the state", &error);
                 }
-                return Some(0);
             }
             Err(ScrubError::Interrupted(cause)) => {
                 tracing::info!(group, cause, "the scrub of the state was interrupted");
-                let retry_ns = now_ns + FIRST_SCRUB_DELAY.as_nanos() as u64;
-                jobs.next_scrub_ns = jobs.next_scrub_ns.min(retry_ns);
+                jobs.not_before_ns = after_delay(&self.config);
             }
         }
-        None
+        0
+    }
+
+    /// Reports damage of the state file. Its note makes the next start scrub again.
+    fn report_damage(&self, jobs: &mut KeeperJobs, what: &str) {
+        if self.shared.protection.copy().is_some() {
+            self.shared.protection.found_damage(&what);
+        }
+        let damage = format!("the state file in {} is damaged: {what}", self.config.disk.name());
+        if jobs.damage.is_none() {
+            let group = &self.config.name;
+            tracing::error!(group, "{damage}. `ferrozone admin status` says what to do");
+        }
+        (jobs.damage, jobs.last_scrub_ms) = (Some(damage), Some(jobs.scrub_begun_ms));
+        self.write_scrub_note([0, 0]);
     }
 
     /// Reads on. Returns the bytes, and what is read next unless the scrub has ended.
-    fn scrub_step(&self, stage: ScrubStage) -> Result<(u64, Option<ScrubStage>), ScrubError> {
+    fn scrub_step(
+        &self,
+        stage: ScrubStage,
+        damaged_row: &mut Option<StoreError>,
+    ) -> Result<(u64, Option<ScrubStage>), ScrubError> {
         let disk = &self.config.disk;
         match stage {
-            ScrubStage::State(mut pages) => {
-                let file = disk.open(STATE, OpenMode::Existing);
-                let stepped = file.and_then(|file| pages.step(&*file, SCRUB_STEP_BYTES));
-                let bytes = stepped.map_err(|error| match is_process_error(&error) {
-                    true => ScrubError::Interrupted(error.to_string()),
-                    false => ScrubError::State(error.to_string()),
-                })?;
-                if !pages.is_done() {
-                    return Ok((bytes, Some(ScrubStage::State(pages))));
+            ScrubStage::State(mut scan) => {
+                let (checkpoint, walk) = &mut *scan;
+                let mut damaged = Vec::new();
+                let stepped = checkpoint.step(walk, &mut |name, row_key, _, value| {
+                    if value.is_none() {
+                        let table = self.shared.tables.iter().find(|table| table.name() == name);
+                        damaged.push((table.map_or("consensus", Table::name), row_key.to_vec()));
+                    }
+                });
+                let stepped = stepped.map_err(of_state)?;
+
+                for (table, row_key) in damaged {
+                    checkpoint.health().name_row(table, &row_key);
+                    let row = damaged_row.insert(StoreError::Corrupt { table, row_key });
+                    checkpoint.health().found_damaged_rows(row);
+                    // This scrub is the one that the damage asks for.
+                    checkpoint.health().take_scrub_request();
+                }
+                if let Some(bytes) = stepped {
+                    return Ok((bytes, Some(ScrubStage::State(scan))));
                 }
 
-                let Some(copy) = self.shared.protection.copy() else { return Ok((bytes, None)) };
+                let Some(copy) = self.shared.protection.copy() else { return Ok((0, None)) };
                 let reader = CopyReader::open(disk, COPY).map_err(|error| of_copy(copy, error))?;
-                Ok((bytes, Some(ScrubStage::Copy(Box::new(reader)))))
+                Ok((0, Some(ScrubStage::Copy(Box::new(reader)))))
             }
             ScrubStage::Copy(mut reader) => {
                 let copy = reader.info.clone();
@@ -315,7 +409,7 @@ impl StateKeeper {
         }
     }
 
-    /// Returns whether this replica may scrub now.
+    /// Returns whether this replica may begin a scrub now.
     fn is_own_slot(&self) -> bool {
         let membership = Arc::clone(&self.shared.membership.lock());
         let members = &membership.members;
@@ -332,6 +426,27 @@ fn slot_owner(now_ms: u64, interval_ms: u64, members: u64) -> Option<u64> {
     let slot_ms = (interval_ms / members).max(1);
     let is_margin = now_ms % slot_ms >= slot_ms - slot_ms / SLOT_MARGIN_PARTS;
     (members == 1 || !is_margin).then_some(now_ms / slot_ms % members)
+}
+
+/// Returns the steady time at which a scrub may begin, if it must wait from now on.
+fn after_delay(config: &GroupConfig) -> u64 {
+    clock::steady_ns() + config.scrub_interval.min(SCRUB_DELAY).as_nanos() as u64
+}
+
+fn begin_scrub(
+    checkpoint: Result<PinnedCheckpoint, SnapshotError>,
+) -> Result<(u64, Option<ScrubStage>), SnapshotError> {
+    let checkpoint = checkpoint?;
+    checkpoint.check_internal_tables()?;
+    let walk = checkpoint.walk(ReadFrom::Medium)?;
+    Ok((0, Some(ScrubStage::State(Box::new((checkpoint, walk))))))
+}
+
+fn of_state(error: SnapshotError) -> ScrubError {
+    match error {
+        SnapshotError::DamagedPage { what, .. } => ScrubError::State(what),
+        error => ScrubError::Interrupted(with_causes(&error)),
+    }
 }
 
 fn of_copy(copy: CopyInfo, error: SnapshotError) -> ScrubError {

@@ -156,6 +156,8 @@ pub(crate) fn state_config<M: StateMachine>(
         cache_bytes: config.cache_bytes,
         tables: M::TABLES,
         reserve: Arc::clone(reserve),
+        // While rows arrive or are read, the log must still find room for whatever it needs.
+        free_min_bytes: config.disk_free_min_bytes.saturating_add(config.log_segment_bytes),
         voters: config.first_voters(),
     }
 }
@@ -257,13 +259,13 @@ pub(super) fn start<M: StateMachine>(
     let apply_tick =
         (config.checkpoint_interval / 4).clamp(*APPLY_TICKS.start(), *APPLY_TICKS.end());
     actor::ticks(apply_sender.downgrade(), apply_tick, || ApplyInput::Tick);
+    let waker = apply_sender.downgrade();
+    // If its inbox is full, it is awake already.
+    let wake = move || drop(waker.upgrade().map(|apply| apply.try_send(ApplyInput::Tick)));
+    let _ = shared.wake_apply.set(Box::new(wake));
     start_applier(&config, applier, apply_inbox, raft_sender.downgrade())?;
 
-    let incoming = IncomingConfig::new(
-        state_config::<M>(&config, &reserve),
-        // While rows arrive, a follower's log must still find room for whatever it needs.
-        config.disk_free_min_bytes + config.log_segment_bytes,
-    );
+    let incoming = IncomingConfig::new(state_config::<M>(&config, &reserve));
     let admission = AdmissionControl::new(reserve, config.disk_free_min_bytes, segment_bytes);
     let driver_config = DriverConfig {
         me,
@@ -271,7 +273,7 @@ pub(super) fn start<M: StateMachine>(
         transport: config.transport.clone(),
         spawner: Spawner::current(),
         election_ticks: ELECTION_TICKS,
-        log_keep_entries: config.log_keep_entries,
+        log_keep_bytes: config.log_keep_bytes,
         stops_with_peers: config.stops_with_peers,
         first_level: config.first_level,
     };

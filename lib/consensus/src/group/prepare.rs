@@ -148,7 +148,7 @@ fn open<M: StateMachine>(
     let protection = Protection::new(&config.name, &config.disk, limits, copy, rebuilds, in_a_row);
 
     if is_alone {
-        copy_if_small::<M>(config, &recovered, &protection)?;
+        copy_if_small(config, &recovered, &protection)?;
     }
     if protection.copy().is_some() && state.database().health().has_damaged_rows() {
         return Err(recovered.replica.damaged(STATE, "rows do not fit their checksums".to_owned()));
@@ -192,7 +192,7 @@ fn usable_copy(config: &GroupConfig, log: &dyn Log) -> Result<Option<CopyInfo>, 
 }
 
 /// Makes a copy now, if one is due and the state is small.
-fn copy_if_small<M: StateMachine>(
+fn copy_if_small(
     config: &GroupConfig,
     recovered: &RecoveredReplica,
     protection: &Protection,
@@ -202,8 +202,11 @@ fn copy_if_small<M: StateMachine>(
         return Ok(());
     }
 
-    let copied = CopyJob::begin_if_due(config, protection, db, M::TABLES).and_then(|job| {
-        let Some(mut job) = job else { return Ok(()) };
+    let copied = CopyJob::is_due(config, protection, db).and_then(|is_due| {
+        if !is_due {
+            return Ok(());
+        }
+        let mut job = CopyJob::begin(config, recovered.state.pin()?)?;
         while job.step(config, protection)?.is_some() {}
         Ok(())
     });
@@ -214,6 +217,9 @@ fn copy_if_small<M: StateMachine>(
         // redb cannot go on after such an error.
         (_, SnapshotError::Store(source @ StoreError::Redb(_))) => {
             return Err(OpenError::of_recovery(config.dir(), source));
+        }
+        (_, SnapshotError::DamagedPage { dir, path, what }) => {
+            return Err(OpenError::Damaged { dir, path, what });
         }
         (true, _) => db.health().found_damaged_rows(&cause),
         (false, _) => tracing::warn!(group = %config.name, cause, "could not copy the state"),

@@ -15,7 +15,7 @@
 //! Not here: when a rebuild is tried (see `prepare`), how the copy is kept (see `protection`).
 
 use platform::disk::{OpenMode, is_process_error};
-use platform::pages::PageChecks;
+use platform::pages::{Commit, ReadFrom};
 use raft::eraftpb::{Entry as RaftEntry, EntryType};
 
 use crate::abort::with_causes;
@@ -31,7 +31,7 @@ use crate::protection::COPY;
 use crate::replica::io_error;
 use crate::state::copy::CopyReader;
 use crate::state::snapshot::{ReceivedSnapshot, ReceiverSlot, SnapshotReceiver};
-use crate::state::{AppliedProgress, STATE_NEW, StateConfig, StateFile, put_progress};
+use crate::state::{AppliedProgress, STATE_NEW, STATE_RUNS, StateConfig, StateFile, put_progress};
 use crate::store::WriteBatch;
 
 /// The maximum number of rebuilds in a row after which damage is soon found again. Then the machine
@@ -86,7 +86,9 @@ pub(super) fn rebuild<M: StateMachine>(
     }
 
     tracing::info!(group = %config.name, reason, "rebuilding the state file from its copy");
-    remove_if_present(disk, STATE_NEW).map_err(io_error("remove", disk, STATE_NEW))?;
+    for name in [STATE_NEW, STATE_RUNS] {
+        remove_if_present(disk, name).map_err(io_error("remove", disk, name))?;
+    }
     let rebuilt = build(config, state_config, machine)?;
     let AppliedProgress { applied_index, applied_term, .. } = *rebuilt.progress();
 
@@ -95,10 +97,9 @@ pub(super) fn rebuild<M: StateMachine>(
         let what = format!("the log after entry {applied_index} is incomplete");
         return Err(RebuildError::Impossible(what));
     }
-    let checked = disk.open(STATE_NEW, OpenMode::Existing).and_then(|file| {
-        file.drop_cached(u64::MAX)?;
-        PageChecks::default().read_all(&*file)
-    });
+    let checked = disk
+        .open(STATE_NEW, OpenMode::Existing)
+        .and_then(|file| Commit::newest(&file, ReadFrom::Medium)?.check());
     checked.map_err(io_error("read back", disk, STATE_NEW))?;
 
     let done = Note::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;
@@ -125,7 +126,7 @@ fn build<M: StateMachine>(
     let failed = |error| of_snapshot(config, error);
     let store_failed = |error: StoreError| failed(error.into());
 
-    let receiver = read_copy(config, state_config).map_err(failed)?;
+    let mut receiver = read_copy(config, state_config).map_err(failed)?;
     let (state, mut progress) = receiver.rows().map_err(failed)?;
     // The mark would let a start reset the log.
     progress.installed = false;
@@ -217,6 +218,7 @@ fn of_snapshot(config: &GroupConfig, error: SnapshotError) -> RebuildError {
     match error {
         SnapshotError::File(error) => error.into(),
         SnapshotError::Store(error) => OpenError::of_recovery(config.dir(), error).into(),
+        SnapshotError::ReceiverFull { .. } => OpenError::Full { dir: config.dir() }.into(),
         SnapshotError::Damaged(what) => RebuildError::Impossible(format!("in the copy, {what}")),
         error => RebuildError::Impossible(error.to_string()),
     }

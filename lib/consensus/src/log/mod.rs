@@ -32,6 +32,10 @@ pub(crate) const CHECKPOINT_ROWS_MAX: u64 = 1 << 17;
 /// Size in bytes of the smallest segment that takes the largest command.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
+/// Bytes of log that may be kept for peers, whatever the size of the state. A start reads no more
+/// than this of what the state already holds.
+pub(crate) const RETAINED_BYTES: u64 = 256 << 20;
+
 /// What raft's storage needs from a log.
 ///
 /// Invariants:
@@ -85,6 +89,9 @@ pub(crate) trait Log: Send {
     /// Makes [`Log::compact`] keep segments with entries after `index` as old segments, or none.
     /// Releases old segments that are no longer needed.
     fn keep_after(&mut self, index: Option<u64>) -> Result<(), LogError>;
+
+    /// Returns about how many bytes the entries after `index` take.
+    fn bytes_after(&self, index: u64) -> u64;
 
     /// Returns about how many bytes the old segments have that are still needed.
     fn old_bytes(&self) -> u64;

@@ -57,7 +57,7 @@ use super::record::{
     CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
-use super::{Log, SMALL_SEGMENT_BYTES};
+use super::{Log, RETAINED_BYTES, SMALL_SEGMENT_BYTES};
 use crate::error::LogError;
 use crate::notes::remove_if_present;
 
@@ -175,7 +175,7 @@ impl SegmentedLog {
 
         let mut spares = listing.spares;
         let mut seal = None;
-        for (epoch, name) in listing.segments {
+        for (epoch, name) in log.drop_retained(listing.segments, RETAINED_BYTES)? {
             log.open_segment(epoch, name, seal)?;
             seal = log.replay_last()?;
         }
@@ -248,6 +248,34 @@ impl SegmentedLog {
     }
 
     // Opening.
+
+    /// Removes the oldest segments until those that were only kept for peers have at most
+    /// `bytes_max`, so that an absent peer does not lengthen a start. Returns the others.
+    fn drop_retained(
+        &self,
+        mut segments: Vec<(u64, String)>,
+        bytes_max: u64,
+    ) -> Result<Vec<(u64, String)>, LogError> {
+        // The state holds a segment if it holds the entry before the next one. Damage is reported
+        // when the segments are read.
+        let disk = &*self.config.disk;
+        let header = |name: &str| self.read_header(&*open_file(disk, name).ok()?, name).ok();
+        let headers = segments.iter().map_while(|(_, name)| header(name));
+        let is_held = |header: &SegmentHeader| {
+            header.identity == self.config.identity && header.base_index < self.config.checkpoint
+        };
+        let mut sizes: Vec<u64> = headers.take_while(is_held).map(|it| it.segment_bytes).collect();
+        sizes.pop();
+
+        let mut bytes: u64 = sizes.iter().sum();
+        for size in sizes {
+            if bytes > bytes_max {
+                remove_segment(disk, &segments.remove(0).1)?;
+                bytes -= size;
+            }
+        }
+        Ok(segments)
+    }
 
     /// Reads a segment's header and checks that it continues what was read so far.
     fn open_segment(
@@ -974,6 +1002,16 @@ impl Log for SegmentedLog {
             self.release_old(old, 1)?;
         }
         Ok(())
+    }
+
+    fn bytes_after(&self, index: u64) -> u64 {
+        let (mut bytes, mut unused) = (0, self.last_segment().capacity - self.position);
+        for segment in self.segments.iter().rev() {
+            let skipped = (index + 1).saturating_sub(segment.first_index) as usize;
+            let end = segment.capacity - std::mem::take(&mut unused);
+            bytes += segment.offsets.get(skipped).map_or(0, |start| end - u64::from(*start));
+        }
+        bytes
     }
 
     fn old_bytes(&self) -> u64 {

@@ -39,6 +39,8 @@ pub(crate) struct StateBackend {
     file: Arc<dyn BlockFile>,
     /// The file's length, for those that watch it grow.
     length: Arc<AtomicU64>,
+    /// The sum of all writes in bytes.
+    pub(super) written_bytes: Arc<AtomicU64>,
     /// One bit for each piece that is known to be allocated.
     allocated: Mutex<Vec<u64>>,
     /// `None` for a file that must not use it.
@@ -57,8 +59,9 @@ impl StateBackend {
         health: Arc<StateHealth>,
     ) -> io::Result<Self> {
         length.store(file.length()?, Ordering::Relaxed);
-        let (group, allocated) = (group.to_owned(), Mutex::default());
-        Ok(StateBackend { group, file, length, allocated, reserve, checks, health })
+        let (group, written_bytes, allocated) =
+            (group.to_owned(), Arc::default(), Mutex::default());
+        Ok(StateBackend { group, file, length, written_bytes, allocated, reserve, checks, health })
     }
 
     fn ensure_allocated(&self, offset: u64, size: u64) -> io::Result<()> {
@@ -135,6 +138,7 @@ impl StorageBackend for StateBackend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.ensure_allocated(offset, data.len() as u64)?;
+        self.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.checks.write(&*self.file, offset, data)
     }
 }

@@ -54,7 +54,7 @@ struct Manifest {
 pub(crate) struct CopyWriter {
     disk: Arc<dyn DiskIo>,
     file: Arc<dyn BlockFile>,
-    source: SnapshotSource,
+    pub(crate) source: SnapshotSource,
     hash: Xxh3,
     length: u64,
 }
@@ -81,7 +81,7 @@ impl CopyWriter {
     /// durable.
     pub(crate) fn write_piece(&mut self) -> Result<Option<u64>, SnapshotError> {
         let failed = io_error("write", &*self.disk, COPY_NEW);
-        let Some(piece) = self.source.next_piece()? else {
+        let Some(piece) = self.source.next_records()? else {
             let written = self.file.write_at(self.length, &[&self.hash.digest().to_le_bytes()]);
             written.and_then(|()| self.file.sync_all()).map_err(failed)?;
             // The copy must not take the place of the state in the page cache.

@@ -14,12 +14,14 @@
 //! is there. So once there are damaged rows, a lookup that finds nothing also checks the
 //! neighbouring rows (see `store`).
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
 use platform::pages::DamagedPage;
 
@@ -29,6 +31,9 @@ use crate::protection::Protection;
 /// The note that the state file has been damaged.
 const STATE_DAMAGED: &str = "state.damaged";
 
+/// Maximum number of damaged rows that a scrub names.
+const NAMED_ROWS_MAX: usize = 10_000;
+
 /// Whether a state file is in use and whether it is damaged.
 #[derive(Debug)]
 pub(crate) struct StateHealth {
@@ -36,6 +41,10 @@ pub(crate) struct StateHealth {
     disk: Arc<dyn DiskIo>,
     in_use: AtomicBool,
     has_damaged_rows: AtomicBool,
+    /// Whether a scrub should find out now what is damaged.
+    is_scrub_wanted: AtomicBool,
+    /// The tables and keys of the damaged rows that a scrub has found, until the service takes them.
+    named_rows: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
     /// Set once the group runs.
     protection: OnceLock<Arc<Protection>>,
 }
@@ -47,6 +56,8 @@ impl StateHealth {
             disk: Arc::clone(disk),
             in_use: AtomicBool::new(false),
             has_damaged_rows: AtomicBool::new(false),
+            is_scrub_wanted: AtomicBool::new(false),
+            named_rows: Mutex::default(),
             protection: OnceLock::new(),
         }
     }
@@ -73,6 +84,7 @@ impl StateHealth {
         self.in_use.store(true, Ordering::Release);
         if self.has_damaged_rows() {
             self.log_damaged_rows(&"some rows do not fit their checksums");
+            self.request_scrub();
         }
     }
 
@@ -100,7 +112,31 @@ impl StateHealth {
                 self.log_damaged_rows(damage);
             }
             self.note();
+            self.request_scrub();
         }
+    }
+
+    /// Has a scrub begin soon.
+    pub(crate) fn request_scrub(&self) {
+        self.is_scrub_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a scrub was requested since the last call.
+    pub(crate) fn take_scrub_request(&self) -> bool {
+        self.is_scrub_wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Remembers a damaged row for [`Self::take_named_rows`].
+    pub(crate) fn name_row(&self, table: &'static str, row_key: &[u8]) {
+        let mut rows = self.named_rows.lock();
+        if rows.len() < NAMED_ROWS_MAX {
+            rows.insert((table, row_key.to_vec()));
+        }
+    }
+
+    /// Returns the damaged rows that a scrub has found since the last call.
+    pub(crate) fn take_named_rows(&self) -> BTreeSet<(&'static str, Vec<u8>)> {
+        std::mem::take(&mut *self.named_rows.lock())
     }
 
     fn log_damaged_rows(&self, damage: &dyn Display) {

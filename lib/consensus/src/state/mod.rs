@@ -25,18 +25,19 @@
 //! Not here: when to checkpoint (see `apply`), rows (see `store`).
 
 mod backend;
+mod checkpoint;
 pub(crate) mod copy;
 mod health;
 pub(crate) mod snapshot;
 
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::RwLock;
-use platform::disk::{DiskIo, OpenMode};
-use platform::pages::{DamagedPage, PageChecks, read_table};
+use platform::disk::{BlockFile, DiskIo, OpenMode};
+use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
+use platform::read_ahead::{self, ReadAhead};
 use raft::eraftpb::ConfState;
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
@@ -51,9 +52,10 @@ use crate::error::{OpenError, StoreError};
 use crate::log::{ReplicaIdentity, open_as_stored};
 use crate::replica::io_error;
 use crate::space::SpaceReserve;
-use crate::store::{ReadView, Rows, Table, WriteBatch, seal_row, unseal_row};
+use crate::store::{ReadView, Table, WriteBatch, seal_row, unseal_row};
 
 use backend::StateBackend;
+pub(crate) use checkpoint::PinnedCheckpoint;
 pub(crate) use health::StateHealth;
 
 /// The state file.
@@ -61,6 +63,9 @@ pub(crate) const STATE: &str = "state.redb";
 
 /// A state file that a snapshot is being written to.
 pub(crate) const STATE_NEW: &str = "state.new";
+
+/// The rows of that snapshot while they are sorted.
+pub(crate) const STATE_RUNS: &str = "state.runs";
 
 /// Bytes of redb's header, which names the roots of the newest durable commit. A commit rewrites it
 /// only after everything that it names was synced (two phases, as quick repair requires). So only
@@ -128,14 +133,23 @@ pub(crate) struct StateFile {
 /// group has stopped.
 pub(crate) struct StateDb {
     db: RwLock<Option<Database>>,
+    config: StateConfig,
+    file: Arc<dyn BlockFile>,
     length: Arc<AtomicU64>,
+    /// The sum of all writes to the file in bytes.
+    written_bytes: Arc<AtomicU64>,
     health: Arc<StateHealth>,
+    pub(crate) read_ahead: ReadAhead,
 }
 
 impl StateDb {
     /// Closes the database for all users.
     pub(crate) fn close(&self) {
         drop(self.db.write().take());
+    }
+
+    fn is_closed(&self) -> bool {
+        self.db.read().is_none()
     }
 
     pub(crate) fn health(&self) -> &StateHealth {
@@ -167,6 +181,8 @@ pub(crate) struct StateConfig {
     pub(crate) cache_bytes: usize,
     pub(crate) tables: &'static [Table],
     pub(crate) reserve: Arc<SpaceReserve>,
+    /// Bytes of free space that a pinned checkpoint leaves to the log and to commands.
+    pub(crate) free_min_bytes: u64,
     /// The first voters of a new state. Empty if the replica waits to be added to a group.
     pub(crate) voters: Vec<Member>,
 }
@@ -209,9 +225,7 @@ impl StateFile {
         remove_unfinished(config)?;
         let was_damaged =
             StateHealth::was_damaged(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
-        if was_damaged {
-            check_pages(config)?;
-        }
+        let are_rows_intact = was_damaged.then(|| check_pages(config)).transpose()?;
 
         let state = StateFile {
             db: open_database(config, STATE, OpenMode::Existing)?,
@@ -241,8 +255,7 @@ impl StateFile {
             return Err(OpenError::Tables { path: config.path(), found: found.tables });
         }
 
-        if was_damaged {
-            let are_intact = state.are_rows_intact().map_err(|error| unusable(config, error))?;
+        if let Some(are_intact) = are_rows_intact {
             let settled = state.db.health.settle(are_intact);
             settled.map_err(io_error("remove a note in", &*config.disk, ""))?;
         }
@@ -297,18 +310,6 @@ impl StateFile {
         self.write_durably(|txn| put_progress(txn, progress))
     }
 
-    /// Reads every row of the state machine. Returns whether all of them fit their checksums.
-    fn are_rows_intact(&self) -> Result<bool, StoreError> {
-        let view = self.view()?;
-        for table in self.tables {
-            match view.scan(*table, b"", None, &mut |_, _| ControlFlow::Continue(())) {
-                Err(StoreError::Corrupt { .. }) => return Ok(false),
-                outcome => outcome?,
-            }
-        }
-        Ok(true)
-    }
-
     /// The database itself, for readers on other threads.
     pub(crate) fn database(&self) -> &Arc<StateDb> {
         &self.db
@@ -351,7 +352,8 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
 /// [`OpenError::TooOld`] or [`OpenError::Format`] if it needs another program.
 pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
     let read_level = || {
-        let rows = read_table(&*disk.open(STATE, OpenMode::Existing).ok()?, CONSENSUS_NAME).ok()?;
+        let file = disk.open(STATE, OpenMode::Existing).ok()?;
+        let rows = Commit::newest(&file, ReadFrom::Medium).ok()?.rows(CONSENSUS_NAME).ok()?;
         let value = |row_key| {
             let (_, stored) = rows.iter().find(|row| row.0 == row_key)?;
             unseal_row(CONSENSUS_NAME, row_key, stored)
@@ -456,26 +458,37 @@ fn identity_row(config: &StateConfig, level: FeatureLevel) -> IdentityRow {
     }
 }
 
-/// Removes the file of a snapshot that was not installed.
+/// Removes the files of a snapshot that was not installed.
 fn remove_unfinished(config: &StateConfig) -> Result<(), OpenError> {
-    match config.disk.remove(STATE_NEW) {
+    [STATE_NEW, STATE_RUNS].into_iter().try_for_each(|name| match config.disk.remove(name) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-            Err(OpenError::Io { action: "remove", path: config.dir().join(STATE_NEW), source })
+            Err(OpenError::Io { action: "remove", path: config.dir().join(name), source })
         }
         _ => Ok(()),
-    }
+    })
 }
 
-/// Reads every page of the state file.
-fn check_pages(config: &StateConfig) -> Result<(), OpenError> {
+/// Reads every page of the state file. Returns whether all rows fit their checksums.
+fn check_pages(config: &StateConfig) -> Result<bool, OpenError> {
     tracing::warn!(group = %config.group, "the state file was damaged: reading all of it");
     let failed = |source| OpenError::Io { action: "read", path: config.path(), source };
-    let file = config.disk.open(STATE, OpenMode::Existing).map_err(failed)?;
-    let checked = file.drop_cached(u64::MAX).and_then(|()| page_checks(config).read_all(&*file));
+    let file = open_as_stored(&*config.disk, STATE, u64::MAX).map_err(failed)?;
+
+    let mut are_intact = true;
+    let checked = Commit::newest(&file, ReadFrom::Medium).and_then(|commit| {
+        commit.check_internal_tables()?;
+        let mut walk = commit.walk(|_| true)?;
+        let mut visit = |_: &str, _: &[u8], _: &[u8], value: Option<&[u8]>| {
+            are_intact &= value.is_some();
+        };
+        while checkpoint::read_rows(&mut walk, &mut visit)?.is_some() {}
+        Ok(())
+    });
     checked.map_err(|source| match DamagedPage::behind(&source) {
         Some(damage) => damaged(config, damage.to_string()),
         None => failed(source),
-    })
+    })?;
+    Ok(are_intact)
 }
 
 fn page_checks(config: &StateConfig) -> PageChecks {
@@ -497,27 +510,28 @@ fn open_database(
         mode => config.disk.open(name, mode),
     };
 
-    let backend = opened
-        .and_then(|file| {
-            if mode == OpenMode::Existing {
-                platform::read_ahead::start(&file);
-            }
-            // Only the state itself may use the reserve. An unfinished snapshot can be sent again.
-            let reserve = (name == STATE).then(|| Arc::clone(&config.reserve));
-            StateBackend::open(
-                &config.group,
-                file,
-                length.clone(),
-                reserve,
-                page_checks(config),
-                health.clone(),
-            )
-        })
-        .map_err(|source| OpenError::Io {
-            action: "open",
-            path: config.dir().join(name),
-            source,
-        })?;
+    let failed = |source| OpenError::Io { action: "open", path: config.dir().join(name), source };
+    let file = opened.map_err(failed)?;
+
+    let read_ahead =
+        if mode == OpenMode::Existing { ReadAhead::start(&file) } else { ReadAhead::default() };
+    if name == STATE && config.disk.is_rotating() {
+        read_ahead::count_rotating(&length);
+    }
+
+    // Only the state itself may use the reserve. An unfinished snapshot can be sent again.
+    let reserve = (name == STATE).then(|| Arc::clone(&config.reserve));
+    let checks = page_checks(config);
+    let backend = StateBackend::open(
+        &config.group,
+        file.clone(),
+        length.clone(),
+        reserve,
+        checks,
+        health.clone(),
+    );
+    let backend = backend.map_err(failed)?;
+    let written_bytes = Arc::clone(&backend.written_bytes);
 
     let opened = Database::builder()
         .set_cache_size(config.cache_bytes)
@@ -526,7 +540,10 @@ fn open_database(
         .set_repair_callback(|session| session.abort())
         .create_with_backend(backend);
     match opened {
-        Ok(db) => Ok(Arc::new(StateDb { db: RwLock::new(Some(db)), length, health })),
+        Ok(db) => {
+            let (db, config) = (RwLock::new(Some(db)), config.clone());
+            Ok(Arc::new(StateDb { db, config, file, length, written_bytes, health, read_ahead }))
+        }
         Err(DatabaseError::RepairAborted) => {
             Err(damaged(config, "its newest checkpoint is unreadable".to_owned()))
         }
@@ -553,13 +570,12 @@ fn unusable(config: &StateConfig, error: StoreError) -> OpenError {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::ops::ControlFlow;
 
-    use platform::disk::BlockFile;
-    use platform::pages::PageScrub;
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
     use super::*;
-    use crate::store::WriteBatch;
+    use crate::store::{Rows, WriteBatch};
 
     const FRUIT: Table = Table::new(0, "fruit");
     const TABLES: &[Table] = &[FRUIT];
@@ -584,6 +600,7 @@ mod tests {
             cache_bytes: 1 << 20,
             tables,
             reserve: Arc::new(SpaceReserve::open(&disk, 1 << 20).unwrap()),
+            free_min_bytes: 0,
             voters: vec![member()],
         }
     }
@@ -736,7 +753,7 @@ mod tests {
 
         let (state, _) = StateFile::open(&config(&disk, LATER)).unwrap();
         let names = |state: &StateFile| {
-            let source = snapshot::SnapshotSource::new(state.database(), LATER, uuid::Uuid::nil());
+            let source = snapshot::SnapshotSource::new(state.pin().unwrap(), uuid::Uuid::nil());
             source.unwrap().head().tables.clone()
         };
         assert_eq!(names(&state), ["fruit"]);
@@ -916,31 +933,25 @@ mod tests {
         );
     }
 
-    /// Scrubs a whole file and returns the number of steps.
-    fn scrub(file: &dyn BlockFile) -> std::io::Result<u64> {
-        let (mut scrub, mut steps) = (PageScrub::default(), 0);
-        while !scrub.is_done() {
-            scrub.step(file, 32 << 10)?;
-            steps += 1;
-        }
-        Ok(steps)
-    }
-
     #[test]
-    fn a_scrub_in_steps_checks_the_same_pages_as_a_whole_read() {
-        let (image, _) = killed();
+    fn a_walk_finds_all_damage_that_redb_meets() {
+        let (image, rows) = killed();
         let disk = SimulatedDisk::new(64 << 20);
         let file = DiskIo::open(&disk, STATE, OpenMode::Fresh).unwrap();
         file.write_at(0, &[&image]).unwrap();
-        assert!(scrub(&*file).unwrap() > 3);
+        let check = || Commit::newest(&file, ReadFrom::Medium)?.check();
+        check().unwrap();
 
         let mut found = 0;
         for at in (2..image.len()).step_by(4096).filter(|at| image[*at] != 0) {
             disk.damage(STATE, at as u64, &[image[at] ^ 1]);
-            let is_damaged = at == 2 || PageChecks::default().read_all(&*file).is_err();
-            assert_eq!(scrub(&*file).is_err(), is_damaged, "byte {at}");
+            if check().is_ok() {
+                let outcome = open_damaged(&disk.contents(STATE).unwrap(), &rows);
+                assert_eq!(outcome, DamageOutcome::Intact, "byte {at}");
+            } else {
+                found += 1;
+            }
             disk.damage(STATE, at as u64, &[image[at]]);
-            found += u32::from(is_damaged);
         }
         assert!(found > 20, "{found}");
     }
@@ -949,7 +960,7 @@ mod tests {
     fn a_scrub_takes_no_reused_page_for_damage() {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
-        let file = DiskIo::open(&disk, STATE, OpenMode::Existing).unwrap();
+        let pinned = state.pin().unwrap();
 
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
@@ -959,7 +970,7 @@ mod tests {
                 }
             });
             while !writer.is_finished() {
-                scrub(&*file).unwrap();
+                pinned.check_internal_tables().unwrap();
             }
         });
     }

@@ -11,6 +11,7 @@ use consensus::{
     Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError, Rows,
     SnapshotError, SnapshotStream,
 };
+use futures_util::StreamExt;
 use futures_util::stream;
 use wire::group::{Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
@@ -19,7 +20,7 @@ use wire::upgrade::FeatureLevel;
 /// Makes the log forget its entries soon.
 fn short_log(config: &mut GroupConfig) {
     config.log_segment_bytes = 16 << 10;
-    config.log_keep_entries = 20;
+    config.log_keep_bytes = Some(4 << 10);
 }
 
 async fn set(
@@ -329,13 +330,11 @@ async fn a_lost_voter_is_replaced_by_a_new_one() {
 }
 
 /// Returns the bytes of a replica's backup.
-fn backup_of(group: &Group<Registers>) -> Vec<u8> {
-    let mut backup = group.backup().unwrap();
-    assert_eq!(backup.info().applied_index, group.status().applied_index);
-    let mut bytes = Vec::new();
-    while let Some(piece) = backup.next_piece().unwrap() {
-        bytes.extend_from_slice(&piece);
-    }
+async fn backup_of(group: &Group<Registers>) -> Vec<u8> {
+    let pieces = group.backup(platform::scan::ScanSpeed::Full).map(Result::unwrap);
+    let bytes = pieces.collect::<Vec<_>>().await.concat();
+    let info = consensus::verify_backup("test", &mut &bytes[..]).unwrap();
+    assert_eq!(info.applied_index, group.status().applied_index);
     bytes
 }
 
@@ -349,7 +348,7 @@ async fn a_backup_becomes_a_group_of_one_that_grows_again() {
     net.agree(&[1, 2, 3]).await;
     let follower = others(&[1, 2, 3], id(&leader))[0];
     let hash = leader.status().state_hash;
-    let bytes = backup_of(&net.group(follower));
+    let bytes = backup_of(&net.group(follower)).await;
     set(&net, &leader, "r0", "after the backup").await.unwrap();
 
     let config = net.config(9);
@@ -382,7 +381,7 @@ async fn a_damaged_backup_makes_nothing() {
     for count in 0..40 {
         set(&net, &leader, &format!("r{count}"), "kept").await.unwrap();
     }
-    let bytes = backup_of(&leader);
+    let bytes = backup_of(&leader).await;
     let config = net.config(9);
     let restore = |bytes: &[u8], config: &GroupConfig| {
         consensus::restore::<Registers>(config, &mut &*bytes).map(drop)
@@ -421,7 +420,7 @@ async fn a_group_of_one_process_is_restored_in_place() {
     let dir = tempfile::tempdir().unwrap();
     let group = crate::common::open(dir.path()).await;
     crate::common::propose(&group, "set apple kept").await;
-    let bytes = backup_of(&group);
+    let bytes = backup_of(&group).await;
     crate::common::propose(&group, "set apple lost").await;
     group.shutdown().await;
 

@@ -409,7 +409,11 @@ fn commands() -> Vec<Command> {
 fn all_commands() -> Vec<Command> {
     let mut core = TestState::new();
     commands().into_iter().for_each(|command| drop(core.apply(command)));
-    [commands(), super::journal::apply_samples(&mut core)].concat()
+    let pass =
+        wire::reconcile::ReconciliationPass { containers: 4, freed: 1, ..Default::default() };
+    let progress = schema::ReconciliationRow { running: Some((ContainerId(4), pass)), last: None };
+    let last = vec![command::NoteReconciliation { progress }.into()];
+    [commands(), super::journal::apply_samples(&mut core), last].concat()
 }
 
 fn lease() -> Command {

@@ -123,6 +123,7 @@ impl TestBucket {
     /// Searches in pages of so many rows.
     fn search(&self, rules: &Lifecycle, until_ms: u64, rows_max: usize) -> Vec<LifecycleAction> {
         let search = LifecycleSearch {
+            deadline: platform::scan::StepDeadline::NONE,
             bucket: BucketId(self.bucket),
             single_replica_classes: &self.single_replica_classes,
             rules,

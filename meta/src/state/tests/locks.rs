@@ -131,6 +131,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         }
         .into(),
         command::NoteLifecycle { progress: Default::default() }.into(),
+        command::NoteReconciliation { progress: Default::default() }.into(),
         PauseLifecycle { is_paused: true }.into(),
         free_known_blocks(harness).into(),
         command::NoteSalvage { leases: Vec::new() }.into(),

@@ -221,7 +221,7 @@ fn switch_extents(
     let (id, disk) = (container.id(), &container.disk);
     let _writer = disk.index_writer.lock();
     // After this the index knows every block, so the rows below are current.
-    disk.flush_index_with(IndexBatch::default(), false, None)?;
+    disk.flush_index_with(IndexBatch::default(), false, &[])?;
 
     // No deletion can come between this check and the commit, because it would need the same lock.
     blocks.retain(|block| !container.state.lock().deleted.contains(&block.reservation.local()));
@@ -246,7 +246,7 @@ fn switch_extents(
     // Old extents may be punched only once the rows are durable.
     let to_punch: Vec<_> = batch.put_intents.iter().map(|(_, local, old)| (*local, *old)).collect();
     disk.mark_dirty(container);
-    disk.flush_index_with(batch, true, None)?;
+    disk.flush_index_with(batch, true, &[])?;
     container.state.lock().to_punch.extend(to_punch);
     Ok(repaired)
 }

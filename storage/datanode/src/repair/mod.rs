@@ -166,7 +166,7 @@ impl Repair {
                 // The ids that the last repair barred are not needed. If they stay, they do no harm.
                 let clear =
                     IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
-                let _ = container.disk.flush_index_with(clear, false, None);
+                let _ = container.disk.flush_index_with(clear, false, &[]);
                 deletion_done
             };
 

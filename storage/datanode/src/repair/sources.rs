@@ -153,7 +153,8 @@ impl Sources {
         let sources = self.shards.get_or_insert_with(|| {
             let replicas = self.order.sources.iter().map(|source| source.replica.clone()).collect();
             let coded = Some(CodedContainer { container: self.container, code: shard.code });
-            let location = ContainerLocation { container: shard.origin, replicas, coded };
+            let location =
+                ContainerLocation { container: shard.origin, replicas, coded, is_settled: false };
             BlockSources::new(
                 self.datanodes.clone(),
                 location,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::harness::{TestDatanode, pattern};
 use parking_lot::Mutex;
+use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use wire::block::BlockEntry;
 use wire::ids::LocalId;
@@ -217,6 +218,8 @@ async fn no_damaged_page_of_the_index_costs_a_block() {
             _ => (8, vec![0xa5; 8]),
         };
         node.disk.damage("index.redb", next as u64 * 4096 + at, &bytes);
+        // A process that meets the page leaves this note, and starts again.
+        node.disk.open("index.salvage", OpenMode::Either).unwrap();
         node.reopen().await;
 
         for (entry, data) in &entries {

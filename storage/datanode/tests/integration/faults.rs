@@ -374,9 +374,13 @@ fn damage_to_a_container_outlives_a_restart_and_its_damaged_blocks() {
             DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 }
         };
 
-        // The file's header is damaged, so more of the container may be.
-        node.disk.damage(NAME, 0, &[1; 64]);
+        // The file has the header of another one, so more of the container may be wrong.
+        let other = TestDatanode::new().await;
+        other.write(1, 1, &data).await.unwrap();
+        node.command(1, DatanodeAction::Close).await;
+        node.until(|node| node.report_of(1).unwrap().is_sealed).await;
         node.restart(true).await;
+        node.disk.damage(NAME, 0, &other.disk.contents(NAME).unwrap()[..4096]);
         node.command(1, delete(1)).await;
         node.until(|node| node.report_of(1).unwrap().deletion_done == 1).await;
         assert!(node.report_of(1).unwrap().repair.needs_replacement);

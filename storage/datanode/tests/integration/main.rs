@@ -14,3 +14,4 @@ mod repair;
 mod rewrite;
 mod scrub;
 mod service;
+mod start;

@@ -119,11 +119,12 @@ fn the_first_pages_are_restored_and_counted_durably() {
         assert!(node.disk.contents(FILE) == intact && !node.report_of(1).unwrap().is_unhealthy);
         assert_eq!(report(&node).repairs.bytes, 8192);
 
-        // After a start with a damaged header page the salt is unknown, but the blocks are intact.
+        // The row has the header too, so a page that rots before a start is restored as well.
         rot(&node, 50);
         node.restart(false).await;
         assert_eq!(scrub(&node).await.damaged_blocks, 0);
-        assert_eq!(report(&node).repairs.bytes, 8192);
+        assert!(node.disk.contents(FILE) == intact && !node.report_of(1).unwrap().is_unhealthy);
+        assert_eq!(report(&node).repairs.bytes, 12288);
     });
 }
 

@@ -6,8 +6,8 @@
 //!   operator <--ListUnreadableBlocks-- what no replica can read <-- its reports
 //! ```
 //!
-//! Only the leader's memory holds this. OM asks again each day and after each change of its leader,
-//! and datanodes keep what they found, so nothing needs to be logged here.
+//! Only the leader's memory holds this. OM asks again each week, and
+//! datanodes keep what they found, so nothing needs to be logged here.
 //!
 //! Not here: what becomes of damaged replicas (`replication`), which keys have these blocks (OM).
 

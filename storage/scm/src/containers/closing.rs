@@ -77,11 +77,11 @@ fn takes_no_blocks(container: &ContainerView<'_>, replica: &Replica<'_>) -> bool
     // Only a sealed container is repaired.
     let is_damaged = report.is_unhealthy
         || !report.unreadable.is_empty()
-        || report.shard != row.shard_of(*id, replica);
+        || report.shard() != row.shard_of(*id, replica);
 
     // The share counts only stored bytes, because clients can declare any length.
     let full_at = cluster.config.container_bytes_max - cluster.config.free_bytes_min();
-    let capacity = node.and_then(|node| node.disk_bytes(report));
+    let capacity = node.map(|node| node.capacity_bytes()).filter(|bytes| *bytes > 0);
     let share = container_share_bytes(capacity.unwrap_or(u64::MAX));
     let is_full = report.written_bytes >= full_at || report.used_bytes >= share;
 

@@ -5,10 +5,10 @@
 use wire::block::Replication;
 use wire::erasure::ErasureCode;
 use wire::limits::CHUNK_BYTES;
-use wire::scm::{ContainerState, ReplicaReport};
+use wire::scm::ContainerState;
 
 use super::view::ContainerView;
-use crate::nodes::ClusterView;
+use crate::nodes::{ClusterView, ReportedReplica};
 use crate::placement::{cluster_code, missing_disks};
 
 /// About how many bytes an extent takes on a disk beyond its length.
@@ -24,8 +24,6 @@ pub(crate) struct CodingGoal {
     pub(crate) code: ErasureCode,
     /// Whether containers with another code are converted too.
     recodes: bool,
-    /// Containers that were closed up to this time are due.
-    closed_until_ms: u64,
     /// When the operator chose the code. Containers that were open then do not wait to be full.
     chosen_ms: u64,
 }
@@ -34,20 +32,21 @@ impl CodingGoal {
     /// Returns what is to be converted, if the cluster has a code.
     pub(crate) fn of(cluster: &ClusterView<'_>) -> Option<Self> {
         let (policy, code) = (cluster.coding?, cluster_code(cluster)?);
-        let delay_ms = if cluster.is_space_short() { 0 } else { cluster.config.coding_delay_ms };
-        let closed_until_ms = cluster.now_ms.saturating_sub(delay_ms).max(policy.set_ms);
         let (recodes, chosen_ms) = (policy.code == Some(code), chosen_ms(cluster));
-        Some(Self { code, recodes, closed_until_ms, chosen_ms })
+        Some(Self { code, recodes, chosen_ms })
     }
 
     /// Whether a container is to be converted now.
     pub(crate) fn is_due(&self, container: &ContainerView<'_>) -> bool {
-        let row = container.row;
+        let ContainerView { cluster, row, .. } = container;
+        let set_ms = cluster.coding.map_or(0, |policy| policy.set_ms);
+        let is_closed_for = |ms| row.closing_ms <= cluster.now_ms.saturating_sub(ms).max(set_ms);
         row.state == ContainerState::Closed
-            && (row.is_coded()
-                || row.closing_ms <= self.closed_until_ms
-                || row.created_ms < self.chosen_ms)
             && self.includes(container)
+            && (row.is_coded()
+                || row.created_ms < self.chosen_ms
+                || is_closed_for(cluster.config.coding_delay_ms)
+                || (is_closed_for(0) && cluster.is_space_short()))
     }
 
     /// Whether a container is to be converted sooner or later.
@@ -121,7 +120,7 @@ pub(super) fn must_close_for_conversion(container: &ContainerView<'_>) -> bool {
 
 /// Returns about how many bytes the live blocks of a replica take. The last page of an extent is
 /// half empty on average. Most pieces of a shard are whole chunks, so theirs is nearly empty.
-pub(crate) fn bytes_on_disk(report: &ReplicaReport) -> u64 {
+pub(crate) fn bytes_on_disk(report: &ReportedReplica) -> u64 {
     let extra = match report.replication {
         Replication::Coded(_) => EXTENT_OVERHEAD_BYTES,
         _ => EXTENT_FRAME_BYTES + PAGE_BYTES / 2,

@@ -29,8 +29,8 @@ use crate::state::replicas_min;
 const RETURNS_MAX: usize = 128;
 /// Milliseconds within which running datanodes register with a new leader.
 const REGISTRATION_MS: u64 = 1_500;
-/// Maximum number of open containers of one kind that load can call for. Every heartbeat visits
-/// them.
+/// Maximum number of open containers of one kind that load can call for. Every round of the
+/// monitor visits them.
 const SPREAD_CONTAINERS_MAX: usize = 256;
 
 /// What a grant needs: containers to close first, and the command.
@@ -176,7 +176,8 @@ fn width_if_empty(
     writable_nodes: &[PlacementCandidate],
 ) -> usize {
     let mut left_out = cluster.responsive_nodes();
-    left_out.retain(|node| writable_nodes.iter().all(|writable| writable.id != node.id));
+    let writable: BTreeSet<_> = writable_nodes.iter().map(|node| node.id).collect();
+    left_out.retain(|node| !writable.contains(&node.id));
     let (mut full, failed): (Vec<_>, Vec<_>) = left_out
         .into_iter()
         .partition(|node| node.available_bytes == 0 || request.full_datanodes.contains(&node.id));

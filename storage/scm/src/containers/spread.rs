@@ -60,8 +60,9 @@ pub(crate) fn better_places<'a>(container: &'a ContainerView<'_>) -> Option<Plac
     let (topology, holders) =
         (container.cluster.topology(), container.datanodes(Replica::is_counted));
     let before = topology.spread(holders.iter().copied());
+    let spread_with = topology.spread_with(&holders);
     Some(Box::new(move |target| {
-        let after = topology.spread_with(&holders, target);
+        let after = spread_with(target);
         lacking.iter().any(|kind| after.of(*kind) > before.of(*kind))
     }))
 }
@@ -134,7 +135,10 @@ pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<
 
     let others = other_shards(container, worst.index);
     let here = others.at(worst.datanode);
-    let mut free = cluster.alive_in_service().filter(|other| row.kept_on(*other).is_none());
+    // The free disks of one node are all equally good.
+    let nodes = cluster.alive_by_node().iter();
+    let mut free =
+        nodes.filter_map(|disks| disks.iter().copied().find(|id| row.kept_on(*id).is_none()));
     free.any(|other| others.at(other) < here && others.has_room(other, row.replication))
         .then_some(*worst)
 }

@@ -14,9 +14,9 @@
 use std::ops::Deref;
 
 use wire::ids::{ContainerId, DatanodeId};
-use wire::scm::{ContainerState, ReplicaCondition, ReplicaReport};
+use wire::scm::{ContainerState, ReplicaCondition};
 
-use crate::nodes::{ClusterView, Liveness};
+use crate::nodes::{ClusterView, Liveness, ReportedReplica};
 use crate::schema::{ContainerRow, OperationalState, ReplicaRow, ReplicaState};
 
 /// What the leader knows of the data of a replica.
@@ -60,10 +60,10 @@ pub(crate) struct Replica<'a> {
     pub(crate) standing: Standing,
     pub(crate) liveness: Liveness,
     /// The report of the generation in its row.
-    pub(crate) report: Option<&'a ReplicaReport>,
+    pub(crate) report: Option<&'a ReportedReplica>,
     /// The report of its file, if that can be read at least in part. After a failed copy, the file
     /// of an INVALID replica is of an earlier generation than its row.
-    pub(crate) stored: Option<&'a ReplicaReport>,
+    pub(crate) stored: Option<&'a ReportedReplica>,
 }
 
 /// A container at one moment.
@@ -115,7 +115,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Returns its report if it is VALID, sealed and can be read now, at least in part.
-    pub(crate) fn readable(&self) -> Option<&'a ReplicaReport> {
+    pub(crate) fn readable(&self) -> Option<&'a ReportedReplica> {
         let is_serving = self.state == ReplicaState::Valid && self.is_reporting();
         self.stored.filter(|report| {
             is_serving && (report.is_sealed || wire::planted::copy_from_unsealed())
@@ -175,7 +175,7 @@ impl<'a> ContainerView<'a> {
     /// Returns the replicas that can be the source of a copy, with their reports.
     pub(crate) fn readable(
         &self,
-    ) -> impl Iterator<Item = (&Replica<'a>, &'a ReplicaReport)> + Clone {
+    ) -> impl Iterator<Item = (&Replica<'a>, &'a ReportedReplica)> + Clone {
         self.replicas.iter().filter_map(|replica| Some((replica, replica.readable()?)))
     }
 
@@ -242,8 +242,8 @@ fn health(
         // but its datanode has rebuilt its index since. The next deletion tells it the number.
         ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
             let is_planted = wire::planted::damaged_replica_dropped() && report.is_unhealthy;
-            let is_other_shard = report.shard != row.shard_of(id, replica);
-            if report.repair.needs_replacement || is_other_shard || is_planted {
+            let is_other_shard = report.shard() != row.shard_of(id, replica);
+            if report.needs_replacement || is_other_shard || is_planted {
                 ReplicaHealth::Broken
             } else if replica.is_reporting() && (report.is_sealed || !is_closed) {
                 ReplicaHealth::Healthy

@@ -5,22 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
-use wire::ids::{ContainerId, DatanodeId, LocalId};
-use wire::scm::{DatanodeAction, DatanodeCommand, LogDeletions, ReplicaCondition};
+use wire::ids::{ContainerId, LocalId};
+use wire::scm::{DatanodeAction, DatanodeCommand, LogDeletions};
 
 use crate::command::{self, Command, DeletionPart};
 use crate::containers::{ContainerView, Replica, ReplicaHealth};
-use crate::nodes::ClusterView;
+use crate::nodes::{Fleet, ReportedReplica};
 use crate::schema::{
-    ContainerRow, DELETION, DeletionRow, container, deletion_key, parse_deletion_key, scan,
+    ContainerRow, DELETION, DeletionRow, ReplicaRow, ReplicaState, deletion_key,
+    parse_deletion_key, scan,
 };
-use crate::state::related;
+use crate::state::{PASS_CONTAINERS_MAX, PURGE_MAX, related};
 
 /// Maximum number of blocks in a deletion transaction, which a datanode makes durable in one step.
 const DELETION_BLOCKS_MAX: usize = 1024;
 /// Maximum number of transactions in a command. Each writes two rows, and the command stays far
 /// below 1 MiB.
 const COMMAND_DELETIONS_MAX: usize = 64;
+/// Maximum number of transactions in the answer to a heartbeat. The datanode commits them together.
+const ANSWER_DELETIONS_MAX: usize = 64;
 
 /// Splits OM's batch into commands of bounded size. The same batch is always split alike.
 pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
@@ -49,38 +52,53 @@ pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
         .collect()
 }
 
-/// Returns the transactions of a container that the datanode has not done, unless they were
-/// sent just now.
-pub(crate) fn deletion_orders(
-    cluster: &ClusterView<'_>,
-    rows: &impl Rows,
-    datanode: DatanodeId,
+/// What one answer to a heartbeat may still carry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DeletionBudget {
+    transactions: usize,
+    blocks: usize,
+}
+
+impl DeletionBudget {
+    /// Returns the budget for a datanode that is still deleting in `busy` containers. So a slow disk
+    /// gets fewer orders, and its backlog makes larger batches.
+    pub(crate) fn beside(busy: usize) -> Self {
+        Self {
+            transactions: ANSWER_DELETIONS_MAX.saturating_sub(busy),
+            blocks: 16 * DELETION_BLOCKS_MAX,
+        }
+    }
+
+    pub(crate) fn is_spent(self) -> bool {
+        self.transactions == 0 || self.blocks == 0
+    }
+}
+
+/// Returns the report of a replica if it has transactions to do. An INVALID replica has none,
+/// because it is dropped as a whole.
+pub(crate) fn lagging_report<'a>(
+    fleet: &'a Fleet,
     id: ContainerId,
+    row: &ContainerRow,
+    replica: &ReplicaRow,
+) -> Option<&'a ReportedReplica> {
+    if row.purged_deletion == row.last_deletion || replica.state != ReplicaState::Valid {
+        return None;
+    }
+    let report = fleet.report(replica.datanode, id, replica.generation)?;
+    (report.is_stored() && report.deletion_done < row.last_deletion).then_some(report)
+}
+
+/// Returns the orders for the next transactions of a replica that has reported this.
+pub(crate) fn deletion_orders(
+    rows: &impl Rows,
+    row: &ContainerRow,
+    (replica, report): (&ReplicaRow, &ReportedReplica),
     term: u64,
-    budget: usize,
+    budget: &mut DeletionBudget,
 ) -> Result<Vec<DatanodeCommand>, StoreError> {
-    let mut orders = Vec::new();
-    let Some(row) = container(rows, id)? else { return Ok(orders) };
-    if is_being_converted(rows, id, &row) {
-        return Ok(orders);
-    }
-
-    // A replica that does not belong to the container is not the right one to delete from. An
-    // INVALID one is dropped as a whole.
-    let Some(replica) = row.valid().find(|replica| replica.datanode == datanode) else {
-        return Ok(orders);
-    };
-    let Some(report) = cluster.fleet.report(datanode, id, replica.generation) else {
-        return Ok(orders);
-    };
-    if !matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) {
-        return Ok(orders);
-    }
-
-    // In order and without gaps, because the datanode records only the last one. So nothing
-    // more is sent until what was sent is done, or its answer counts as lost.
-    let node = cluster.fleet.node(datanode);
-    if node.is_some_and(|node| node.awaits_deletion(id, report.deletion_done, cluster.now_ns)) {
+    let (id, mut orders) = (report.container, Vec::new());
+    if is_being_converted(rows, id, row) {
         return Ok(orders);
     }
 
@@ -88,6 +106,8 @@ pub(crate) fn deletion_orders(
     let to = deletion_key(ContainerId(id.0 + 1), 0);
     scan(rows, DELETION, &from, Some(&to), |row_key, deletion: DeletionRow| {
         let (_, transaction) = parse_deletion_key(row_key)?;
+        budget.transactions = budget.transactions.saturating_sub(1);
+        budget.blocks = budget.blocks.saturating_sub(deletion.blocks.len());
         orders.push(DatanodeCommand {
             container: id,
             generation: report.generation,
@@ -99,9 +119,28 @@ pub(crate) fn deletion_orders(
             },
             shard: row.shard_of(id, replica),
         });
-        Ok(if orders.len() < budget { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        Ok(if budget.is_spent() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(orders)
+}
+
+/// Joins the removals of several containers' transactions into as few commands as can do them.
+/// Each comes with its number of transactions.
+pub(crate) fn join_passes(passes: Vec<(command::PassDeletions, u64)>) -> Vec<Command> {
+    let (mut joined, mut transactions): (Vec<Vec<_>>, u64) = (Vec::new(), 0);
+    for (pass, count) in passes {
+        transactions += count;
+        match joined.last_mut() {
+            Some(last) if last.len() < PASS_CONTAINERS_MAX && transactions <= PURGE_MAX as u64 => {
+                last.push(pass)
+            }
+            _ => {
+                joined.push(vec![pass]);
+                transactions = count;
+            }
+        }
+    }
+    joined.into_iter().map(Command::PassManyDeletions).collect()
 }
 
 /// Returns the command that removes the transactions which all replicas have done, if there are

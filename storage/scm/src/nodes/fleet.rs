@@ -9,14 +9,19 @@
 //!
 //! Not here: who the datanodes are (`state`), what follows from reports (`containers`).
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::block::DatanodeAddress;
+use wire::domain::FailureDomain;
+use wire::erasure::ErasureCode;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 pub(crate) use wire::operator::LivenessInfo as Liveness;
 use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
 
+use super::reports::{ReportedReplica, ReportedReplicas, StoredReplicaId};
 use crate::config::ScmConfig;
+use crate::schema::DatanodeRow;
 
 /// Number of reports in a row that must show a wrong clock. A single one may have been delayed.
 const CLOCK_OFF_MIN: u32 = 3;
@@ -27,8 +32,8 @@ const SUSPECTS_MAX: usize = 512;
 /// An order that has not shown effect is repeated after this many nanoseconds.
 const REPEAT_NS: u64 = 5_000_000_000;
 
-/// Names a replica on a datanode: its container and its generation.
-pub(crate) type StoredReplicaId = (ContainerId, Generation);
+/// Maximum number of datanodes that are asked for their full reports at once.
+const INVITED_MAX: usize = 16;
 
 /// A datanode as this leader knows it, since the datanode's last start.
 #[derive(Debug)]
@@ -43,12 +48,12 @@ pub(crate) struct RegisteredDatanode {
     /// Number of reports in a row that showed a wall clock far from ours.
     clock_off: u32,
     pub(crate) disks: Vec<DiskReport>,
-    replicas: BTreeMap<StoredReplicaId, ReplicaReport>,
+    replicas: ReportedReplicas,
     /// Reported replicas that may not belong to their container. This is still to be checked.
     suspects: BTreeSet<StoredReplicaId>,
     /// When an order about a replica was last sent to it, by kind of order.
     ordered_ns: BTreeMap<(StoredReplicaId, OrderKind), u64>,
-    /// The last deletion transaction sent to it, and when.
+    /// The last deletion transaction sent to it, and when, until it reports that one as done.
     pub(crate) deletion_sent: BTreeMap<ContainerId, (u64, u64)>,
 }
 
@@ -78,6 +83,16 @@ pub(crate) struct Fleet {
     /// When this leader began. Silence counts from then.
     since_ns: u64,
     nodes: BTreeMap<DatanodeId, RegisteredDatanode>,
+    /// When each datanode that has yet to register last sent a heartbeat.
+    waiting_ns: BTreeMap<DatanodeId, u64>,
+    /// When those of them were asked to register that have not done so.
+    invited_ns: BTreeMap<DatanodeId, u64>,
+    /// The rows of all datanodes, registered or not.
+    rows: BTreeMap<DatanodeId, DatanodeRow>,
+    /// The index of the log at which `rows` were read. `None` until they are.
+    rows_index: Option<u64>,
+    /// The code that `auto` means with these rows and a failure domain, once it was computed.
+    pub(crate) auto_code: Cell<Option<(FailureDomain, Option<ErasureCode>)>>,
     copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
     /// When replicas were last seen being converted to a code, on the steady clock.
     pub(crate) converting_ns: Option<u64>,
@@ -108,19 +123,52 @@ impl Fleet {
         Self {
             since_ns: now_ns,
             nodes: BTreeMap::new(),
+            waiting_ns: BTreeMap::new(),
+            invited_ns: BTreeMap::new(),
+            rows: BTreeMap::new(),
+            rows_index: None,
+            auto_code: Cell::default(),
             copies: BTreeMap::new(),
             converting_ns: None,
         }
+    }
+
+    /// Returns the rows of all datanodes.
+    pub(crate) fn rows(&self) -> &BTreeMap<DatanodeId, DatanodeRow> {
+        &self.rows
+    }
+
+    /// Returns the index of the log at which the rows were read.
+    pub(crate) fn rows_index(&self) -> Option<u64> {
+        self.rows_index
+    }
+
+    /// Replaces the rows with those at an index of the log.
+    pub(crate) fn set_rows(&mut self, rows: BTreeMap<DatanodeId, DatanodeRow>, index: u64) {
+        (self.rows, self.rows_index, self.auto_code) = (rows, Some(index), Cell::default());
+    }
+
+    /// Returns whether a datanode may register now. Otherwise it must wait for others, and is not
+    /// silent meanwhile.
+    pub(crate) fn invite(&mut self, id: DatanodeId, now_ns: u64) -> bool {
+        self.waiting_ns.insert(id, now_ns);
+        self.invited_ns.retain(|other, invited_ns| *other != id && is_recent(*invited_ns, now_ns));
+        let has_room = self.invited_ns.len() < INVITED_MAX;
+        self.invited_ns.extend(has_room.then_some((id, now_ns)));
+        has_room
     }
 
     /// Records the full report of a datanode that has started, or that registers again.
     pub(crate) fn register(
         &mut self,
         address: DatanodeAddress,
-        node_report: DatanodeReport,
+        mut node_report: DatanodeReport,
         now_ns: u64,
     ) {
         let id = address.id;
+        self.waiting_ns.remove(&id);
+        self.invited_ns.remove(&id);
+
         // Failures before a restart say nothing about the time after it.
         let same_incarnation =
             self.nodes.get(&id).filter(|node| node.incarnation == node_report.incarnation);
@@ -137,12 +185,13 @@ impl Fleet {
             failed_ns,
             clock_off: u32::from(node_report.is_clock_off),
             disks: node_report.disks,
-            replicas: BTreeMap::new(),
+            replicas: ReportedReplicas::with_capacity(node_report.replicas.len()),
             suspects: BTreeSet::new(),
             ordered_ns: BTreeMap::new(),
             deletion_sent: BTreeMap::new(),
         };
 
+        node_report.replicas.sort_by_key(|report| report.container);
         for report in node_report.replicas {
             node.record(report);
         }
@@ -199,19 +248,18 @@ impl Fleet {
         id: DatanodeId,
         container: ContainerId,
         generation: Generation,
-    ) -> Option<&ReplicaReport> {
-        self.nodes.get(&id)?.replicas.get(&(container, generation))
+    ) -> Option<&ReportedReplica> {
+        self.reports(id, container).iter().find(|report| report.generation == generation)
     }
 
     /// Returns the report of the datanode's replica of a container, of any generation, if it can be
     /// read at least in part.
-    pub(crate) fn stored(&self, id: DatanodeId, container: ContainerId) -> Option<&ReplicaReport> {
-        let replicas = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
-        let mut reports =
-            replicas.map(|(_, report)| report).take_while(|report| report.container == container);
-        reports.find(|report| {
-            matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
-        })
+    pub(crate) fn stored(
+        &self,
+        id: DatanodeId,
+        container: ContainerId,
+    ) -> Option<&ReportedReplica> {
+        self.reports(id, container).iter().find(|report| report.is_stored())
     }
 
     /// Whether the datanode's reports in this term still show anything of the container up to this
@@ -222,33 +270,39 @@ impl Fleet {
         container: ContainerId,
         generation: Generation,
     ) -> bool {
-        let Some(node) = self.nodes.get(&id) else { return false };
-        let mut replicas =
-            node.replicas.range((container, Generation(0))..=(container, generation));
-        replicas.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
+        let mut reports = self.reports(id, container).iter();
+        reports.any(|it| it.generation <= generation && it.condition != ReplicaCondition::Dropped)
     }
 
     /// Whether a replica or copy of the container takes space on the datanode, by its reports.
     pub(crate) fn has_allocated(&self, id: DatanodeId, container: ContainerId) -> bool {
-        let Some(node) = self.nodes.get(&id) else { return false };
-        let all = (container, Generation(0))..=(container, Generation(u64::MAX));
-        node.replicas.range(all).any(|(_, report)| match report.condition {
-            ReplicaCondition::Whole | ReplicaCondition::CopyVerified => true,
+        self.reports(id, container).iter().any(|report| match report.condition {
             ReplicaCondition::Copying { received_bytes } => received_bytes > 0,
-            _ => false,
+            _ => report.is_stored(),
         })
+    }
+
+    /// Whether the datanode has reported exactly this before.
+    pub(crate) fn knows(&self, id: DatanodeId, report: &ReplicaReport) -> bool {
+        self.reports(id, report.container) == [report.clone().into()]
+    }
+
+    fn reports(&self, id: DatanodeId, container: ContainerId) -> &[ReportedReplica] {
+        self.nodes.get(&id).map_or(&[], |node| node.replicas.of(container))
     }
 
     /// Forgets the datanode.
     pub(crate) fn remove(&mut self, id: DatanodeId) {
         self.nodes.remove(&id);
+        self.waiting_ns.remove(&id);
     }
 
     /// Returns how long the datanode has been silent. If it is silent since this leader began,
     /// counts from then.
     pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
-        let last_report_ns = self.nodes.get(&id).map_or(self.since_ns, |node| node.last_report_ns);
-        now_ns.saturating_sub(last_report_ns) / 1_000_000
+        let reported_ns = self.nodes.get(&id).map(|node| node.last_report_ns);
+        let heard_ns = reported_ns.or_else(|| self.waiting_ns.get(&id).copied());
+        now_ns.saturating_sub(heard_ns.unwrap_or(self.since_ns)) / 1_000_000
     }
 
     /// Returns how many milliseconds ago this leader began.
@@ -348,15 +402,12 @@ impl RegisteredDatanode {
         self.working_disks().map(|disk| disk.capacity_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Returns the size of the disk that holds a replica, if that disk works.
-    pub(crate) fn disk_bytes(&self, replica: &ReplicaReport) -> Option<u64> {
-        self.working_disks().find(|disk| disk.path == replica.disk).map(|disk| disk.capacity_bytes)
-    }
-
     /// Returns all reported replicas, beginning at a container that `seed` chooses.
-    pub(crate) fn replicas_from_random(&self, seed: u64) -> impl Iterator<Item = &ReplicaReport> {
-        let index = seed.checked_rem(self.replicas.len() as u64).unwrap_or(0) as usize;
-        self.replicas.values().skip(index).chain(self.replicas.values().take(index))
+    pub(crate) fn replicas_from_random(&self, seed: u64) -> impl Iterator<Item = &ReportedReplica> {
+        let all = self.replicas.all();
+        let (before, after) =
+            all.split_at(seed.checked_rem(all.len() as u64).unwrap_or(0) as usize);
+        after.iter().chain(before)
     }
 
     /// Returns the first reported replicas that may not belong to their container.
@@ -371,7 +422,7 @@ impl RegisteredDatanode {
 
     /// Forgets what it reported of a replica.
     pub(crate) fn forget(&mut self, replica_id: StoredReplicaId) {
-        self.replicas.remove(&replica_id);
+        self.replicas.remove(replica_id);
     }
 
     /// Whether this order was sent to it so recently that it is not repeated yet.
@@ -384,10 +435,14 @@ impl RegisteredDatanode {
         self.ordered_ns.get(&(replica_id, kind)).is_some_and(|sent| is_recent(*sent, now_ns))
     }
 
-    /// Whether a deletion transaction after `done` was sent to it recently.
-    pub(crate) fn awaits_deletion(&self, id: ContainerId, done: u64, now_ns: u64) -> bool {
-        let sent = self.deletion_sent.get(&id);
-        sent.is_some_and(|(through, sent)| *through > done && is_recent(*sent, now_ns))
+    /// Whether deletion transactions of a container were sent to it recently, and are not done.
+    pub(crate) fn awaits_deletion(&self, id: ContainerId, now_ns: u64) -> bool {
+        self.deletion_sent.get(&id).is_some_and(|(_, sent)| is_recent(*sent, now_ns))
+    }
+
+    /// Returns the number of containers of which that holds.
+    pub(crate) fn awaited_deletions(&self, now_ns: u64) -> usize {
+        self.deletion_sent.values().filter(|(_, sent)| is_recent(*sent, now_ns)).count()
     }
 
     /// Records that an order was sent.
@@ -402,28 +457,24 @@ impl RegisteredDatanode {
     }
 
     fn record(&mut self, report: ReplicaReport) {
-        let (container, generation) = (report.container, report.generation);
-        let is_alone = matches!(
-            report.condition,
-            ReplicaCondition::Whole | ReplicaCondition::CopyVerified | ReplicaCondition::Dropped
-        );
-        if is_alone {
+        let report = ReportedReplica::from(report);
+        let known = self.replicas.of(report.container).iter().map(ReportedReplica::id);
+        let older: Vec<StoredReplicaId> = known.filter(|id| *id < report.id()).collect();
+        if report.is_stored() || report.condition == ReplicaCondition::Dropped {
             // A verified copy replaces what was there before, and a drop removes everything up to
             // its generation.
-            let older = self.replicas.range((container, Generation(0))..(container, generation));
-            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
-            for replica_id in older {
-                self.replicas.remove(&replica_id);
-            }
+            older.into_iter().for_each(|replica_id| self.replicas.remove(replica_id));
         } else {
             // If this is a failed copy, the replica that it was to replace must be checked again.
-            let older = self.replicas.range((container, Generation(0))..(container, generation));
-            let older: Vec<StoredReplicaId> = older.map(|(replica_id, _)| *replica_id).collect();
             self.suspects.extend(older);
         }
 
-        self.suspects.insert((container, generation));
-        self.replicas.insert((container, generation), report);
+        let sent = self.deletion_sent.get(&report.container);
+        if sent.is_some_and(|(through, _)| *through <= report.deletion_done) {
+            self.deletion_sent.remove(&report.container);
+        }
+        self.suspects.insert(report.id());
+        self.replicas.insert(report);
     }
 }
 
@@ -478,6 +529,23 @@ mod tests {
         assert_eq!(report.block_count, 1);
         assert!(fleet.heartbeat(id, node_report(4, 2), 5));
         assert_eq!(fleet.report(id, ContainerId(1), Generation(1)).unwrap().block_count, 2);
+    }
+
+    #[test]
+    fn datanodes_that_wait_to_register_are_not_dead() {
+        let config = ScmConfig::new("unused".into(), wire::ids::ClusterId::default());
+        let id = |number| DatanodeId(Uuid::from_u128(number));
+        let (mut fleet, now_ns) = (Fleet::new(0), 2 * config.dead_silence_ms * 1_000_000);
+        assert_eq!(
+            (0..100).filter(|number| fleet.invite(id(*number), now_ns)).count(),
+            INVITED_MAX
+        );
+        assert_eq!(fleet.liveness(&config, id(99), now_ns), Liveness::Unknown);
+        assert_eq!(fleet.liveness(&config, id(100), now_ns), Liveness::Dead);
+
+        fleet.register(DatanodeAddress { id: id(0), address: None }, node_report(1, 0), now_ns);
+        assert!(fleet.invite(id(99), now_ns) && !fleet.invite(id(98), now_ns));
+        assert!(fleet.invite(id(98), now_ns + REPEAT_NS), "the others did not come");
     }
 
     #[test]

@@ -5,8 +5,10 @@
 
 mod fleet;
 mod operational;
+mod reports;
 mod view;
 
-pub(crate) use self::fleet::{DatanodeReport, Fleet, Liveness, OrderKind, StoredReplicaId};
+pub(crate) use self::fleet::{DatanodeReport, Fleet, Liveness, OrderKind};
 pub(crate) use self::operational::next_operational;
+pub(crate) use self::reports::{ReportedReplica, StoredReplicaId};
 pub(crate) use self::view::{ClusterView, PlacementCandidate};

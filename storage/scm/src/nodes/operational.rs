@@ -4,8 +4,8 @@
 
 use crate::schema::{DatanodeRow, OperationalState};
 
-/// Returns a node's next state after a full pass, if it changes: the node may go, or its
-/// maintenance is over.
+/// Returns a node's next state, if it changes: the node may go, or its maintenance is over.
+/// `needing` is the number of containers that need it.
 pub(crate) fn next_operational(
     row: &DatanodeRow,
     needing: u64,

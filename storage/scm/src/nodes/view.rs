@@ -1,8 +1,10 @@
 //! The leader's view of all datanodes at one moment.
 //!
 //! It is loaded once for each decision and cannot reach the rows afterwards. So a function that
-//! takes only views does no I/O.
+//! takes only views does no I/O. Loading it takes the same time with any number of datanodes. What
+//! needs all of them is computed at its first use.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use consensus::{Rows, StoreError};
@@ -13,9 +15,7 @@ use wire::ids::{ContainerId, DatanodeId};
 
 use super::fleet::{Fleet, Liveness, RegisteredDatanode};
 use crate::config::ScmConfig;
-use crate::schema::{
-    CodingPolicy, DatanodeRow, META, OperationalState, container, datanodes, load, meta,
-};
+use crate::schema::{CodingPolicy, DatanodeRow, META, OperationalState, container, load, meta};
 use crate::state::{logged_domain, policy};
 use crate::topology::Topology;
 
@@ -29,7 +29,7 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) fleet: &'a Fleet,
     pub(crate) config: &'a ScmConfig,
     /// All datanodes.
-    pub(crate) nodes: BTreeMap<DatanodeId, DatanodeRow>,
+    pub(crate) nodes: &'a BTreeMap<DatanodeId, DatanodeRow>,
     pub(crate) domain: FailureDomain,
     /// What operators have chosen about erasure coding. `None` if its row is damaged, which shows
     /// up elsewhere.
@@ -38,6 +38,9 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) opens_often: bool,
     pub(crate) now_ms: UnixMs,
     pub(crate) now_ns: u64,
+    candidates: OnceCell<Vec<PlacementCandidate>>,
+    is_space_short: OnceCell<bool>,
+    alive_by_node: OnceCell<Vec<Vec<DatanodeId>>>,
 }
 
 /// A datanode that may be written to.
@@ -50,7 +53,7 @@ pub(crate) struct PlacementCandidate {
 }
 
 impl<'a> ClusterView<'a> {
-    /// Reads the datanodes and the logged settings.
+    /// Reads the logged settings.
     pub(crate) fn load(
         rows: &impl Rows,
         fleet: &'a Fleet,
@@ -61,17 +64,20 @@ impl<'a> ClusterView<'a> {
         Ok(Self {
             fleet,
             config,
-            nodes: datanodes(rows)?,
+            nodes: fleet.rows(),
             domain: logged_domain(rows)?.unwrap_or_default(),
             coding: policy(rows).ok(),
             opens_often: opens_often(rows, now_ms),
             now_ms,
             now_ns,
+            candidates: OnceCell::new(),
+            is_space_short: OnceCell::new(),
+            alive_by_node: OnceCell::new(),
         })
     }
 
     pub(crate) fn topology(&self) -> Topology<'_> {
-        Topology { domain: self.domain, nodes: &self.nodes }
+        Topology { domain: self.domain, nodes: self.nodes }
     }
 
     pub(crate) fn liveness(&self, id: DatanodeId) -> Liveness {
@@ -109,9 +115,9 @@ impl<'a> ClusterView<'a> {
 
     /// Whether a datanode in service has less than a tenth of its space left.
     pub(crate) fn is_space_short(&self) -> bool {
-        self.responsive_nodes()
-            .iter()
-            .any(|it| it.available_bytes < self.capacity_bytes(it.id) / 10)
+        let is_short =
+            |it: &PlacementCandidate| it.available_bytes < self.capacity_bytes(it.id) / 10;
+        *self.is_space_short.get_or_init(|| self.responsive_nodes().iter().any(is_short))
     }
 
     /// Returns the datanodes in service that are not known to be dead.
@@ -120,6 +126,19 @@ impl<'a> ClusterView<'a> {
             row.operational == OperationalState::InService && self.liveness(**id) != Liveness::Dead
         });
         alive.map(|(id, _)| *id)
+    }
+
+    /// Returns [`Self::alive_in_service`] in groups that share their node and rack.
+    pub(crate) fn alive_by_node(&self) -> &[Vec<DatanodeId>] {
+        self.alive_by_node.get_or_init(|| {
+            let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for id in self.alive_in_service() {
+                let place = [FailureDomain::Node, FailureDomain::Rack]
+                    .map(|kind| self.topology().domain_of(kind, id));
+                groups.entry(place).or_default().push(id);
+            }
+            groups.into_values().collect()
+        })
     }
 
     /// Returns how many replicas or shards of a container fit on these candidates.
@@ -133,7 +152,8 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the datanodes that take writes, with their free bytes.
     pub(crate) fn candidates(&self) -> Vec<PlacementCandidate> {
-        self.in_service(|id| self.fleet.is_writable(self.config, id, self.now_ns))
+        let is_writable = |id| self.fleet.is_writable(self.config, id, self.now_ns);
+        self.candidates.get_or_init(|| self.in_service(is_writable)).clone()
     }
 
     /// Returns the candidates, and datanodes that still send heartbeats although a writer has just

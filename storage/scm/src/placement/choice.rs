@@ -100,7 +100,7 @@ pub(crate) fn farthest(
     candidates: &[PlacementCandidate],
 ) -> Vec<PlacementCandidate> {
     let spreads: Vec<_> =
-        candidates.iter().map(|candidate| topology.spread_with(holders, candidate.id)).collect();
+        candidates.iter().map(|it| it.id).map(topology.spread_with(holders)).collect();
     let best = spreads.iter().max();
     let farthest = candidates.iter().zip(&spreads).filter(|(_, spread)| Some(*spread) == best);
     farthest.map(|(candidate, _)| candidate.clone()).collect()

@@ -11,7 +11,14 @@ use crate::nodes::ClusterView;
 
 /// Returns the cluster's code, if it has one.
 pub(crate) fn cluster_code(cluster: &ClusterView<'_>) -> Option<ErasureCode> {
-    code_of(cluster, cluster.coding?.choice)
+    let (choice, known) = (cluster.coding?.choice, &cluster.fleet.auto_code);
+    if choice != CodeChoice::Auto {
+        return code_of(cluster, choice);
+    }
+    if known.get().is_none_or(|(domain, _)| domain != cluster.domain) {
+        known.set(Some((cluster.domain, code_of(cluster, choice))));
+    }
+    known.get()?.1
 }
 
 /// Returns the datanodes that are in service or will be again, whether they are alive or not. The
@@ -24,12 +31,12 @@ pub(crate) fn permanent_nodes(
 
 /// Returns the code that a choice means in this cluster.
 pub(crate) fn code_of(cluster: &ClusterView<'_>, choice: CodeChoice) -> Option<ErasureCode> {
-    let nodes = cluster.topology().spread(permanent_nodes(cluster)).of(FailureDomain::Node);
+    let nodes = || cluster.topology().spread(permanent_nodes(cluster)).of(FailureDomain::Node);
     match choice {
         CodeChoice::Off => None,
         CodeChoice::Code(code) => Some(code),
         // Replicas survive the loss of one of two nodes, and no code that saves space does.
-        CodeChoice::Auto if nodes == 2 => None,
+        CodeChoice::Auto if nodes() == 2 => None,
         CodeChoice::Auto => {
             default_code(&cluster.topology().disks_by_domain(permanent_nodes(cluster)))
         }

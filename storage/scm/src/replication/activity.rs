@@ -1,13 +1,17 @@
 //! What the leader remembers of the work that it has begun. None of it is logged.
-//!
-//! Copies and conversions are not here, because the rows list them as COPYING replicas.
 
 use std::collections::BTreeMap;
 
 use wire::ids::{ContainerId, DatanodeId};
+use wire::scm::{ContainerState, ReplicaCondition};
 
 use super::backoff::Backoff;
 use super::read_back::ReadBacks;
+use super::rotation::Rotation;
+use crate::containers::{ContainerView, Replica};
+use crate::deletion::transactions::lagging_report;
+use crate::nodes::{Fleet, Liveness};
+use crate::schema::{ContainerRow, ReplicaRow, ReplicaState};
 
 /// The work under way in one term.
 #[derive(Debug, Default)]
@@ -18,6 +22,14 @@ pub(crate) struct Activity {
     /// The replicas that the balancer is moving.
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
     pub(crate) backoff: Backoff,
+    /// The rows of the containers with a COPYING replica.
+    copying: BTreeMap<ContainerId, ContainerRow>,
+    /// The number of these replicas that each datanode is the source or the target of.
+    transfers: BTreeMap<DatanodeId, usize>,
+    /// The bytes that DELETING replicas still take on living datanodes.
+    pub(super) freeing: BTreeMap<ContainerId, Vec<(DatanodeId, u64)>>,
+    /// The containers for which a datanode may be due an order. Its heartbeats look at no others.
+    due: BTreeMap<(DatanodeId, OrderClass), Rotation>,
 }
 
 /// A replica on its way to another datanode.
@@ -26,4 +38,118 @@ pub(crate) struct ReplicaMove {
     pub(crate) from: DatanodeId,
     pub(crate) to: DatanodeId,
     pub(crate) bytes: u64,
+}
+
+/// Orders that follow from a container's row and the report of one replica. The most urgent class
+/// sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OrderClass {
+    Close,
+    Copy,
+    ReadBack,
+    Drop,
+    DeleteBlocks,
+}
+
+/// A container that a heartbeat has looked at, and whether it is still due an order.
+pub(crate) type OrderVisit = (OrderClass, ContainerId, bool);
+
+impl OrderClass {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Close, Self::Copy, Self::ReadBack, Self::Drop, Self::DeleteBlocks];
+}
+
+impl Activity {
+    /// Records what is under way in a container that has been judged.
+    pub(super) fn update(&mut self, container: &ContainerView<'_>) {
+        let ContainerView { cluster, id, row, .. } = *container;
+        if let Some(old) = self.copying.remove(&id) {
+            transfer_ends(&old).for_each(|end| *self.transfers.entry(end).or_insert(1) -= 1);
+        }
+        if container.is_copying() {
+            transfer_ends(row).for_each(|end| *self.transfers.entry(end).or_default() += 1);
+            self.copying.insert(id, row.clone());
+        }
+
+        let bytes = |old: &Replica<'_>| Some((old.datanode, old.stored?.used_bytes));
+        let old =
+            container.in_state(ReplicaState::Deleting).filter(|it| it.liveness != Liveness::Dead);
+        let freeing: Vec<_> = old.filter_map(bytes).collect();
+        match freeing.is_empty() {
+            true => self.freeing.remove(&id),
+            false => self.freeing.insert(id, freeing),
+        };
+
+        for replica in &row.replicas {
+            for class in OrderClass::ALL {
+                if self.is_due(class, cluster.fleet, (id, row), replica) {
+                    self.due.entry((replica.datanode, class)).or_default().set(id, true);
+                }
+            }
+        }
+    }
+
+    /// Whether a replica needs an order of a class, now or when it is time to repeat it.
+    pub(crate) fn is_due(
+        &self,
+        class: OrderClass,
+        fleet: &Fleet,
+        (id, row): (ContainerId, &ContainerRow),
+        replica: &ReplicaRow,
+    ) -> bool {
+        let (datanode, generation) = replica.key();
+        let report = || fleet.report(datanode, id, generation);
+        match class {
+            OrderClass::Close => {
+                row.state == ContainerState::Closing
+                    && report().is_none_or(|it| !it.is_sealed && it.is_stored())
+            }
+            // Also while the copy is under way. The datanode may have forgotten the order, and its
+            // share of the bandwidth changes as other copies begin and end.
+            OrderClass::Copy => {
+                replica.state == ReplicaState::Copying
+                    && report()
+                        .is_none_or(|it| matches!(it.condition, ReplicaCondition::Copying { .. }))
+            }
+            OrderClass::ReadBack => self.read_backs.page_for(id, datanode).is_some(),
+            OrderClass::Drop => {
+                replica.state == ReplicaState::Deleting && fleet.has_up_to(datanode, id, generation)
+            }
+            OrderClass::DeleteBlocks => lagging_report(fleet, id, row, replica).is_some(),
+        }
+    }
+
+    /// Returns the containers for which a datanode may be due an order, in their turns.
+    pub(crate) fn due(
+        &self,
+        datanode: DatanodeId,
+        class: OrderClass,
+    ) -> impl Iterator<Item = ContainerId> {
+        self.due.get(&(datanode, class)).into_iter().flat_map(Rotation::iter)
+    }
+
+    /// Records which containers a heartbeat has looked at.
+    pub(crate) fn note_visits(&mut self, datanode: DatanodeId, visits: &[OrderVisit]) {
+        for (class, id, is_due) in visits.iter().copied() {
+            let due = self.due.entry((datanode, class)).or_default();
+            due.pass(id);
+            due.set(id, is_due);
+        }
+    }
+
+    /// Returns the containers with a COPYING replica, ascending.
+    pub(crate) fn copying(&self) -> impl Iterator<Item = (ContainerId, &ContainerRow)> {
+        self.copying.iter().map(|(id, row)| (*id, row))
+    }
+
+    /// Returns the number of copies that a datanode is the source or the target of.
+    pub(crate) fn transfers(&self, datanode: DatanodeId) -> usize {
+        self.transfers.get(&datanode).copied().unwrap_or(0)
+    }
+}
+
+/// Returns the targets of a container's copies, and the sources of those that have one.
+fn transfer_ends(row: &ContainerRow) -> impl Iterator<Item = DatanodeId> {
+    let copies = row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying);
+    copies.flat_map(|copy| copy.source.map(|(source, _)| source).into_iter().chain([copy.datanode]))
 }

@@ -13,14 +13,15 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use wire::ids::DatanodeId;
-use wire::scm::{ContainerState, ReplicaReport};
+use wire::scm::ContainerState;
 
 use crate::containers::ContainerView;
+use crate::nodes::ReportedReplica;
 use crate::schema::ReplicaRow;
 
 /// Milliseconds after which a repair that could not help is tried again. A sector may have become
 /// readable, or more chunks of a damaged block may have been lost.
-const RETRY_MS: u64 = 24 * 3600 * 1000;
+pub(super) const RETRY_MS: u64 = 24 * 3600 * 1000;
 
 /// A repair that a replica has not finished yet.
 pub(crate) struct DueRepair<'a> {
@@ -43,7 +44,7 @@ pub(crate) fn is_repair_due(container: &ContainerView<'_>) -> bool {
 /// Whether a repair is due and will finish by itself. That of a broken replica may never.
 pub(crate) fn awaits_repair(container: &ContainerView<'_>) -> bool {
     container.readable().any(|(replica, report)| {
-        !report.repair.needs_replacement && due_repair(container, replica.datanode).is_some()
+        !report.needs_replacement && due_repair(container, replica.datanode).is_some()
     })
 }
 
@@ -68,11 +69,11 @@ pub(crate) fn due_repair<'a>(
     let (replica, ours) = *readable.iter().find(|(replica, _)| replica.datanode == datanode)?;
 
     // Deleting a block that both have leaves the difference as it is.
-    let deletions = |report: &ReplicaReport| report.deletion_done.max(row.purged_deletion);
-    let difference = |theirs: &ReplicaReport| match deletions(theirs) == deletions(ours) {
+    let deletions = |report: &ReportedReplica| report.deletion_done.max(row.purged_deletion);
+    let difference = |theirs: &ReportedReplica| match deletions(theirs) == deletions(ours) {
         // Shards have different digests, but each has a piece of every block.
         true if row.is_coded() => theirs.block_count.saturating_sub(ours.block_count),
-        true => theirs.repair.digest_sum.wrapping_sub(ours.repair.digest_sum),
+        true => theirs.digest_sum.wrapping_sub(ours.digest_sum),
         false => 0,
     };
     // What only a few shards have cannot be decoded. They missed a deletion, or a write failed.
@@ -88,7 +89,7 @@ pub(crate) fn due_repair<'a>(
     let mut hasher = DefaultHasher::new();
     (container.cluster.now_ms / RETRY_MS).hash(&mut hasher);
     for (replica, report) in &readable {
-        let state = (&report.unreadable, report.repair.changed_blocks, difference(report));
+        let state = (&report.unreadable, report.changed_blocks, difference(report));
         (replica.key(), state).hash(&mut hasher);
     }
     let ticket = hasher.finish() | 1;
@@ -96,5 +97,5 @@ pub(crate) fn due_repair<'a>(
     let others = readable.iter().filter(|(other, _)| other.datanode != datanode);
     let sources =
         others.map(|(other, report)| (*other, differs && difference(report) != 0)).collect();
-    (ticket != ours.repair.finished_ticket).then_some(DueRepair { replica, ticket, sources })
+    (ticket != ours.finished_ticket).then_some(DueRepair { replica, ticket, sources })
 }

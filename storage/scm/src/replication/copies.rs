@@ -92,7 +92,7 @@ pub(super) fn has_failed(container: &ContainerView<'_>, copy: &Replica<'_>) -> b
 
     let ContainerView { cluster, id, .. } = container;
     let is_reported = copy.report.is_some_and(|report| {
-        report.repair.needs_replacement || matches!(report.condition, CopyFailed | Lost | Dropped)
+        report.needs_replacement || matches!(report.condition, CopyFailed | Lost | Dropped)
     });
     let stalled_ms =
         cluster.fleet.copy_stalled_ms(copy.datanode, (*id, copy.generation), cluster.now_ns);

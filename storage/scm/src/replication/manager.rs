@@ -1,12 +1,10 @@
-//! Runs the planner, keeps its tasks in the queue, and begins those for which disks have slots.
-//!
-//! Whatever judges a container replaces its tasks: a report that names it, the pass over all
-//! containers, or a turn that finds it in the queue.
+//! Begins the tasks in the queue for which disks have slots.
 //!
 //! Invariant: a task begins only if the planner asks for it again, from the present row and
 //! reports.
 //!
-//! Not here: the workers that call this, and proposing the commands (`server`).
+//! Not here: judging containers (`judge`), the workers that call this and propose the commands
+//! (`server`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -17,27 +15,28 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use wire::ids::{ContainerId, DatanodeId};
 
 use super::activity::Activity;
+use super::attention::Attention;
 use super::backoff::Attempt;
 use super::block_repair::repairing_datanodes;
 use super::conversion::{choose_members, has_standby};
 use super::copies::choose_new_replica;
 use super::findings::ReplicationFindings;
-use super::planner::{Plan, awaits_read_back, plan};
+use super::planner::awaits_read_back;
 use super::queue::{Deferral, TaskKind, TaskQueue};
 use super::read_back::readers_of;
 use super::rebalance::rebalance;
 use super::slots::DiskSlots;
-use crate::command::{BeginCoding, CloseContainers, Command};
+use crate::command::{BeginCoding, Command};
 use crate::containers::ContainerView;
 use crate::containers::coding::CodingGoal;
 use crate::nodes::{ClusterView, Fleet};
-use crate::schema::{ContainerRow, ReplicaRow, ReplicaState, container, replicating_containers};
+use crate::schema::{ReplicaRow, ReplicaState, container};
 use crate::state::serving;
 
-/// Maximum number of commands that one call returns. The rest wait for the next one.
-const COMMANDS_MAX: usize = 64;
+/// Maximum number of tasks that one call begins. The next call follows at once.
+pub(crate) const COMMANDS_MAX: usize = 64;
 /// Maximum number of tasks looked at in one turn. Heartbeats wait meanwhile.
-const VISITS_MAX: usize = 4096;
+const VISITS_MAX: usize = 2048;
 /// The same for conversions. Only a few can begin in a turn, and hardly any is blocked.
 const CONVERSION_VISITS_MAX: usize = 256;
 /// A conversion without progress for this many milliseconds is not expected to free space soon.
@@ -46,62 +45,17 @@ const CONVERSION_STALLED_MS: u64 = 60_000;
 /// The waiting and the running work of one term.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationManager {
-    queue: TaskQueue,
+    pub(super) attention: Attention,
+    pub(super) queue: TaskQueue,
+    pub(crate) findings: ReplicationFindings,
     pub(crate) activity: Activity,
+    /// Whether the work of earlier terms has been looked up.
+    pub(super) has_begun: bool,
+    /// The number of changes that only the audit has noticed.
+    pub(crate) audit_findings: u64,
 }
 
 impl ReplicationManager {
-    /// Judges containers, and returns the commands that the reports call for.
-    pub(crate) fn reconcile(
-        &mut self,
-        cluster: &ClusterView<'_>,
-        rows: &impl Rows,
-        containers: impl IntoIterator<Item = ContainerId>,
-    ) -> Result<Vec<Command>, StoreError> {
-        let goal = CodingGoal::of(cluster);
-        let (mut commands, mut close) = (Vec::new(), Vec::new());
-        for id in containers {
-            if commands.len() + close.len() >= COMMANDS_MAX {
-                break;
-            }
-            let Some(row) = container(rows, id)? else { continue };
-            let plan = self.judge(&ContainerView::new(cluster, id, &row), rows, goal);
-            close.extend(plan.must_close.then_some(id));
-            commands.extend(plan.commands);
-        }
-
-        if !close.is_empty() {
-            let close = CloseContainers { containers: close, now_ms: cluster.now_ms };
-            commands.push(Command::CloseContainers(close));
-        }
-        Ok(commands)
-    }
-
-    /// Judges the next containers of the regular pass, and adds them to its findings. Returns those
-    /// that need commands.
-    pub(crate) fn audit(
-        &mut self,
-        cluster: &ClusterView<'_>,
-        rows: &impl Rows,
-        batch: &[(ContainerId, ContainerRow)],
-        findings: &mut ReplicationFindings,
-    ) -> Vec<ContainerId> {
-        let goal = CodingGoal::of(cluster);
-        let mut to_reconcile = Vec::new();
-        for (id, row) in batch {
-            let container = ContainerView::new(cluster, *id, row);
-            let plan = self.judge(&container, rows, goal);
-            to_reconcile.extend((!plan.commands.is_empty()).then_some(*id));
-
-            findings.add(&container, &self.activity);
-            for task in plan.tasks {
-                findings.repair_backlog += u64::from(task.kind <= TaskKind::RepairBlocks);
-                findings.conversion_backlog += u64::from(task.kind == TaskKind::Convert);
-            }
-        }
-        to_reconcile
-    }
-
     /// Begins copies and reconstructions, at most one for each container.
     pub(crate) fn begin_copies(
         &mut self,
@@ -110,20 +64,17 @@ impl ReplicationManager {
         seed: u64,
     ) -> Result<Vec<Command>, StoreError> {
         let kinds = TaskKind::Replicate..=TaskKind::Spread;
-        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let mut slots = DiskSlots::load(cluster, &self.activity);
         let (mut commands, mut random) = (Vec::new(), SplitMix64::seed_from_u64(seed));
 
-        let next = self.next(&kinds, VISITS_MAX);
+        let next = self.queue.window(&kinds, VISITS_MAX);
         self.offer(cluster, rows, &kinds, next, |activity, container| {
-            if commands.len() >= COMMANDS_MAX {
-                return Err(Deferral::Busy);
-            }
             let new = choose_new_replica(container, activity, &slots, random.next_u64())?;
             slots.take(TaskKind::Replicate, new.datanodes);
             activity.backoff.record(new.attempt, cluster.now_ns);
             commands.push(new.command);
-            Ok(())
-        })?;
+            Ok(commands.len() < COMMANDS_MAX)
+        });
         Ok(commands)
     }
 
@@ -150,8 +101,9 @@ impl ReplicationManager {
                     activity.repairs.entry(datanode).or_default().push(container.id);
                 }
             }
-            Ok(())
-        })
+            Ok(true)
+        });
+        Ok(())
     }
 
     /// Ends the read-backs that no longer count or are not needed, and begins new ones.
@@ -176,9 +128,9 @@ impl ReplicationManager {
         self.activity.read_backs.time_out(cluster.now_ns);
 
         let kind = TaskKind::ReadBack;
-        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let mut slots = DiskSlots::load(cluster, &self.activity);
         let mut random = SplitMix64::seed_from_u64(seed);
-        let next = self.next(&(kind..=kind), VISITS_MAX);
+        let next = self.queue.window(&(kind..=kind), VISITS_MAX);
         self.offer(cluster, rows, &(kind..=kind), next, |activity, container| {
             let readers = readers_of(container);
             if !readers.iter().all(|reader| slots.has(kind, *reader)) {
@@ -186,8 +138,9 @@ impl ReplicationManager {
             }
             slots.take(kind, readers);
             activity.read_backs.begin(container, random.next_u64());
-            Ok(())
-        })
+            Ok(true)
+        });
+        Ok(())
     }
 
     /// Begins conversions to the cluster's code.
@@ -205,7 +158,7 @@ impl ReplicationManager {
 
         // Find the containers that have no other copy on STANDBY, and whose disks repair does not
         // use.
-        let mut slots = DiskSlots::load(cluster, rows, &self.activity)?;
+        let mut slots = DiskSlots::load(cluster, &self.activity);
         let (mut found, mut waits_for_repair) = (Vec::new(), false);
         self.offer(cluster, rows, &(kind..=kind), next, |_, container| {
             if has_standby(rows, container) {
@@ -216,8 +169,8 @@ impl ReplicationManager {
                 return Err(Deferral::Busy);
             }
             found.push((container.id, container.row.clone()));
-            Ok(())
-        })?;
+            Ok(true)
+        });
 
         // Other conversions could use up the reserve that the waiting ones need to free space.
         if waits_for_repair && cluster.is_space_short() {
@@ -225,7 +178,10 @@ impl ReplicationManager {
         }
 
         // The fullest disks come first. Replicas that are about to be deleted count as free space.
-        let freeing = bytes_being_freed(cluster, rows)?;
+        let mut freeing: BTreeMap<DatanodeId, u64> = BTreeMap::new();
+        for (datanode, bytes) in self.activity.freeing.values().flatten() {
+            *freeing.entry(*datanode).or_default() += bytes;
+        }
         let free = |replica: &ReplicaRow| {
             Some(
                 cluster.available_bytes(replica.datanode)?
@@ -280,7 +236,7 @@ impl ReplicationManager {
         self.activity.backoff.expire(now_ns);
 
         let mut copies = BTreeSet::new();
-        for (id, row) in replicating_containers(rows)? {
+        for (id, row) in self.activity.copying() {
             let copying =
                 row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying);
             copies.extend(copying.map(|copy| (copy.datanode, (id, copy.generation))));
@@ -293,7 +249,7 @@ impl ReplicationManager {
                 fleet.copy_stalled_ms(shard.datanode, (id, shard.generation), now_ns)
                     < CONVERSION_STALLED_MS
             });
-            let (source, source_row) = serving(rows, id, row)?;
+            let (source, source_row) = serving(rows, id, row.clone())?;
             let is_repeated = self.activity.backoff.is_repeated(Attempt::Conversion(source));
             if is_progressing && !source_row.is_coded() && !is_repeated {
                 fleet.converting_ns = Some(now_ns);
@@ -307,22 +263,9 @@ impl ReplicationManager {
         Ok(())
     }
 
-    /// Runs the planner on a container, and replaces its tasks in the queue.
-    fn judge(
-        &mut self,
-        container: &ContainerView<'_>,
-        rows: &impl Rows,
-        goal: Option<CodingGoal>,
-    ) -> Plan {
-        // A damaged row of the serving container leaves this one as it is. It shows up elsewhere.
-        let ContainerView { cluster, id, row, .. } = *container;
-        let is_compared = row.is_standby() && row.has_kept_replicas();
-        let other = is_compared.then(|| serving(rows, id, row.clone()).ok()).flatten();
-        let other = other.as_ref().map(|(id, row)| ContainerView::new(cluster, *id, row));
-
-        let plan = plan(container, other.as_ref(), goal, &self.activity);
-        self.queue.set(id, &plan.tasks);
-        plan
+    /// Returns the containers whose conversions are the most urgent.
+    pub(crate) fn next_conversions(&self) -> Vec<ContainerId> {
+        self.next(&(TaskKind::Convert..=TaskKind::Convert), COMMANDS_MAX)
     }
 
     /// Returns the containers of the `max` most urgent tasks of some kinds.
@@ -330,44 +273,29 @@ impl ReplicationManager {
         self.queue.of(kinds).take(max).map(|task| task.container).collect()
     }
 
-    /// Judges each container again, and calls `begin` if it still has a task of these kinds.
+    /// Judges each container again, and calls `begin` if it still has a task of these kinds. That
+    /// returns whether to go on.
     fn offer(
         &mut self,
         cluster: &ClusterView<'_>,
         rows: &impl Rows,
         kinds: &RangeInclusive<TaskKind>,
         containers: Vec<ContainerId>,
-        mut begin: impl FnMut(&mut Activity, &ContainerView<'_>) -> Result<(), Deferral>,
-    ) -> Result<(), StoreError> {
-        let goal = CodingGoal::of(cluster);
+        mut begin: impl FnMut(&mut Activity, &ContainerView<'_>) -> Result<bool, Deferral>,
+    ) {
         for id in containers {
-            let Some(row) = container(rows, id)? else {
-                self.queue.set(id, &[]);
+            let Some((row, mut plan)) = self.judge_by_id(cluster, rows, id) else { continue };
+            if !plan.tasks.iter().any(|task| kinds.contains(&task.kind)) {
                 continue;
-            };
-
-            let container = ContainerView::new(cluster, id, &row);
-            let mut tasks = self.judge(&container, rows, goal).tasks;
-            let is_wanted = tasks.iter().any(|task| kinds.contains(&task.kind));
-            if is_wanted && begin(&mut self.activity, &container) == Err(Deferral::Blocked) {
-                tasks.retain(|task| !kinds.contains(&task.kind));
-                self.queue.set(id, &tasks);
+            }
+            match begin(&mut self.activity, &ContainerView::new(cluster, id, &row)) {
+                Ok(false) => return,
+                Ok(true) | Err(Deferral::Busy) => {}
+                Err(Deferral::Blocked) => {
+                    plan.tasks.retain(|task| !kinds.contains(&task.kind));
+                    self.queue.set(id, &plan.tasks);
+                }
             }
         }
-        Ok(())
     }
-}
-
-/// Returns how many bytes the DELETING replicas of each datanode still take.
-fn bytes_being_freed(
-    cluster: &ClusterView<'_>,
-    rows: &impl Rows,
-) -> Result<BTreeMap<DatanodeId, u64>, StoreError> {
-    let mut freeing = BTreeMap::new();
-    for (id, row) in replicating_containers(rows)? {
-        for old in ContainerView::new(cluster, id, &row).in_state(ReplicaState::Deleting) {
-            *freeing.entry(old.datanode).or_default() += old.stored.map_or(0, |it| it.used_bytes);
-        }
-    }
-    Ok(freeing)
 }

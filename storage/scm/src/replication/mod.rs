@@ -1,10 +1,13 @@
 //! The replication manager: keeps every container at its redundancy, and moves and converts data.
 //!
 //! ```text
+//!   a report, a changed row, a changed datanode, a timer --marks--> attention
 //!   row + reports --planner--> commands (proposed at once)
+//!                          |-> findings (status), and the orders that each datanode is due
 //!                          \-> tasks --> queue, by risk --manager--> a free slot on each disk
 //! ```
 //!
+//! * `attention`: which containers are judged next. `judge` does that, and `findings` keeps the sums.
 //! * `planner`: says what one container needs. `health` says what operators see of it.
 //! * `queue`, `slots`, `backoff`: which task is next, and whether it may begin. `manager` joins
 //!   them.
@@ -15,23 +18,25 @@
 //!
 //! Not here: which replicas count (`containers`), orders to datanodes (`orders`).
 
-mod activity;
+pub(crate) mod activity;
+mod attention;
 mod backoff;
 pub(crate) mod block_repair;
 pub(crate) mod conversion;
 mod copies;
 pub(crate) mod findings;
 pub(crate) mod health;
+mod judge;
 mod manager;
 mod planner;
 mod queue;
 mod read_back;
 mod rebalance;
+mod rotation;
 mod slots;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unlisted;
 
 pub(crate) use self::activity::Activity;
-pub(crate) use self::manager::ReplicationManager;
-pub(crate) use self::slots::DiskSlots;
+pub(crate) use self::manager::{COMMANDS_MAX, ReplicationManager};

@@ -203,7 +203,7 @@ fn reinstate(container: &ContainerView<'_>, activity: &Activity) -> Option<Comma
     let is_last_of_shard = |replica: &Replica<'_>| {
         let shard = container.row.shard_of(container.id, replica);
         shard.is_some()
-            && replica.stored.is_some_and(|report| report.shard == shard)
+            && replica.stored.is_some_and(|report| report.shard() == shard)
             && !container.shard(replica.index).any(Replica::is_reachable)
     };
     let last = container
@@ -229,7 +229,7 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
             let is_done = report.condition == ReplicaCondition::CopyVerified
                 || (matches!(report.condition, ReplicaCondition::Copying { .. })
                     && wire::planted::copy_without_verify());
-            is_done && !report.repair.needs_replacement
+            is_done && !report.needs_replacement
         });
         let has_source = row.has_source(copy);
 

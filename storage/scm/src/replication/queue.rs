@@ -4,6 +4,7 @@
 //! from the present row and reports before a task begins.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 
 use wire::ids::ContainerId;
@@ -51,6 +52,8 @@ pub(crate) enum Deferral {
 pub(crate) struct TaskQueue {
     by_risk: BTreeSet<Task>,
     by_container: BTreeMap<ContainerId, Vec<Task>>,
+    /// Where the last window ended, by its most urgent kind.
+    window_ends: BTreeMap<TaskKind, Task>,
 }
 
 impl TaskQueue {
@@ -65,6 +68,25 @@ impl TaskQueue {
         }
     }
 
+    /// Returns the containers of up to `max` tasks of some kinds. Half of them are the most urgent
+    /// ones. The rest of the queue takes turns in the other half, because all those may wait for the
+    /// same disk.
+    pub(crate) fn window(
+        &mut self,
+        kinds: &RangeInclusive<TaskKind>,
+        max: usize,
+    ) -> Vec<ContainerId> {
+        let mut tasks: Vec<Task> = self.of(kinds).take(max / 2).collect();
+        if let Some(head_end) = tasks.last().copied() {
+            let after =
+                self.window_ends.remove(kinds.start()).map_or(head_end, |end| end.max(head_end));
+            let rest = self.by_risk.range((Excluded(after), Unbounded));
+            tasks.extend(rest.take_while(|task| kinds.contains(&task.kind)).take(max / 2));
+            self.window_ends.extend(tasks.get(max - 1).map(|end| (*kinds.start(), *end)));
+        }
+        tasks.into_iter().map(|task| task.container).collect()
+    }
+
     /// Returns the tasks of some kinds, the most urgent first.
     pub(crate) fn of(
         &self,
@@ -73,5 +95,22 @@ impl TaskQueue {
         let first = Task { kind: *kinds.start(), margin: 0, container: ContainerId(0) };
         let last = Task { kind: *kinds.end(), margin: u64::MAX, container: ContainerId(u64::MAX) };
         self.by_risk.range(first..=last).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_behind_a_busy_head_get_their_turns() {
+        let (mut queue, kind) = (TaskQueue::default(), TaskKind::Replicate);
+        for container in (1..=7).map(ContainerId) {
+            queue.set(container, &[Task { kind, margin: 1, container }]);
+        }
+        let mut window =
+            || queue.window(&(kind..=kind), 4).iter().map(|id| id.0).collect::<Vec<_>>();
+        assert_eq!([window(), window()], [[1, 2, 3, 4], [1, 2, 5, 6]]);
+        assert_eq!((window(), window()), (vec![1, 2, 7], vec![1, 2, 3, 4]));
     }
 }

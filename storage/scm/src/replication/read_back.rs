@@ -22,7 +22,7 @@
 //!   began. So it is never older than the reason to give a replica up.
 //! * An answer counts only for the ticket that it was asked with.
 //!
-//! Not here: which replicas should go (`planner`), the daily check that blocks exist
+//! Not here: which replicas should go (`planner`), the weekly check that blocks exist
 //! (`containers::checks`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,8 @@ use crate::nodes::Liveness;
 use crate::schema::{OperationalState, ReplicaState};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Maximum number of lists that OM is asked for at once.
-const LISTS_MAX: usize = 8;
+/// Maximum number of lists that OM is asked for at once. It makes them one after the other.
+const LISTS_MAX: usize = 256;
 /// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its
 /// disk may hang.
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
@@ -244,12 +244,12 @@ impl ReadBacks {
         wanted.into_iter().map(|(_, list)| list).take(LISTS_MAX).collect()
     }
 
-    /// Records a list that OM was asked for.
-    pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) {
+    /// Records a list that OM was asked for. Returns the container that is read by it.
+    pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) -> Option<ContainerId> {
         let asked = self.0.iter_mut().find(|(_, read_back)| {
             (read_back.origin, read_back.ticket) == (list.blocks.container, list.ticket)
         });
-        let Some((&id, read_back)) = asked else { return };
+        let (&id, read_back) = asked?;
         let page = CheckBlocks { container: id, ..list.blocks };
         match read_back.stage {
             ReadBackStage::Listing(first) if first == page.first => {
@@ -264,20 +264,23 @@ impl ReadBacks {
                 }
             }
         }
+        Some(id)
     }
 
-    /// Returns the pages that a datanode has yet to read, each with its ticket and the generation
-    /// of the replica.
-    pub(crate) fn pages_for(
+    /// Returns the page of a container that a datanode has yet to read, with its ticket and the
+    /// generation of the replica.
+    pub(crate) fn page_for(
         &self,
+        id: ContainerId,
         datanode: DatanodeId,
-    ) -> impl Iterator<Item = (&CheckBlocks, u64, Generation)> {
-        self.0.values().filter_map(move |read_back| match &read_back.stage {
+    ) -> Option<(&CheckBlocks, u64, Generation)> {
+        let read_back = self.0.get(&id)?;
+        match &read_back.stage {
             ReadBackStage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
                 Some((page, read_back.ticket, *read_back.readers.get(&datanode)?))
             }
             _ => None,
-        })
+        }
     }
 
     /// Records which blocks of a page a datanode could not read.
@@ -416,9 +419,9 @@ fn facts(container: &ContainerView<'_>) -> BTreeMap<DatanodeId, ReplicaFacts> {
         let (datanode, stored) = (replica.datanode, replica.stored);
         let facts = ReplicaFacts {
             stored: stored.map(|report| report.generation),
-            needs_replacement: stored.is_some_and(|report| report.repair.needs_replacement),
+            needs_replacement: stored.is_some_and(|report| report.needs_replacement),
             unreadable: stored.map(|report| report.unreadable.clone()).unwrap_or_default(),
-            changed_blocks: stored.map_or(0, |report| report.repair.changed_blocks),
+            changed_blocks: stored.map_or(0, |report| report.changed_blocks),
             incarnation: container.cluster.fleet.node(datanode).map(|node| node.incarnation),
             is_reachable: replica.is_reporting(),
             is_dead: replica.liveness == Liveness::Dead,
@@ -501,7 +504,7 @@ mod tests {
         let second = list(&mut all, &[(6, 5)], u64::MAX);
         reply(&mut all, 1, second, []);
         reply(&mut all, 2, first, []);
-        assert_eq!(all.pages_for(node(2)).count(), 1, "the answer was for the page before");
+        assert!(all.page_for(ID, node(2)).is_some(), "the answer was for the page before");
         reply(&mut all, 2, second, [7]);
         assert!(!all.0[&ID].is_done());
 

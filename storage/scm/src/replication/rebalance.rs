@@ -69,7 +69,7 @@ pub(super) fn rebalance(
     seed: u64,
 ) -> Result<Vec<BeginCopy>, StoreError> {
     end_moves(rows, activity, cluster.now_ns)?;
-    let mut slots = DiskSlots::load(cluster, rows, activity)?;
+    let mut slots = DiskSlots::load(cluster, activity);
 
     // Pair the fullest datanodes with the emptiest ones.
     let mut nodes = usages(cluster, activity);

@@ -6,20 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError};
 use wire::ids::DatanodeId;
 
 use super::activity::Activity;
 use super::queue::TaskKind;
 use crate::nodes::ClusterView;
-use crate::schema::{ReplicaState, replicating_containers};
+use crate::schema::ReplicaState;
 
 /// Maximum number of tasks of one kind that a datanode takes part in. It would ignore further
 /// orders.
 const DATANODE_TASKS_MAX: usize = 64;
 /// Maximum number of read-backs that a datanode takes part in. It reads two at once, and the others
 /// wait for OM or for their turn.
-const DATANODE_READ_BACKS_MAX: usize = 8;
+const DATANODE_READ_BACKS_MAX: usize = 16;
 /// A conversion writes only to disks with fewer transfers than this. More would only make them
 /// seek.
 const DISK_CONVERSIONS_MAX: usize = 1;
@@ -57,13 +56,9 @@ impl<'a> DiskSlots<'a> {
 
     /// Counts the work under way. Repairs of blocks are not counted, because they get their slots
     /// anew in each turn.
-    pub(crate) fn load(
-        cluster: &'a ClusterView<'a>,
-        rows: &impl Rows,
-        activity: &Activity,
-    ) -> Result<Self, StoreError> {
+    pub(crate) fn load(cluster: &'a ClusterView<'a>, activity: &Activity) -> Self {
         let mut slots = Self::idle(cluster);
-        for (id, row) in replicating_containers(rows)? {
+        for (id, row) in activity.copying() {
             let kind = if row.is_standby() { TaskKind::Convert } else { TaskKind::Replicate };
             for copy in row.replicas.iter().filter(|it| it.state == ReplicaState::Copying) {
                 let datanodes =
@@ -88,7 +83,7 @@ impl<'a> DiskSlots<'a> {
 
         slots.take(TaskKind::Rebalance, activity.moves.values().flat_map(|it| [it.from, it.to]));
         slots.take(TaskKind::ReadBack, activity.read_backs.busy_readers());
-        Ok(slots)
+        slots
     }
 
     /// Returns how many more tasks of a kind a datanode may take part in.

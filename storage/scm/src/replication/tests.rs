@@ -4,6 +4,7 @@ use consensus::{MemoryStore, ReadView, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::scm::{ContainerState, DiskReport, ReplicaCondition, ReplicaReport};
+use wire::upgrade::FeatureLevel;
 
 use super::ReplicationManager;
 use crate::command::{Command, RegisterDatanode, SetDatanode};
@@ -11,7 +12,7 @@ use crate::config::ScmConfig;
 use crate::nodes::{ClusterView, DatanodeReport, Fleet};
 use crate::schema::{
     CONTAINER, ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, containers_after,
-    save,
+    datanodes, save,
 };
 use crate::state::apply;
 use crate::topology::tests::id;
@@ -51,7 +52,7 @@ impl TestLeader {
     }
 
     fn apply(&mut self, command: Command) {
-        self.store.write(|batch| apply(batch, command)).unwrap();
+        self.store.write(|batch| apply(batch, FeatureLevel::NEWEST, command)).unwrap();
     }
 
     fn set(&mut self, number: u128, operational: OperationalState) {
@@ -77,6 +78,7 @@ impl TestLeader {
         let all = containers_after(&rows, ContainerId(0), usize::MAX).unwrap();
 
         let mut fleet = Fleet::new(now_ns);
+        fleet.set_rows(datanodes(&rows).unwrap(), 0);
         for datanode in (1..=self.datanodes).map(id) {
             let replicas = all.iter().filter_map(|(id, row)| {
                 Some(report(*id, row, row.valid().find(|it| it.datanode == datanode)?))
@@ -101,11 +103,10 @@ impl TestLeader {
         call(&mut self.manager, &cluster, &rows, 7).unwrap()
     }
 
-    /// Passes over all containers, which fills the queue.
+    /// Judges all containers, which fills the queue.
     fn audit(&mut self) {
         self.manage(|manager, cluster, rows, _| {
-            let all = containers_after(rows, ContainerId(0), usize::MAX)?;
-            Ok(manager.audit(cluster, rows, &all, &mut Default::default()))
+            manager.refresh(cluster, rows, (101..110).map(ContainerId).collect())
         });
     }
 

@@ -1,39 +1,28 @@
 //! Corrects rows that do not list a container's replicas where the datanodes have them.
 
 use consensus::{Rows, StoreError};
+use wire::ids::DatanodeId;
 use wire::scm::ContainerState;
 
 use crate::command::{Command, InvalidateReplicas, KeepReplica};
-use crate::nodes::ClusterView;
-use crate::schema::{ReplicaRow, active_containers, container};
+use crate::nodes::{ClusterView, ReportedReplica};
+use crate::schema::{ContainerRow, ReplicaRow, active_containers, container};
 use crate::state::last_restore;
 
-/// Returns the commands that list readable replicas without a row, such as those of a forgotten
-/// node that is back.
+/// Returns the command that lists a readable replica if its container's row has none on that
+/// datanode. That happens when a forgotten node is back.
 pub(crate) fn keep_unlisted(
-    cluster: &ClusterView<'_>,
-    rows: &impl Rows,
-) -> Result<Vec<Command>, StoreError> {
-    let mut commands = Vec::new();
-    for datanode in cluster.nodes.keys().copied() {
-        let Some(node) = cluster.fleet.node(datanode) else { continue };
-        for (id, generation) in node.suspects() {
-            let Some(row) = container(rows, id)? else { continue };
-            if let Some(report) = cluster.fleet.stored(datanode, id)
-                && report.generation == generation
-                && !row.is_retired()
-                && generation <= row.last_generation()
-                && row.replicas.iter().all(|replica| replica.datanode != datanode)
-            {
-                commands.push(Command::KeepReplica(KeepReplica {
-                    container: id,
-                    replica: (datanode, generation),
-                    index: report.shard.map_or(0, |shard| shard.index),
-                }));
-            }
-        }
-    }
-    Ok(commands)
+    row: &ContainerRow,
+    datanode: DatanodeId,
+    report: &ReportedReplica,
+) -> Option<Command> {
+    (report.is_stored() && row.on(datanode).is_none()).then(|| {
+        Command::KeepReplica(KeepReplica {
+            container: report.container,
+            replica: (datanode, report.generation),
+            index: report.shard().map_or(0, |shard| shard.index),
+        })
+    })
 }
 
 /// Returns the commands that invalidate replicas which have moved away from containers that

@@ -4,16 +4,19 @@
 //! name the leader.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use client::service::ScmService;
 use consensus::Priority;
+use tokio::time::{Instant, timeout_at};
 use wire::block::ContainerLocation;
 use wire::clock::UnixMs;
 use wire::failpoint;
 use wire::host::HostPort;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::limits::CLOCK_SKEW_MS;
+use wire::operator::PAGE_MAX;
 use wire::scm::{
     DatanodeCommand, DegradeContainer, DegradeDecision, GrantLease, Heartbeat, HeartbeatReply,
     Lease, LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode,
@@ -28,18 +31,20 @@ use super::coding::write_coding;
 use super::leader::ScmLeader;
 use crate::command::{self, Command};
 use crate::containers::leases;
-use crate::deletion::retirement::retirable;
 use crate::deletion::transactions::split_deletions;
 use crate::error::store_failure;
 use crate::metrics;
 use crate::nodes::{DatanodeReport, Liveness};
 use crate::orders::{OrderWriter, note_orders};
+use crate::replication::findings::Label;
 use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
 use crate::state::{Reply, locate, paused_workers, scrub_request};
 
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
 /// applied.
 const GRANT_ATTEMPTS: usize = 3;
+/// How long a heartbeat waits for its datanode's turn to register. The next one waits again.
+const INVITATION_WAIT: Duration = Duration::from_secs(1);
 
 impl Scm {
     async fn grant_lease(&self, leader: &ScmLeader, request: GrantLease) -> Result<Lease, Failure> {
@@ -197,8 +202,14 @@ impl Scm {
         leader: &ScmLeader,
         request: ListRetirable,
     ) -> Result<Vec<ContainerId>, Failure> {
-        let view = self.read().await?;
-        self.decide(leader, &view, |cluster| retirable(cluster, &*view, request.after, request.max))
+        drop(self.read().await?);
+        self.update_findings(leader).await?;
+        let findings = &leader.replication.lock().findings;
+        // OM knows only origins, so these stand for the containers that serve their blocks.
+        let known_to_om =
+            |(origin, id)| if wire::planted::coded_container_retired() { id } else { origin };
+        let found = findings.list(Label::Retirable, request.after).map(known_to_om);
+        Ok(found.take(request.max.min(PAGE_MAX) as usize).collect())
     }
 
     async fn register_datanode(
@@ -263,15 +274,19 @@ impl Scm {
             is_clock_off: false,
             sequence: request.sequence,
         };
-        leader.fleet.lock().register(request.datanode, node_report, self.clock.steady_ns());
-        leader.replication.lock().activity.backoff.reset();
+        {
+            let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
+            let report = (request.datanode, node_report);
+            manager.register(&mut fleet, &self.config, report, self.clock.steady_ns());
+        }
+        leader.registered.notify_one();
         self.raise_failure_domain(leader).await?;
-        self.reconcile(leader, None).await?;
+        self.follow_reports(leader).await;
 
         Ok(RegistrationReply {
             token_keys: self.checking_keys(leader).await?,
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
-            commands: self.orders(leader, id)?,
+            commands: self.orders(leader, id).await?,
         })
     }
 
@@ -334,8 +349,7 @@ impl Scm {
             self.adopt(id, &request.replicas).await?;
         }
 
-        let named: BTreeSet<ContainerId> =
-            request.replicas.iter().map(|report| report.container).collect();
+        let has_reports = !request.replicas.is_empty();
         let node_report = DatanodeReport {
             incarnation: request.incarnation,
             disks: request.disks,
@@ -343,26 +357,51 @@ impl Scm {
             is_clock_off: off_ms.is_some(),
             sequence: request.sequence,
         };
-        let is_known = leader.fleet.lock().heartbeat(id, node_report, self.clock.steady_ns());
+        let is_known = {
+            let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
+            manager.heartbeat(&mut fleet, &self.config, (id, node_report), self.clock.steady_ns())
+        };
         if !is_known {
             return Ok(HeartbeatReply {
-                register_again: true,
+                register_again: self.invite(leader, id).await,
                 token_keys: Vec::new(),
                 commands: Vec::new(),
                 scrub_request: 0,
             });
         }
 
-        if !named.is_empty() {
-            self.reconcile(leader, Some(named)).await?;
+        if has_reports {
+            self.follow_reports(leader).await;
         }
         Ok(HeartbeatReply {
             register_again: false,
             token_keys: self.checking_keys(leader).await?,
-            commands: self.orders(leader, id)?,
+            commands: self.orders(leader, id).await?,
             // A damaged row must not fail the heartbeat. Operators see the error when they ask.
             scrub_request: scrub_request(&self.view()?).unwrap_or(0),
         })
+    }
+
+    /// Proposes what a datanode's reports call for, so that its answer has the orders that follow.
+    /// A backlog and failures are left to the monitor, because the datanode must not fall silent.
+    async fn follow_reports(&self, leader: &ScmLeader) {
+        if !leader.replication.lock().has_command_backlog()
+            && let Err(failure) = self.reconcile(leader).await
+        {
+            tracing::debug!(%failure, "the commands for a report were not logged");
+        }
+    }
+
+    /// Returns whether it is a datanode's turn to register. All of them come to a new leader at once,
+    /// and their full reports would fill its memory.
+    async fn invite(&self, leader: &ScmLeader, id: DatanodeId) -> bool {
+        let deadline = Instant::now() + INVITATION_WAIT;
+        while !leader.fleet.lock().invite(id, self.clock.steady_ns()) {
+            if timeout_at(deadline, leader.registered.notified()).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Logs a request for a scrub and returns its number. Datanodes get it with their heartbeats.
@@ -408,18 +447,23 @@ impl Scm {
     }
 
     /// Returns the orders for a datanode.
-    pub(crate) fn orders(
+    async fn orders(
         &self,
         leader: &ScmLeader,
         datanode: DatanodeId,
     ) -> Result<Vec<DatanodeCommand>, Failure> {
-        let view = self.view()?;
-        let keys = self.signing_keys(&view)?;
-        let orders = self.decide(leader, &view, |cluster| {
-            let (activity, term) = (&leader.replication.lock().activity, leader.term);
+        let keys = self.signing_keys(&self.view()?)?;
+        let orders = self.manage(leader, |manager, cluster, rows, _| {
+            let (activity, term) = (&manager.activity, leader.term);
             let (key, orders) = (keys.last(), Default::default());
-            OrderWriter { cluster, rows: &view, activity, term, key, datanode, orders }.write()
+            let orders =
+                OrderWriter { cluster, rows, activity, term, key, datanode, orders }.write()?;
+            manager.activity.note_visits(datanode, &orders.visits);
+            Ok(orders)
         })?;
+        if let Err(failure) = self.propose_all(orders.unlisted.clone()).await {
+            tracing::debug!(%datanode, %failure, "replicas were not listed");
+        }
 
         for (container, generation) in &orders.never_opened {
             let (container, generation) = (container.0, generation.0);
@@ -510,21 +554,11 @@ impl ScmService for Scm {
                 self.list_unreadable(leader, request).await.map(A::ListUnreadableBlocks)
             }
             Q::LiveBlockList(list) => {
-                leader
-                    .replication
-                    .lock()
-                    .activity
-                    .read_backs
-                    .record_list(list, self.clock.steady_ns());
+                leader.replication.lock().record_list(list, self.clock.steady_ns());
                 Ok(A::LiveBlockList(()))
             }
             Q::BlocksReadBack(reply) => {
-                leader
-                    .replication
-                    .lock()
-                    .activity
-                    .read_backs
-                    .record_result(reply, self.clock.steady_ns());
+                leader.replication.lock().record_result(reply, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
             }
             Q::ReportProcess(report) => {

@@ -14,6 +14,7 @@ use wire::status::{Failure, Status};
 use super::Scm;
 use super::leader::ScmLeader;
 use crate::error::store_failure;
+use crate::replication::findings::Label;
 use crate::replication::health::damaged_blocks;
 use crate::schema::{LEASE, LeaseRow, parse_number, scan};
 use crate::state::find_serving;
@@ -80,7 +81,8 @@ impl Scm {
             .collect();
 
         let mut count = 0;
-        self.visit_serving(leader, &view, ContainerId(before), |container| {
+        let origins = self.origins_with(leader, Label::HasUnreadable, ContainerId(before)).await?;
+        self.visit_origins(leader, &view, &origins, |container| {
             let origin = container.row.origin(container.id);
             let blocks =
                 in_containers(origin, damaged_blocks(container, request.scope)).filter(is_wanted);

@@ -53,9 +53,7 @@ impl Scm {
             return Err(Failure::new(Status::Invalid, refusal));
         }
 
-        let logged = self.log_failure_domain(request.domain, false).await;
-        leader.restart_pass();
-        logged
+        self.log_failure_domain(request.domain, false).await
     }
 
     async fn log_failure_domain(

@@ -4,6 +4,7 @@
 //!   `restore` handle those about their topics.
 //! * `leader`: the memory of one term. `workers`, `monitor` and `token_keys` do its regular work.
 //! * `open`: starts a replica. `salvage`: repairs a stopped one. `status`: what operators see.
+//!   `visits`: goes through many containers.
 //!
 //! Invariants:
 //! * Whatever OM acts on (a lease, a degrade, the acceptance of a deletion) is applied before it is
@@ -25,11 +26,12 @@ mod restore;
 pub(crate) mod salvage;
 mod status;
 mod token_keys;
+mod visits;
 mod worker_reports;
 mod workers;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
@@ -37,10 +39,11 @@ use consensus::{
     SnapshotStream, StoreError,
 };
 use parking_lot::RwLock;
+use platform::scan::ScanSpeed;
 use platform::watch;
+use tokio::time::Instant;
 use wire::clock::Clock;
 use wire::host::HostPort;
-use wire::ids::ContainerId;
 
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
@@ -49,15 +52,16 @@ use self::leader::ScmLeader;
 
 use crate::command::Command;
 use crate::config::ScmConfig;
-use crate::containers::ContainerView;
 use crate::error::{propose_failure, read_failure, store_failure};
-use crate::nodes::ClusterView;
-use crate::schema::containers_after;
-use crate::state::{Reply, ScmState, serving};
+use crate::nodes::{ClusterView, Fleet};
+use crate::replication::ReplicationManager;
+use crate::schema::datanodes;
+use crate::state::{Reply, RowChanges, ScmState};
 
 /// One replica of the Storage Container Manager (SCM).
 pub struct Scm {
     group: Group<ScmState>,
+    changes: Arc<RowChanges>,
     config: ScmConfig,
     clock: Arc<dyn Clock>,
     leadership: watch::Receiver<Leadership>,
@@ -68,8 +72,8 @@ pub struct Scm {
 
 impl Scm {
     /// Returns a backup of what this replica has applied, as a stream of bytes.
-    pub fn backup(&self) -> SnapshotStream {
-        self.group.backup_stream()
+    pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
+        self.group.backup(speed)
     }
 
     /// Follows which replica leads.
@@ -123,6 +127,7 @@ impl Scm {
         let mut leader = self.leader.write();
         // A late call for an earlier term must not erase what the later leader has learnt.
         if leader.term < term {
+            self.changes.follow(term);
             *leader = Arc::new(ScmLeader::new(term, self.clock.steady_ns()));
         }
         leader.clone()
@@ -176,60 +181,57 @@ impl Scm {
         view: &ReadView,
         decide: impl FnOnce(&ClusterView<'_>) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
-        let fleet = leader.fleet.lock();
-        let (now_ms, now_ns) = (self.clock.now_ms(), self.clock.steady_ns());
-        ClusterView::load(view, &fleet, &self.config, now_ms, now_ns)
-            .and_then(|cluster| decide(&cluster))
-            .map_err(store_failure)
+        let mut fleet = leader.fleet.lock();
+        self.cluster(&mut fleet, view).and_then(|cluster| decide(&cluster)).map_err(store_failure)
     }
 
-    /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps.
-    /// Between them the fleet is unlocked and other tasks can run, so that heartbeats are answered.
-    pub(crate) async fn visit_containers(
-        &self,
-        leader: &ScmLeader,
+    /// Returns the cluster at this moment. Decodes the rows of the datanodes if they have changed.
+    fn cluster<'a>(
+        &'a self,
+        fleet: &'a mut Fleet,
         view: &ReadView,
-        mut after: ContainerId,
-        mut visit: impl FnMut(&ContainerView<'_>) -> ControlFlow<()> + Send,
-    ) -> Result<(), Failure> {
-        loop {
-            let batch_size = self.config.scan_batch_size;
-            let rows = containers_after(view, after, batch_size).map_err(store_failure)?;
-            let flow = self.decide(leader, view, |cluster| {
-                Ok(rows
-                    .iter()
-                    .try_for_each(|(id, row)| visit(&ContainerView::new(cluster, *id, row))))
-            })?;
-            match rows.last() {
-                Some((last, _)) if rows.len() == batch_size && flow.is_continue() => after = *last,
-                _ => return Ok(()),
-            }
-            tokio::task::yield_now().await;
+    ) -> Result<ClusterView<'a>, StoreError> {
+        let (changed, applied) = (self.changes.datanodes_index(), view.applied_index()?);
+        if fleet.rows_index().is_none_or(|read| read < changed.min(applied)) {
+            fleet.set_rows(datanodes(view)?, applied);
         }
+        ClusterView::load(view, fleet, &self.config, self.clock.now_ms(), self.clock.steady_ns())
     }
 
-    /// Like [`Self::visit_containers`], for the containers that operators and OM know. In place of one
-    /// that was coded, `visit` gets the one that serves its blocks.
-    pub(crate) async fn visit_serving(
+    /// Calls the replication manager with the newest rows, the present reports and a seed. It has
+    /// judged the containers that have just changed.
+    pub(crate) fn manage<T>(
         &self,
         leader: &ScmLeader,
-        view: &ReadView,
-        after: ContainerId,
-        mut visit: impl FnMut(&ContainerView<'_>) -> ControlFlow<()> + Send,
-    ) -> Result<(), Failure> {
-        let mut outcome = Ok(());
-        self.visit_containers(leader, view, after, |container| match container.row.coding.origin {
-            Some(_) => ControlFlow::Continue(()),
-            None if !container.row.is_standby() => visit(container),
-            None => match serving(view, container.id, container.row.clone()) {
-                Ok((id, row)) => visit(&ContainerView::new(container.cluster, id, &row)),
-                Err(error) => {
-                    outcome = Err(store_failure(error));
-                    ControlFlow::Break(())
-                }
-            },
-        })
-        .await?;
+        call: impl FnOnce(
+            &mut ReplicationManager,
+            &ClusterView<'_>,
+            &ReadView,
+            u64,
+        ) -> Result<T, StoreError>,
+    ) -> Result<T, Failure> {
+        // The locks come before the view, so that no judgement is older than the one that it replaces.
+        let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
+        let view = self.view()?;
+        let applied = view.applied_index().map_err(store_failure)?;
+        let cluster = self.cluster(&mut fleet, &view).map_err(store_failure)?;
+
+        let changed = self.changes.take_containers(leader.term, applied);
+        let changed = changed.ok_or_else(|| self.not_leader(None))?;
+        manager.refresh(&cluster, &view, changed).map_err(store_failure)?;
+        call(&mut manager, &cluster, &view, wire::random::u64()).map_err(store_failure)
+    }
+
+    /// Runs a step that may hold the fleet for milliseconds. Such steps leave it to heartbeats for a
+    /// third of the time, because datanodes that are not answered would look dead.
+    pub(crate) async fn paced<T>(&self, leader: &ScmLeader, step: impl FnOnce() -> T) -> T {
+        let _one_at_a_time = leader.stepping.lock().await;
+        let begun = Instant::now();
+        let outcome = step();
+        match begun.elapsed() / 2 {
+            pause if pause < Duration::from_millis(1) => tokio::task::yield_now().await,
+            pause => tokio::time::sleep(pause).await,
+        }
         outcome
     }
 }

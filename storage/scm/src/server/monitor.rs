@@ -1,4 +1,5 @@
-//! The leader's regular work: it acts on reports, and passes over all containers.
+//! The leader's regular work: it has the containers judged that need attention, and proposes what
+//! follows.
 //!
 //! Decisions on reports read this replica's newest rows without asking a quorum. Their result is
 //! either proposed, and checked again by `apply`, or an order that stays true for ever (see
@@ -6,161 +7,183 @@
 //!
 //! Not here: the decisions (`replication`).
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::time::Duration;
 
-use consensus::{Priority, ReadView, Rows, StoreError};
-use wire::ids::ContainerId;
+use consensus::Priority;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+use wire::ids::DatanodeId;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::status::Failure;
 
 use super::Scm;
-use super::leader::{ContainerPass, ScmLeader};
+use super::leader::ScmLeader;
 use crate::command::{self, Command};
 use crate::error::store_failure;
-use crate::nodes::{ClusterView, next_operational};
+use crate::nodes::next_operational;
 use crate::replication::ReplicationManager;
-use crate::replication::unlisted::{invalidate_moved, keep_unlisted};
-use crate::schema::{
-    META, active_containers, containers_after, containers_with_deletions, load, meta,
-    replicating_containers,
-};
+use crate::replication::health::needs_datanode;
+use crate::replication::unlisted::invalidate_moved;
+use crate::schema::{META, OperationalState, load, meta};
 use crate::state::Reply;
 
+/// Number of watched containers that a question of an operator has judged again. So the answer in a
+/// small cluster is exact.
+const STATUS_VISITS: usize = 64;
+/// How long a round goes on with a backlog before the regular work is done again.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(1);
+
 impl Scm {
-    /// Does one round of regular work.
-    pub(crate) async fn tick(&self, leader: &ScmLeader) -> Result<(), Failure> {
+    /// Does one round of regular work. Returns whether containers are left to be judged.
+    pub(crate) async fn tick(&self, leader: &ScmLeader) -> Result<bool, Failure> {
         self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
         self.raise_failure_domain(leader).await?;
 
-        let view = self.view()?;
-        let now_ns = self.clock().steady_ns();
-        {
-            let mut fleet = leader.fleet.lock();
-            let watched = leader.replication.lock().watch(&mut fleet, &view, now_ns);
-            watched.map_err(store_failure)?;
-        }
+        let moved = self.manage(leader, |_, cluster, rows, _| invalidate_moved(cluster, rows))?;
+        self.propose_all(moved).await?;
+        self.paced(leader, || self.watch(leader)).await?;
 
-        self.propose_all(self.decide(leader, &view, |cluster| keep_unlisted(cluster, &view))?)
-            .await?;
-        self.propose_all(self.decide(leader, &view, |cluster| invalidate_moved(cluster, &view))?)
-            .await?;
-        self.reconcile(leader, None).await?;
-        self.advance_pass(leader).await?;
-        self.manage(leader, ReplicationManager::begin_read_backs)
+        // A damaged row stops the pass, but not the work on the other containers.
+        let is_behind = self.work_off(leader).await;
+        self.reconcile(leader).await?;
+        self.paced(leader, || self.manage(leader, ReplicationManager::begin_read_backs)).await?;
+        leader.round_ended.notify_one();
+
+        let is_behind = is_behind?;
+        self.advance_datanodes(leader).await?;
+        Ok(is_behind)
     }
 
-    /// Proposes what the reports call for, in the given containers or wherever something is under
-    /// way.
-    pub(crate) async fn reconcile(
-        &self,
-        leader: &ScmLeader,
-        containers: Option<BTreeSet<ContainerId>>,
-    ) -> Result<(), Failure> {
-        let _one_at_a_time = leader.reconciling.lock().await;
-        let view = self.view()?;
-        let commands = self.decide(leader, &view, |cluster| {
-            let containers = match containers {
-                Some(containers) => containers,
-                None => busy_containers(&view)?,
+    /// Notices what time has changed.
+    fn watch(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        {
+            let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
+            manager
+                .watch(&mut fleet, &self.view()?, self.clock.steady_ns())
+                .map_err(store_failure)?;
+        }
+        self.manage(leader, |manager, cluster, rows, _| {
+            manager.watch_datanodes(cluster, rows);
+            manager.revisit_busy(cluster, rows);
+            manager.revisit(cluster, rows, self.config.scan_batch_size);
+            Ok(())
+        })
+    }
+
+    /// Works on the backlog for a round, or takes a step of the audit if there is none. Returns
+    /// whether some of it is left.
+    async fn work_off(&self, leader: &ScmLeader) -> Result<bool, Failure> {
+        let (begun, max) = (Instant::now(), self.config.scan_batch_size);
+        if !leader.replication.lock().is_behind() {
+            let audit = || {
+                self.manage(leader, |manager, cluster, rows, _| {
+                    manager.audit(cluster, rows, max.div_ceil(2))
+                })
             };
-            leader.replication.lock().reconcile(cluster, &view, containers)
+            self.paced(leader, audit).await?;
+        }
+
+        loop {
+            let (is_behind, has_commands) = {
+                let manager = leader.replication.lock();
+                (manager.is_behind(), manager.has_commands())
+            };
+            if !(is_behind || has_commands) || begun.elapsed() >= ROUND_TIME_MAX {
+                return Ok(is_behind || has_commands);
+            }
+            if is_behind {
+                self.catch_up(leader).await?;
+            }
+            self.reconcile(leader).await?;
+        }
+    }
+
+    async fn catch_up(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        let max = self.config.scan_batch_size;
+        let step = || {
+            self.manage(leader, |manager, cluster, rows, _| manager.catch_up(cluster, rows, max))
+        };
+        self.paced(leader, step).await
+    }
+
+    /// Waits until the findings show the rows and reports of this moment. Under a new leader that
+    /// takes its first pass over all containers.
+    pub(crate) async fn update_findings(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        let goal = self.manage(leader, |manager, cluster, rows, _| {
+            manager.watch_datanodes(cluster, rows);
+            manager.revisit(cluster, rows, STATUS_VISITS);
+            Ok(manager.is_behind().then(|| manager.marks_goal()))
         })?;
-        drop(view);
+        let Some(goal) = goal else { return Ok(()) };
+        loop {
+            self.catch_up(leader).await?;
+            if leader.replication.lock().has_reached(goal) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Proposes the next commands that the reports call for. Callers that come together share them.
+    pub(crate) async fn reconcile(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        let _one_at_a_time = leader.reconciling.lock().await;
+        let commands = self
+            .manage(leader, |manager, cluster, rows, _| Ok(manager.take_commands(cluster, rows)))?;
         self.propose_all(commands).await
     }
 
-    /// Takes the next step of the pass over all containers. After the last step, draws conclusions
-    /// from the whole pass.
-    async fn advance_pass(&self, leader: &ScmLeader) -> Result<(), Failure> {
-        let no_change_meanwhile = leader.changing_datanode.lock().await;
-        let view = self.view()?;
-        let after = leader.pass.lock().after;
-
-        let (to_reconcile, is_last) = self.decide(leader, &view, |cluster| {
-            let rows = containers_after(&view, after, self.config.scan_batch_size)?;
-            let is_last = rows.len() < self.config.scan_batch_size;
-            let mut pass = leader.pass.lock();
-            let to_reconcile =
-                leader.replication.lock().audit(cluster, &view, &rows, &mut pass.findings);
-            pass.after = rows.last().map_or(ContainerId(0), |(id, _)| *id);
-            if is_last {
-                *pass = ContainerPass {
-                    last: Some(Arc::new(std::mem::take(&mut pass.findings))),
-                    ..ContainerPass::default()
-                };
-            }
-            Ok((to_reconcile, is_last))
-        })?;
-        drop(view);
-        drop(no_change_meanwhile);
-
-        for id in to_reconcile {
-            self.reconcile(leader, Some([id].into())).await?;
-        }
-        if is_last {
-            self.conclude_pass(leader).await?;
-        }
-        Ok(())
-    }
-
-    async fn conclude_pass(&self, leader: &ScmLeader) -> Result<(), Failure> {
-        // Lock first. A request that was under way has then discarded the findings that it made
-        // obsolete.
+    /// Lets decommissions and maintenances go on to their next states.
+    async fn advance_datanodes(&self, leader: &ScmLeader) -> Result<(), Failure> {
         let _no_change_meanwhile = leader.changing_datanode.lock().await;
-        let Some(findings) = leader.findings() else { return Ok(()) };
-
-        leader.pass_ended.notify_one();
-
-        let view = self.view()?;
-
-        let commands = self.decide(leader, &view, |cluster| {
-            let mut commands = Vec::new();
-            for (id, row) in &cluster.nodes {
-                let needing = findings.by_node.get(id).map_or(0, |counts| counts.1);
-                if let Some((operational, maintenance_until_ms)) =
-                    next_operational(row, needing, cluster.now_ms)
-                {
-                    let command = command::SetDatanode {
+        let mut changes = self.manage(leader, |manager, cluster, rows, _| {
+            let mut changes = Vec::new();
+            manager.watch_datanodes(cluster, rows);
+            if !manager.has_reached(manager.marks_goal()) {
+                return Ok(changes);
+            }
+            for (id, row) in cluster.nodes {
+                let next = next_operational(row, manager.findings.needing(*id), cluster.now_ms);
+                changes.extend(next.map(|(operational, maintenance_until_ms)| {
+                    command::SetDatanode {
                         datanode: *id,
                         operational,
                         maintenance_until_ms,
                         others_in_service: None,
-                    };
-                    commands.push(Command::SetDatanode(command));
-                }
+                    }
+                }));
             }
-            Ok(commands)
+            Ok(changes)
         })?;
-        drop(view);
-        self.propose_all(commands).await
+
+        // The findings only say when to look. Whether a datanode may go is judged from the rows.
+        let leaves = |change: &command::SetDatanode| {
+            matches!(
+                change.operational,
+                OperationalState::Decommissioned | OperationalState::Maintenance
+            )
+        };
+        let leaving: Vec<DatanodeId> =
+            changes.iter().filter(|it| leaves(it)).map(|it| it.datanode).collect();
+        if !leaving.is_empty() {
+            self.visit_holdings(leader, &self.view()?, &leaving, |container| {
+                changes.retain(|it| !leaves(it) || !needs_datanode(container, it.datanode));
+            })
+            .await?;
+        }
+        self.propose_all(changes.into_iter().map(Command::SetDatanode).collect()).await
     }
 
-    /// Calls the replication manager with the newest rows, the present reports and a seed.
-    pub(crate) fn manage<T>(
-        &self,
-        leader: &ScmLeader,
-        call: impl FnOnce(
-            &mut ReplicationManager,
-            &ClusterView<'_>,
-            &ReadView,
-            u64,
-        ) -> Result<T, StoreError>,
-    ) -> Result<T, Failure> {
-        let (view, seed) = (self.view()?, wire::random::u64());
-        self.decide(leader, &view, |cluster| {
-            call(&mut leader.replication.lock(), cluster, &view, seed)
-        })
-    }
+    /// Proposes commands together, so that they share the syncs of the log.
+    pub(crate) async fn propose_all(&self, mut commands: Vec<Command>) -> Result<(), Failure> {
+        if commands.iter().any(Command::awaits_confirmation) && self.is_restore_unconfirmed()? {
+            commands.retain(|command| !command.awaits_confirmation());
+        }
+        commands.iter().for_each(log_state_change);
 
-    pub(crate) async fn propose_all(&self, commands: Vec<Command>) -> Result<(), Failure> {
-        for command in commands {
-            if command.awaits_confirmation() && self.is_restore_unconfirmed()? {
-                continue;
-            }
-            log_state_change(&command);
-            if let Reply::Refused(why) = self.propose(command, Priority::Freeing).await? {
+        let proposals =
+            commands.into_iter().map(|command| self.propose(command, Priority::Freeing));
+        for reply in join_all(proposals).await {
+            if let Reply::Refused(why) = reply? {
                 tracing::debug!(why, "a decision came too late");
             }
         }
@@ -179,14 +202,6 @@ impl Scm {
         }
         Ok(())
     }
-}
-
-/// Returns the containers where something is under way.
-fn busy_containers(rows: &impl Rows) -> Result<BTreeSet<ContainerId>, StoreError> {
-    let mut ids: BTreeSet<ContainerId> = active_containers(rows)?.into_iter().collect();
-    ids.extend(replicating_containers(rows)?.into_iter().map(|(id, _)| id));
-    ids.extend(containers_with_deletions(rows)?);
-    Ok(ids)
 }
 
 fn log_state_change(command: &Command) {

@@ -33,13 +33,16 @@ impl Scm {
     ) -> Result<Arc<Self>, ScmError> {
         check(&config)?;
         let group_config = group_config(&config)?;
-        let opened = task::spawn_blocking(move || Group::open(group_config, ScmState)).await;
+        let state = ScmState::default();
+        let changes = state.changes.clone();
+        let opened = task::spawn_blocking(move || Group::open(group_config, state)).await;
         let group = opened.map_err(|_| ScmError::Died)??;
 
         let scm = Arc::new(Self {
             leadership: group.leadership(),
             leader: RwLock::new(Arc::new(ScmLeader::new(0, clock.steady_ns()))),
             group,
+            changes,
             config,
             clock,
             leader_task: LeaderTask::default(),

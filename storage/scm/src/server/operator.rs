@@ -83,12 +83,7 @@ impl Scm {
 
         {
             let _no_step_meanwhile = leader.changing_datanode.lock().await;
-            let proposed =
-                self.propose_change(leader, &request, operational, maintenance_until_ms).await;
-            // A pass under way has counted by the old state. So start anew, even if the proposal's
-            // outcome is unknown.
-            leader.restart_pass();
-            proposed?;
+            self.propose_change(leader, &request, operational, maintenance_until_ms).await?;
         }
 
         tracing::info!(
@@ -97,7 +92,11 @@ impl Scm {
             is_forced = request.force,
             "an operator changed the state of a datanode"
         );
-        self.reconcile(leader, None).await
+        self.manage(leader, |manager, cluster, rows, _| {
+            manager.watch_datanodes(cluster, rows);
+            Ok(())
+        })?;
+        self.reconcile(leader).await
     }
 
     /// Refuses a request that would take redundancy away, unless forced. Returns the number of
@@ -186,13 +185,8 @@ impl Scm {
 
         let view = self.read().await?;
         let mut containers = Vec::new();
-        each_container(&*view, ContainerId(0), |container, row| {
-            if row.replicas.iter().any(|replica| replica.datanode == id) {
-                containers.push(container);
-            }
-            Ok(ControlFlow::Continue(()))
-        })
-        .map_err(store_failure)?;
+        self.visit_holdings(leader, &view, &[id], |container| containers.push(container.id))
+            .await?;
         drop(view);
 
         for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
@@ -206,7 +200,6 @@ impl Scm {
 
         // A heartbeat may have arrived in between.
         leader.fleet.lock().remove(id);
-        leader.restart_pass();
         tracing::info!(datanode = %id, containers = containers.len(), "datanode forgotten");
         Ok(())
     }
@@ -283,7 +276,9 @@ impl Scm {
         })?;
         let (mut short, mut slots) = (Vec::new(), BTreeMap::new());
         let mut remedy = "";
-        self.visit_serving(leader, view, ContainerId(0), |container| {
+        self.update_findings(leader).await?;
+        let origins = Vec::from_iter(leader.replication.lock().findings.origins_on(id));
+        self.visit_origins(leader, view, &origins, |container| {
             let ContainerView { cluster, row, .. } = container;
             let wanted = match change {
                 DatanodeChange::Decommission => row.replication.width(),
@@ -356,13 +351,13 @@ impl Scm {
         id: DatanodeId,
     ) -> Result<Vec<ContainerId>, Failure> {
         let mut lost = Vec::new();
-        self.visit_serving(leader, view, ContainerId(0), |container| {
-            if is_lost_without(container, id) {
+        self.visit_holdings(leader, view, &[id], |container| {
+            if !container.row.is_standby() && is_lost_without(container, id) {
                 lost.push(container.row.origin(container.id));
             }
-            ControlFlow::Continue(())
         })
         .await?;
+        lost.sort_unstable();
         Ok(lost)
     }
 

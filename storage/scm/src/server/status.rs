@@ -1,7 +1,7 @@
 //! Shows datanodes, containers and their health to operators.
 //!
-//! Each call makes its own pass over the containers, because operators want the present state and
-//! not that of the leader's last pass.
+//! The numbers are the leader's findings. Each call first waits until these show the present rows
+//! and reports, so it costs what has changed.
 //!
 //! Not here: changing states (`operator`), erasure coding (`coding`).
 
@@ -10,7 +10,6 @@ use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
-use wire::domain::FailureDomain;
 use wire::ids::ContainerId;
 use wire::operator::{
     ContainerDetails, ContainerHealth, CopyInfo, DatanodeInfo, GetContainers, ListContainers,
@@ -21,17 +20,14 @@ use wire::status::{Failure, Status};
 
 use super::Scm;
 use super::leader::ScmLeader;
-use crate::containers::spread::losses_survived;
-use crate::containers::{ContainerView, Replica, ReplicaHealth};
+use crate::containers::{ContainerView, ReplicaHealth};
 use crate::error::store_failure;
-use crate::nodes::{ClusterView, Liveness};
+use crate::nodes::ClusterView;
 use crate::placement::{awaited_domains, lacks_space};
-use crate::replication::findings::ReplicationFindings;
+use crate::replication::Activity;
+use crate::replication::findings::{Label, ReplicationFindings};
 use crate::replication::health::health;
-use crate::schema::{
-    DELETION, LEASE, OperationalState, PIPELINE, PipelineRow, ReplicaState, active_containers,
-    container, load, replicating_containers,
-};
+use crate::schema::{LEASE, OperationalState, ReplicaState, active_containers, container};
 use crate::state::find_serving;
 
 impl Scm {
@@ -39,14 +35,26 @@ impl Scm {
         &self,
         leader: &ScmLeader,
     ) -> Result<Vec<DatanodeInfo>, Failure> {
-        let view = self.read().await?;
-        let mut findings = ReplicationFindings::default();
-        self.visit_containers(leader, &view, ContainerId(0), |container| {
-            findings.add(container, &leader.replication.lock().activity);
-            ControlFlow::Continue(())
-        })
-        .await?;
-        self.decide(leader, &view, |cluster| Ok(datanode_infos(cluster, &findings)))
+        drop(self.read().await?);
+        self.update_findings(leader).await?;
+        self.manage(leader, |manager, cluster, _, _| Ok(datanode_infos(cluster, &manager.findings)))
+    }
+
+    /// Returns the origins after `after` whose containers have a label now, ascending.
+    pub(crate) async fn origins_with(
+        &self,
+        leader: &ScmLeader,
+        label: Label,
+        after: ContainerId,
+    ) -> Result<Vec<ContainerId>, Failure> {
+        self.update_findings(leader).await?;
+        Ok(leader
+            .replication
+            .lock()
+            .findings
+            .list(label, after)
+            .map(|(origin, _)| origin)
+            .collect())
     }
 
     pub(crate) async fn list_containers(
@@ -58,7 +66,22 @@ impl Scm {
         let max = request.max.clamp(1, PAGE_MAX) as usize;
         let mut found = Vec::new();
 
-        self.visit_serving(leader, &view, request.after, |container| {
+        let origins = match request {
+            ListContainers {
+                state: Some(ContainerState::Open | ContainerState::Closing), ..
+            } => Some(self.origins_with(leader, Label::Active, request.after).await?),
+            ListContainers { health: Some(health), .. } if health != ContainerHealth::Healthy => {
+                Some(self.origins_with(leader, Label::Impaired, request.after).await?)
+            }
+            ListContainers { datanode: Some(datanode), .. } => {
+                self.update_findings(leader).await?;
+                let origins = leader.replication.lock().findings.origins_on(datanode);
+                Some(origins.into_iter().filter(|origin| *origin > request.after).collect())
+            }
+            _ => None,
+        };
+
+        let visit = |container: &ContainerView<'_>| {
             let fits = request.state.is_none_or(|state| container.row.state == state)
                 && request.datanode.is_none_or(|datanode| container.on(datanode).is_some())
                 && request.health.is_none_or(|wanted| health(container).contains(&wanted));
@@ -66,8 +89,11 @@ impl Scm {
                 found.push(details(container));
             }
             if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })
-        .await?;
+        };
+        match origins {
+            Some(origins) => self.visit_origins(leader, &view, &origins, visit).await?,
+            None => self.visit_serving(leader, &view, request.after, visit).await?,
+        }
         Ok(found)
     }
 
@@ -102,28 +128,28 @@ impl Scm {
     }
 
     pub(crate) async fn get_repair(&self, leader: &ScmLeader) -> Result<RepairInfo, Failure> {
-        let view = self.read().await?;
-        let (mut findings, mut redundancy) =
-            (ReplicationFindings::default(), Redundancy::default());
-        self.visit_containers(leader, &view, ContainerId(0), |container| {
-            findings.add(container, &leader.replication.lock().activity);
-            count_redundancy(container, &mut redundancy);
-            ControlFlow::Continue(())
-        })
-        .await?;
-        let copies = self.decide(leader, &view, |cluster| copies(cluster, &*view))?;
-
-        Ok(RepairInfo {
-            missing: findings.missing,
-            under_replicated: findings.under_replicated,
-            over_replicated: findings.over_replicated,
-            unhealthy: findings.unhealthy,
-            deleting: findings.deleting,
-            copies,
-            bytes_per_second: self.config().repair_bandwidth,
-            redundancy,
-            misplaced: findings.mis_replicated,
-            beyond_repair: findings.beyond_repair,
+        drop(self.read().await?);
+        self.update_findings(leader).await?;
+        self.manage(leader, |manager, cluster, _, _| {
+            let count = |label| manager.findings.count(label);
+            Ok(RepairInfo {
+                missing: count(Label::Missing),
+                under_replicated: count(Label::UnderReplicated),
+                over_replicated: count(Label::OverReplicated),
+                unhealthy: count(Label::Unhealthy),
+                deleting: manager.findings.deleting_replicas,
+                copies: copies(cluster, &manager.activity),
+                bytes_per_second: self.config().repair_bandwidth,
+                redundancy: Redundancy {
+                    unconfirmed: count(Label::Unconfirmed),
+                    single: count(Label::Single),
+                    replicated: count(Label::Replicated),
+                    below_two: count(Label::BelowTwo),
+                    sharing_node: count(Label::SharingNode),
+                },
+                misplaced: count(Label::MisReplicated),
+                beyond_repair: count(Label::BeyondRepair),
+            })
         })
     }
 
@@ -141,39 +167,26 @@ impl Scm {
         })?;
         let (awaiting_types, awaiting) = awaiting;
 
-        let counted = |table| count(&*view, table).map_err(store_failure);
-        let mut overview = ScmOverview {
-            open: 0,
-            closing: 0,
-            closed: 0,
-            deleting: 0,
-            leases: counted(LEASE)?,
-            deletions_pending: counted(DELETION)?,
+        let leases = count(&*view, LEASE).map_err(store_failure)?;
+        self.update_findings(leader).await?;
+        let findings = &leader.replication.lock().findings;
+        Ok(ScmOverview {
+            open: findings.count(Label::Open),
+            closing: findings.count(Label::Active) - findings.count(Label::Open),
+            closed: findings.count(Label::Closed),
+            deleting: findings.count(Label::Deleting),
+            leases,
+            deletions_pending: findings.pending_deletions,
             awaiting,
             awaiting_types,
             without_room,
             failure_domain,
-        };
-
-        self.visit_containers(leader, &view, ContainerId(0), |container| {
-            match container.row.state {
-                ContainerState::Open => overview.open += 1,
-                ContainerState::Closing => overview.closing += 1,
-                ContainerState::Closed => overview.closed += 1,
-                ContainerState::Deleting => overview.deleting += 1,
-                ContainerState::Deleted | ContainerState::Standby => {}
-            }
-            ControlFlow::Continue(())
         })
-        .await?;
-        Ok(overview)
     }
 }
 
 fn datanode_infos(cluster: &ClusterView<'_>, findings: &ReplicationFindings) -> Vec<DatanodeInfo> {
     let infos = cluster.nodes.iter().map(|(id, row)| {
-        let (containers, containers_needing_it) =
-            findings.by_node.get(id).copied().unwrap_or_default();
         let node = cluster.fleet.node(*id);
         DatanodeInfo {
             datanode: DatanodeAddress { id: *id, address: row.address.clone() },
@@ -184,8 +197,8 @@ fn datanode_infos(cluster: &ClusterView<'_>, findings: &ReplicationFindings) -> 
             operational: operational_info(row.operational),
             maintenance_until_ms: row.maintenance_until_ms,
             disks: node.map(|node| node.disks.clone()).unwrap_or_default(),
-            containers,
-            containers_needing_it,
+            containers: findings.on(*id).len() as u64,
+            containers_needing_it: findings.needing(*id),
         }
     });
     infos.collect()
@@ -196,11 +209,12 @@ fn details(container: &ContainerView<'_>) -> ContainerDetails {
     let replicas = container.replicas.iter().map(|replica| {
         let (report, node) = (replica.report, cluster.nodes.get(&replica.datanode));
         let is_damaged = report.is_some_and(|report| report.is_unhealthy);
+        let disk = report.and(cluster.fleet.node(replica.datanode)).and_then(|it| it.disks.first());
         let is_gone = replica.health == ReplicaHealth::Gone;
         ReplicaInfo {
             datanode: replica.datanode,
             node: node.map(|node| node.node.clone()).unwrap_or_default(),
-            disk: report.map(|report| report.disk.clone()).unwrap_or_default(),
+            disk: disk.map(|disk| disk.path.clone()).unwrap_or_default(),
             generation: replica.generation,
             state: match replica.state {
                 ReplicaState::Valid => "valid",
@@ -235,11 +249,10 @@ fn details(container: &ContainerView<'_>) -> ContainerDetails {
     }
 }
 
-fn copies(cluster: &ClusterView<'_>, rows: &impl Rows) -> Result<Vec<CopyInfo>, StoreError> {
+fn copies(cluster: &ClusterView<'_>, activity: &Activity) -> Vec<CopyInfo> {
     let mut copies = Vec::new();
-    for (id, row) in replicating_containers(rows)?.into_iter().filter(|(_, row)| !row.is_standby())
-    {
-        let container = ContainerView::new(cluster, id, &row);
+    for (id, row) in activity.copying().filter(|(_, row)| !row.is_standby()) {
+        let container = ContainerView::new(cluster, id, row);
         for replica in container.in_state(ReplicaState::Copying) {
             // A shard that is decoded is about as large as any of its sources.
             let decoded_from = || container.readable().next().map(|(it, _)| it.key());
@@ -266,7 +279,7 @@ fn copies(cluster: &ClusterView<'_>, rows: &impl Rows) -> Result<Vec<CopyInfo>, 
             });
         }
     }
-    Ok(copies)
+    copies
 }
 
 fn operational_info(operational: OperationalState) -> OperationalInfo {
@@ -280,53 +293,15 @@ fn operational_info(operational: OperationalState) -> OperationalInfo {
 }
 
 fn pipelines(rows: &impl Rows) -> Result<Vec<PipelineInfo>, StoreError> {
-    let mut containers: BTreeMap<_, Vec<ContainerId>> = BTreeMap::new();
-    for id in active_containers(rows)? {
-        if let Some(row) = container(rows, id)?.filter(|row| row.state == ContainerState::Open) {
-            containers.entry(row.pipeline).or_default().push(id);
-        }
+    let mut found = BTreeMap::new();
+    for container_id in active_containers(rows)? {
+        let open = container(rows, container_id)?.filter(|row| row.state == ContainerState::Open);
+        let Some(row) = open else { continue };
+        let (id, replication, members) = (row.pipeline, row.replication, row.writers().members);
+        let new = PipelineInfo { id, replication, members, containers: Vec::new() };
+        found.entry(id).or_insert(new).containers.push(container_id);
     }
-
-    let mut found = Vec::new();
-    for (id, containers) in containers {
-        if let Some(row) = load::<PipelineRow>(rows, PIPELINE, &id.to_be_bytes())? {
-            found.push(PipelineInfo {
-                id,
-                replication: row.replication,
-                members: row.members,
-                containers,
-            });
-        }
-    }
-    Ok(found)
-}
-
-/// Adds a container to `counts`. Its health says what repair must do, and trusts datanodes that are
-/// away for a while. These counts say what is known.
-fn count_redundancy(container: &ContainerView<'_>, counts: &mut Redundancy) {
-    let row = container.row;
-    if row.is_retired() || row.is_standby() {
-        return;
-    }
-    counts.single += u64::from(row.valid().count() == 1);
-    counts.replicated += u64::from(row.valid().count() > 1);
-
-    let (width, needed) = (row.replication.width(), row.replication.needed());
-    let disks = container.count(Replica::is_confirmed);
-    counts.below_two += u64::from(width > 1 && disks <= needed);
-
-    let nodes = container.cluster.topology().spread(container.datanodes(Replica::is_confirmed));
-    counts.sharing_node += u64::from(match row.is_coded() {
-        true => disks > needed && losses_survived(container, FailureDomain::Node) == 0,
-        false => nodes.of(FailureDomain::Node) < disks.min(width),
-    });
-
-    let is_short = |health: &ContainerHealth| {
-        matches!(health, ContainerHealth::Missing | ContainerHealth::UnderReplicated)
-    };
-    let live =
-        container.count(|it| it.state == ReplicaState::Valid && it.liveness == Liveness::Live);
-    counts.unconfirmed += u64::from(live < width && !health(container).iter().any(is_short));
+    Ok(found.into_values().collect())
 }
 
 fn count(rows: &impl Rows, table: consensus::Table) -> Result<u64, StoreError> {

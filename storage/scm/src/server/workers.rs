@@ -19,7 +19,8 @@ use wire::status::Failure;
 
 use super::Scm;
 use super::leader::ScmLeader;
-use crate::replication::ReplicationManager;
+use crate::replication::findings::Label;
+use crate::replication::{COMMANDS_MAX, ReplicationManager};
 
 /// The name of the worker that begins conversions.
 pub(super) const CODER: &str = "erasure-coding";
@@ -54,7 +55,7 @@ fn spec(scm: &Scm, name: &'static str, unit: &'static str) -> Spec {
     Spec { aborts_on_panic: true, ..Spec::new(name, unit, interval) }
 }
 
-/// Rotates token keys, acts on the datanodes' reports, and passes over all containers.
+/// Rotates token keys, acts on the datanodes' reports, and audits all containers.
 struct ContainerMonitor(Arc<ScmLeader>);
 
 impl Worker for ContainerMonitor {
@@ -66,7 +67,7 @@ impl Worker for ContainerMonitor {
     }
 
     async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
-        scm.tick(&self.0).await.map(|()| Progress::done(1))
+        scm.tick(&self.0).await.map(|has_more| Progress { has_more, ..Progress::done(1) })
     }
 }
 
@@ -85,19 +86,24 @@ impl Worker for Repair {
         let leader = &*self.0;
         let _one_at_a_time = leader.changing_datanode.lock().await;
         let may_copy = !scm.is_restore_unconfirmed()?;
-        let copies = scm.manage(leader, |manager, cluster, rows, seed| {
-            manager.choose_repairs(cluster, rows, seed)?;
-            if may_copy { manager.begin_copies(cluster, rows, seed) } else { Ok(Vec::new()) }
-        })?;
+        let step = || {
+            scm.manage(leader, |manager, cluster, rows, seed| {
+                manager.choose_repairs(cluster, rows, seed)?;
+                if may_copy { manager.begin_copies(cluster, rows, seed) } else { Ok(Vec::new()) }
+            })
+        };
+        let copies = scm.paced(leader, step).await?;
 
         let begun = copies.len() as u64;
         scm.propose_all(copies).await?;
-        let backlog = leader.findings().map(|found| found.repair_backlog.saturating_sub(begun));
-        Ok(Progress { backlog, ..Progress::done(begun) })
+        let backlog = scm.manage(leader, |manager, _, _, _| {
+            Ok(manager.is_audited().then(|| manager.findings.count(Label::HasRepairTask)))
+        })?;
+        Ok(Progress { backlog, has_more: begun == COMMANDS_MAX as u64, ..Progress::done(begun) })
     }
 
     fn wake_signal(&self) -> Option<&Notify> {
-        Some(&self.0.pass_ended)
+        Some(&self.0.round_ended)
     }
 }
 
@@ -116,15 +122,16 @@ impl Worker for Coder {
         let _one_at_a_time = leader.changing_datanode.lock().await;
         // Until a pass has ended, the queue may lack repairs and the containers on the fullest
         // disks.
-        let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
-        if scm.is_restore_unconfirmed()? {
+        if !leader.replication.lock().is_audited() || scm.is_restore_unconfirmed()? {
             return Ok(Progress::done(0));
         }
 
-        let conversions = scm.manage(leader, ReplicationManager::begin_conversions)?;
+        let conversions =
+            scm.paced(leader, || scm.manage(leader, ReplicationManager::begin_conversions)).await?;
+        let backlog = Some(leader.replication.lock().findings.count(Label::HasConversionTask));
         let begun = conversions.len() as u64;
         scm.propose_all(conversions).await?;
-        Ok(Progress { backlog: Some(findings.conversion_backlog), ..Progress::done(begun) })
+        Ok(Progress { backlog, ..Progress::done(begun) })
     }
 }
 
@@ -145,7 +152,8 @@ impl Worker for Balancer {
             return Ok(Progress::done(0));
         }
 
-        let (copies, begun) = scm.manage(leader, ReplicationManager::begin_moves)?;
+        let (copies, begun) =
+            scm.paced(leader, || scm.manage(leader, ReplicationManager::begin_moves)).await?;
         let moving = leader.replication.lock().activity.moves.values().map(|it| it.bytes).sum();
         scm.propose_all(copies).await?;
         Ok(Progress { backlog: Some(moving), ..Progress::done(begun) })

@@ -33,6 +33,7 @@ use wire::clock::UnixMs;
 use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{ContainerState, DegradeDecision};
+use wire::upgrade::FeatureLevel;
 
 use super::{Reply, advance_clock, coding, datanode, last_number, lease, next_number, pipeline};
 use crate::command::{
@@ -59,11 +60,12 @@ pub(crate) const fn replicas_min(replication: Replication) -> usize {
 /// Opens a container on `members`.
 pub(super) fn open(
     batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
     replication: Replication,
     members: Vec<DatanodeId>,
     now_ms: UnixMs,
 ) -> Result<(ContainerId, ContainerRow), StoreError> {
-    let row = new_row(batch, replication, members, FIRST_GENERATION, now_ms)?;
+    let row = new_row(batch, level, replication, members, FIRST_GENERATION, now_ms)?;
     let id = ContainerId(next_number(batch, meta::LAST_CONTAINER)?);
     save_container(batch, id, &row)?;
     Ok((id, row))
@@ -71,6 +73,7 @@ pub(super) fn open(
 
 pub(super) fn new_row(
     batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
     replication: Replication,
     members: Vec<DatanodeId>,
     generation: Generation,
@@ -91,7 +94,7 @@ pub(super) fn new_row(
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
-        pipeline: pipeline::create(batch, replication, members)?,
+        pipeline: pipeline::create(batch, level, replication, members)?,
         generation,
         created_ms: now_ms,
         next_local: LocalId(1),
@@ -253,6 +256,7 @@ pub(super) fn raise(
 /// the log does not.
 pub(super) fn make_up_for_loss(
     batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
     command: MakeUpForLoss,
 ) -> Result<Reply, StoreError> {
     let now_ms = advance_clock(batch, command.now_ms)?;
@@ -268,7 +272,8 @@ pub(super) fn make_up_for_loss(
         if container(batch, known.container)?.is_some() {
             continue;
         }
-        let mut row = new_row(batch, known.replication, known.members, known.generation, now_ms)?;
+        let mut row =
+            new_row(batch, level, known.replication, known.members, known.generation, now_ms)?;
         row.close(now_ms);
         save_container(batch, known.container, &row)?;
     }
@@ -377,6 +382,9 @@ pub(crate) fn location<'a>(
         container: row.origin(id),
         replicas: replicas.collect::<Result<_, StoreError>>()?,
         coded: row.replication.code().map(|code| CodedContainer { container: id, code }),
+        is_settled: row.state == ContainerState::Closed
+            && row.valid().count() == row.replication.width()
+            && row.distinct(row.valid()) == row.replication.width(),
     })
 }
 

@@ -27,7 +27,9 @@ use crate::schema::{
 };
 
 /// Maximum number of transactions that one command removes. The rest wait for the next command.
-const PURGE_MAX: usize = 256;
+pub(crate) const PURGE_MAX: usize = 256;
+/// Maximum number of containers whose transactions one command removes.
+pub(crate) const PASS_CONTAINERS_MAX: usize = 128;
 
 /// Logs one part of a batch.
 pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<Reply, StoreError> {
@@ -66,12 +68,25 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
 /// Removes the transactions that all replicas have done.
 pub(super) fn pass(
     batch: &mut WriteBatch<'_>,
-    command: &PassDeletions,
+    commands: &[PassDeletions],
 ) -> Result<Reply, StoreError> {
-    let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
+    let mut left = PURGE_MAX;
+    for command in commands.iter().take(PASS_CONTAINERS_MAX) {
+        left -= purge(batch, command, left)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Removes up to `max` transactions of one container. Returns their number.
+fn purge(
+    batch: &mut WriteBatch<'_>,
+    command: &PassDeletions,
+    max: usize,
+) -> Result<usize, StoreError> {
+    let Some(mut row) = container(batch, command.container)? else { return Ok(0) };
     let through = row.passed_by_all(&command.done);
-    if through <= row.purged_deletion {
-        return Ok(Reply::Done);
+    if through <= row.purged_deletion || max == 0 {
+        return Ok(0);
     }
 
     let mut passed = Vec::new();
@@ -79,18 +94,18 @@ pub(super) fn pass(
     let to = deletion_key(command.container, through + 1);
     batch.scan(DELETION, &from, Some(&to), &mut |row_key, _| {
         passed.push(row_key.to_vec());
-        if passed.len() < PURGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if passed.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
 
     row.purged_deletion = match passed.last() {
-        Some(row_key) if passed.len() == PURGE_MAX => parse_deletion_key(row_key)?.1,
+        Some(row_key) if passed.len() == max => parse_deletion_key(row_key)?.1,
         _ => through,
     };
     for row_key in &passed {
         batch.delete(DELETION, row_key)?;
     }
     save_container(batch, command.container, &row)?;
-    Ok(Reply::Done)
+    Ok(passed.len())
 }
 
 impl ContainerRow {

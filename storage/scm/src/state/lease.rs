@@ -13,6 +13,7 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::ids::{ContainerId, LeaseId, LocalId};
 use wire::scm::{ContainerState, Lease};
+use wire::upgrade::FeatureLevel;
 
 use super::{Reply, advance_clock, container as containers, next_number, pipeline};
 use crate::command::GrantLease;
@@ -22,15 +23,24 @@ use crate::schema::{
 };
 
 /// Grants a lease.
-pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<Reply, StoreError> {
+pub(super) fn grant(
+    batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
+    command: GrantLease,
+) -> Result<Reply, StoreError> {
     let request_key = command.request.to_be_bytes();
     if let Some(id) = load::<LeaseId>(batch, REQUEST, &request_key)? {
         return Ok(Reply::Lease(Box::new(describe(batch, id)?)));
     }
 
+    // An open container can lose a member when an operator has its datanode forgotten.
+    let has_own_pipeline = level >= FeatureLevel::FIRST_RELEASE;
+    let has_members =
+        |row: &ContainerRow| row.valid().count() >= containers::replicas_min(row.replication);
     let chosen = match command.container {
         Some(id) => container(batch, id)?
             .filter(|row| row.replication == command.replication && row.can_grant(command.count))
+            .filter(|row| !has_own_pipeline || has_members(row))
             .map(|row| (id, row)),
         None => None,
     };
@@ -41,15 +51,20 @@ pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<R
     let now_ms = advance_clock(batch, command.now_ms)?;
     let (container_id, mut row) = match chosen {
         Some(found) => found,
-        None => containers::open(batch, command.replication, command.members, now_ms)?,
+        None => containers::open(batch, level, command.replication, command.members, now_ms)?,
     };
     let first = row.next_local;
     row.next_local = LocalId(first.0 + command.count);
     containers::save_container(batch, container_id, &row)?;
 
     let id = LeaseId(next_number(batch, meta::LAST_LEASE)?);
-    let lease =
-        LeaseRow { container: container_id, first, count: command.count, request: command.request };
+    let lease = LeaseRow {
+        container: container_id,
+        first,
+        count: command.count,
+        request: command.request,
+        pipeline: has_own_pipeline.then(|| row.writers()),
+    };
     save(batch, LEASE, &id.to_be_bytes(), &lease)?;
     save(batch, REQUEST, &request_key, &id)?;
     Ok(Reply::Lease(Box::new(describe(batch, id)?)))
@@ -104,6 +119,6 @@ fn describe(rows: &impl Rows, id: LeaseId) -> Result<Lease, StoreError> {
         generation: row.generation,
         first: lease.first,
         count: lease.count,
-        pipeline: pipeline::describe(rows, row.pipeline)?,
+        pipeline: pipeline::describe(rows, row.pipeline, lease)?,
     })
 }

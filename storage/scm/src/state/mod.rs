@@ -6,6 +6,7 @@
 //!
 //! Not here: liveness and reports (`nodes`), the calls (`server`).
 
+mod changes;
 mod coding;
 mod container;
 mod datanode;
@@ -19,15 +20,19 @@ mod tests;
 mod token_key;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use consensus::{Entry, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::scm::{DegradeDecision, Lease};
+use wire::upgrade::FeatureLevel;
 use wire::worker::PauseWorker;
 
+pub(crate) use self::changes::RowChanges;
 pub(crate) use self::coding::{find_serving, policy, related, serving};
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
+pub(crate) use self::deletion::{PASS_CONTAINERS_MAX, PURGE_MAX};
 pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
@@ -53,7 +58,10 @@ pub(crate) enum Reply {
 
 /// SCM as a state machine. All of its state is in rows.
 #[derive(Debug, Default)]
-pub(crate) struct ScmState;
+pub(crate) struct ScmState {
+    /// Tells the leader which rows have changed. It has no effect on them.
+    pub(crate) changes: Arc<RowChanges>,
+}
 
 impl StateMachine for ScmState {
     type Reply = Reply;
@@ -61,7 +69,9 @@ impl StateMachine for ScmState {
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
         let unknown = |_| StoreError::UnknownEntry { index: entry.index };
-        apply(batch, Command::decode(entry.command).map_err(unknown)?)
+        let reply = apply(batch, entry.level, Command::decode(entry.command).map_err(unknown)?)?;
+        self.changes.record(batch, entry);
+        Ok(reply)
     }
 
     fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
@@ -70,18 +80,23 @@ impl StateMachine for ScmState {
 }
 
 /// Applies one command.
-pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Reply, StoreError> {
+pub(crate) fn apply(
+    batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
+    command: Command,
+) -> Result<Reply, StoreError> {
     if command.awaits_confirmation() && is_unconfirmed(batch)? {
         return Ok(Reply::Refused("the restore is not confirmed"));
     }
 
     match command {
-        Command::GrantLease(command) => lease::grant(batch, command),
+        Command::GrantLease(command) => lease::grant(batch, level, command),
         Command::ReturnLeases(command) => lease::give_back(batch, &command.leases),
         Command::CloseContainers(command) => container::close(batch, &command),
         Command::SealContainer(command) => container::seal(batch, &command),
         Command::LogDeletions(command) => deletion::log(batch, command),
-        Command::PassDeletions(command) => deletion::pass(batch, &command),
+        Command::PassDeletions(command) => deletion::pass(batch, &[command]),
+        Command::PassManyDeletions(commands) => deletion::pass(batch, &commands),
         Command::RegisterDatanode(command) => datanode::register(batch, command),
         Command::AddTokenKey(command) => token_key::add(batch, &command),
         Command::DegradeContainer(command) => container::degrade(batch, &command),
@@ -96,15 +111,15 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::ForgetReplicas(command) => replica::forget(batch, &command),
         Command::SetDatanode(command) => datanode::set(batch, &command),
         Command::ForgetDatanode(command) => datanode::forget(batch, &command),
-        Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, command),
+        Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, level, command),
         Command::StartScrub(now_ms) => start_scrub(batch, now_ms),
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
         Command::PauseWorker(command) => pause_worker(batch, command),
-        Command::AdoptReplicas(command) => restore::adopt(batch, &command),
+        Command::AdoptReplicas(command) => restore::adopt(batch, level, &command),
         Command::ConfirmRestore => restore::confirm(batch),
         Command::SetFailureDomain(command) => datanode::set_domain(batch, &command),
         Command::SetCoding(policy) => coding::set_policy(batch, &policy),
-        Command::BeginCoding(command) => coding::begin(batch, &command),
+        Command::BeginCoding(command) => coding::begin(batch, level, &command),
         Command::EndCoding(command) => coding::end(batch, &command),
         Command::ActivateContainer(id) => coding::activate(batch, id),
         Command::DiscardStandby(id) => coding::discard(batch, id),

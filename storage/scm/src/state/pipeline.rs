@@ -1,8 +1,9 @@
 //! Pipelines: the datanodes that write an open container.
 //!
-//! Invariants:
-//! * No datanode is in a pipeline twice.
-//! * The same members with the same replication type are the same pipeline for ever.
+//! Each container has a pipeline of its own, whose members are its replicas. Only entries of 0.3.0
+//! write the table `pipeline`, and only their leases read it.
+//!
+//! Invariant: no datanode is in a pipeline twice.
 //!
 //! Not here: choosing the members (`placement`).
 
@@ -11,22 +12,28 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::{Pipeline, Replication};
 use wire::ids::{DatanodeId, PipelineId};
+use wire::upgrade::FeatureLevel;
 
 use super::container::address;
 use super::next_number;
-use crate::schema::{PIPELINE, PipelineRow, corrupt, load, meta, parse_number, save, scan};
+use crate::schema::{
+    ContainerRow, LeaseRow, PIPELINE, PipelineRow, corrupt, load, meta, parse_number, save, scan,
+};
 
-/// Returns the pipeline of `members`. Records it if it is new.
+/// Returns the number of a new container's pipeline.
 pub(super) fn create(
     batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
     replication: Replication,
     mut members: Vec<DatanodeId>,
 ) -> Result<PipelineId, StoreError> {
     members.sort();
     assert!(members.windows(2).all(|pair| pair[0] != pair[1]), "a datanode is twice in a pipeline");
-    let row = PipelineRow { replication, members };
+    if level >= FeatureLevel::FIRST_RELEASE {
+        return next_number(batch, meta::LAST_PIPELINE).map(PipelineId);
+    }
 
-    // There is one row for each set of members, not for each container.
+    let row = PipelineRow { replication, members };
     let mut known = None;
     scan(batch, PIPELINE, &[], None, |row_key, found: PipelineRow| {
         if found == row {
@@ -43,10 +50,26 @@ pub(super) fn create(
     Ok(id)
 }
 
-/// Returns the pipeline as writers need it, with the members' current addresses.
-pub(super) fn describe(rows: &impl Rows, id: PipelineId) -> Result<Pipeline, StoreError> {
-    let row: PipelineRow = load(rows, PIPELINE, &id.to_be_bytes())?
-        .ok_or_else(|| corrupt(PIPELINE, &id.to_be_bytes()))?;
+impl ContainerRow {
+    /// Returns the pipeline of an open container.
+    pub(crate) fn writers(&self) -> PipelineRow {
+        let mut members: Vec<_> = self.valid().map(|replica| replica.datanode).collect();
+        members.sort();
+        PipelineRow { replication: self.replication, members }
+    }
+}
+
+/// Returns the pipeline of a lease as writers need it, with the members' current addresses.
+pub(super) fn describe(
+    rows: &impl Rows,
+    id: PipelineId,
+    lease: LeaseRow,
+) -> Result<Pipeline, StoreError> {
+    let row_key = id.to_be_bytes();
+    let row = match lease.pipeline {
+        Some(row) => row,
+        None => load(rows, PIPELINE, &row_key)?.ok_or_else(|| corrupt(PIPELINE, &row_key))?,
+    };
     let members =
         row.members.iter().map(|member| address(rows, *member)).collect::<Result<_, _>>()?;
     Ok(Pipeline { id, replication: row.replication, members })

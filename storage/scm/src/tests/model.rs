@@ -22,6 +22,7 @@ use wire::scm::{
     DegradeDecision, DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder,
     RepairReport, ReplicaCondition, ReplicaReport,
 };
+use wire::upgrade::FeatureLevel;
 
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
@@ -30,11 +31,9 @@ use crate::deletion::transactions::split_deletions;
 use crate::nodes::{ClusterView, DatanodeReport, Fleet, StoredReplicaId, next_operational};
 use crate::orders::{OrderWriter, note_orders};
 use crate::replication::ReplicationManager;
-use crate::replication::findings::ReplicationFindings;
-use crate::replication::unlisted::keep_unlisted;
 use crate::schema::{
-    ContainerRow, OperationalState, ReplicaRow, ReplicaState, TABLES, active_containers,
-    containers_after, containers_with_deletions, datanodes, replicating_containers,
+    CONTAINER, ContainerRow, DATANODE, OperationalState, ReplicaRow, ReplicaState, TABLES,
+    active_containers, containers_after, datanodes, parse_number,
 };
 use crate::state::{Reply, apply, logged_domain};
 
@@ -92,6 +91,8 @@ struct ClusterModel {
     config: ScmConfig,
     fleet: Fleet,
     manager: ReplicationManager,
+    /// The containers whose rows have changed since the last decision.
+    changed: Vec<ContainerId>,
     term: u64,
     now_ns: u64,
     seed: u64,
@@ -137,6 +138,7 @@ impl ClusterModel {
             config,
             fleet: Fleet::new(SECOND_NS),
             manager: ReplicationManager::default(),
+            changed: Vec::new(),
             term: 1,
             now_ns: SECOND_NS,
             seed: 1,
@@ -179,15 +181,21 @@ impl ClusterModel {
         let (rows, now_ms) = (self.store.view(), self.now_ns / 1_000_000);
         let cluster =
             ClusterView::load(&rows, &self.fleet, &self.config, now_ms, self.now_ns).unwrap();
+        self.manager.refresh(&cluster, &rows, std::mem::take(&mut self.changed)).unwrap();
         decide(&mut self.manager, &cluster, &rows).unwrap()
     }
 
-    fn reconcile(&mut self, containers: BTreeSet<ContainerId>) {
+    fn reconcile(&mut self) {
         for command in
-            self.decide(|manager, cluster, rows| manager.reconcile(cluster, rows, containers))
+            self.decide(|manager, cluster, rows| Ok(manager.take_commands(cluster, rows)))
         {
             self.apply(command);
         }
+    }
+
+    fn read_datanodes(&mut self) {
+        let index = self.fleet.rows_index().unwrap_or(0) + 1;
+        self.fleet.set_rows(datanodes(&self.store.view()).unwrap(), index);
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -199,7 +207,15 @@ impl ClusterModel {
         }
 
         let text = format!("{command:?}");
-        let reply = self.store.write(|batch| apply(batch, command)).unwrap();
+        let (reply, has_changed_datanode) = self.store.write(|batch| {
+            let reply = apply(batch, FeatureLevel::NEWEST, command).unwrap();
+            let ids = batch.entry_keys(CONTAINER).flat_map(|key| parse_number(CONTAINER, key));
+            self.changed.extend(ids.map(ContainerId));
+            (reply, batch.entry_keys(DATANODE).next().is_some())
+        });
+        if has_changed_datanode {
+            self.read_datanodes();
+        }
 
         for (id, row) in self.rows() {
             let had_valid = before.get(&id).is_some_and(|row| row.valid().count() > 0);
@@ -327,7 +343,8 @@ impl ClusterModel {
             sequence: 0,
         };
         let address = DatanodeAddress { id, address: format!("node{}:1", host(id)).parse().ok() };
-        if !self.fleet.heartbeat(id, node_report(changed), self.now_ns) {
+        let report = (id, node_report(changed));
+        if !self.manager.heartbeat(&mut self.fleet, &self.config, report, self.now_ns) {
             let command = command::RegisterDatanode {
                 datanode: address.clone(),
                 incarnation,
@@ -337,11 +354,11 @@ impl ClusterModel {
                 rack: String::new(),
             };
             self.apply(Command::RegisterDatanode(command));
-            self.fleet.register(address, node_report(all), self.now_ns);
-            self.manager.activity.backoff.reset();
+            let report = (address, node_report(all));
+            self.manager.register(&mut self.fleet, &self.config, report, self.now_ns);
         }
 
-        self.reconcile(named);
+        self.reconcile();
 
         let key = TokenKey { id: 1, secret: [1; 32], expires_ms: u64::MAX };
         let term = self.term;
@@ -350,7 +367,14 @@ impl ClusterModel {
             OrderWriter { cluster, rows, activity, term, key, datanode: id, orders }.write()
         });
         note_orders(&mut self.fleet, id, &orders, self.now_ns);
+        self.manager.activity.note_visits(id, &orders.visits);
         assert!(orders.never_opened.is_empty());
+        for command in orders.unlisted {
+            if let Command::KeepReplica(keep) = &command {
+                self.relisted.insert((keep.replica.0, (keep.container, keep.replica.1)));
+            }
+            self.apply(command);
+        }
         for command in orders.commands {
             if is_late {
                 self.late.push((id, command));
@@ -421,7 +445,7 @@ impl ClusterModel {
                     unreadable,
                     intact_chunks,
                 };
-                self.manager.activity.read_backs.record_result(reply, self.now_ns);
+                self.manager.record_result(reply, self.now_ns);
             }
             DatanodeAction::RepairReplica(order) => self.repair(id, replica_id, &order),
             DatanodeAction::DeleteReplica => {
@@ -592,10 +616,7 @@ impl ClusterModel {
             let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
             let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
             let blocks = CheckBlocks { container, first, last, live };
-            self.manager
-                .activity
-                .read_backs
-                .record_list(LiveBlockList { ticket, blocks }, self.now_ns);
+            self.manager.record_list(LiveBlockList { ticket, blocks }, self.now_ns);
         }
     }
 
@@ -630,31 +651,19 @@ impl ClusterModel {
     }
 
     fn tick(&mut self) {
-        for command in self.decide(|_, cluster, rows| keep_unlisted(cluster, rows)) {
-            if let Command::KeepReplica(keep) = &command {
-                self.relisted.insert((keep.replica.0, (keep.container, keep.replica.1)));
-            }
-            self.apply(command);
-        }
-
         self.manager.watch(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
-        let view = self.store.view();
-        let mut busy: BTreeSet<ContainerId> =
-            active_containers(&view).unwrap().into_iter().collect();
-        busy.extend(replicating_containers(&view).unwrap().into_iter().map(|(id, _)| id));
-        busy.extend(containers_with_deletions(&view).unwrap());
-        drop(view);
-        self.reconcile(busy);
-
-        let (batch, mut findings) = (self.rows(), ReplicationFindings::default());
-        for id in self.decide(|manager, cluster, rows| {
-            Ok(manager.audit(cluster, rows, &batch, &mut findings))
-        }) {
-            self.reconcile([id].into());
-        }
+        self.decide(|manager, cluster, rows| {
+            manager.watch_datanodes(cluster, rows);
+            manager.revisit(cluster, rows, usize::MAX);
+            manager.catch_up(cluster, rows, usize::MAX)?;
+            manager.audit(cluster, rows, usize::MAX)
+        });
+        assert_eq!(self.manager.audit_findings, 0, "only the audit noticed a change");
+        self.reconcile();
+        self.decide(|_, _, _| Ok(()));
 
         for (id, row) in datanodes(&self.store.view()).unwrap() {
-            let needing = findings.by_node.get(&id).map_or(0, |counts| counts.1);
+            let needing = self.manager.findings.needing(id);
             if let Some((operational, until_ms)) =
                 next_operational(&row, needing, self.now_ns / 1_000_000)
             {
@@ -850,6 +859,7 @@ impl ClusterModel {
                 self.term += 1;
                 (self.fleet, self.manager) =
                     (Fleet::new(self.now_ns), ReplicationManager::default());
+                self.read_datanodes();
             }
             21 => self.delete_block(usize::from(b)),
             22 => self.break_disk(id, b.is_multiple_of(2)),

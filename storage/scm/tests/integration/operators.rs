@@ -64,8 +64,12 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     assert!(
         refused.unwrap_err().message.starts_with("40 containers (1, 2, 3, 4, 5, ...) would stay")
     );
-    for count in [listing, repairing, finding, missed, viewing, decommissioning] {
+    for count in [finding, decommissioning] {
         assert!(count >= CONTAINERS, "{count}");
+    }
+    // These visit no containers, once the first of them has waited for the pass.
+    for count in [repairing, missed, viewing] {
+        assert!(count < CONTAINERS / 4, "{count}, after {listing}");
     }
     cluster.scm.shutdown().await;
 }

@@ -14,7 +14,7 @@ use wire::scm::{
 use crate::harness::{CLUSTER, TestScm, config, registration, replica};
 
 async fn backup_of(cluster: &TestScm) -> Vec<u8> {
-    let pieces: Vec<_> = cluster.scm.backup().collect().await;
+    let pieces: Vec<_> = cluster.scm.backup(platform::scan::ScanSpeed::Full).collect().await;
     pieces.into_iter().flat_map(|piece| piece.unwrap()).collect()
 }
 

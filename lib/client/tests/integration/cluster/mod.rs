@@ -529,7 +529,7 @@ pub(crate) fn location_of(container: ContainerId, datanodes: Vec<DatanodeId>) ->
             index: 0,
         })
         .collect();
-    ContainerLocation { container, replicas, coded: None }
+    ContainerLocation { container, replicas, coded: None, is_settled: false }
 }
 
 /// What a gateway needs to use the cluster.

@@ -65,12 +65,11 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
     drop(batch);
     put_progress(&txn, &progress).unwrap();
     txn.commit().unwrap();
+    opened.state.checkpoint().unwrap();
 
-    let mut source =
-        SnapshotSource::new(opened.state.database(), NoopMachine::TABLES, config.cluster_id)
-            .unwrap();
+    let mut source = SnapshotSource::new(opened.state.pin().unwrap(), config.cluster_id).unwrap();
     let mut pieces = Vec::new();
-    while let Some(piece) = source.next_piece().unwrap() {
+    while let Some(piece) = source.next_records().unwrap() {
         pieces.push(piece);
     }
     (source.head().encode(), pieces)

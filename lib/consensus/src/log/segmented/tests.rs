@@ -631,3 +631,23 @@ fn what_a_failed_sync_left_in_memory_is_not_believed() {
         assert_eq!(all(&log), before);
     }
 }
+
+#[test]
+fn a_start_drops_what_was_kept_for_peers_beyond_a_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = SegmentedLog::create(config(dir.path())).unwrap();
+    (0..20).for_each(|_| fill(&mut log, 5, 900));
+    assert!((50 * 900..50 * 1100).contains(&log.bytes_after(50)));
+    assert_eq!(log.bytes_after(100), 0);
+    drop(log);
+
+    // Whatever the limit, the entries after the checkpoint stay.
+    let config = LogConfig { checkpoint: 70, ..config(dir.path()) };
+    for (bytes_max, first) in [(u64::MAX, 1..2), (2 * SEGMENT_BYTES, 30..40), (0, 60..71)] {
+        let segments = list(&*config.disk).unwrap().segments;
+        SegmentedLog::empty(config.clone()).drop_retained(segments, bytes_max).unwrap();
+        let log = SegmentedLog::open(config.clone()).unwrap();
+        assert!(first.contains(&log.first_index()), "{}", log.first_index());
+        assert_eq!(all(&log).last(), Some(&entry(100, 1, 900)));
+    }
+}

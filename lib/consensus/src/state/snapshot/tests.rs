@@ -1,12 +1,21 @@
 //! Snapshots from end to end, with damage and crashes.
 
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use futures_util::StreamExt;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
+use platform::pages::ReadFrom;
+use platform::scan::ScanSpeed;
 use platform::simulated::SimulatedDisk;
+use proptest::prelude::*;
 
 use super::*;
 use crate::log::ReplicaIdentity;
 use crate::space::SpaceReserve;
+use crate::state::view_of;
+use crate::store::Rows;
 
 const FRUIT: Table = Table::new(0, "fruit");
 const COLOUR: Table = Table::new(1, "colour");
@@ -25,6 +34,7 @@ fn config_on(disk: Arc<dyn DiskIo>, raft_id: u64) -> StateConfig {
         cache_bytes: 4 << 20,
         tables: TABLES,
         reserve: Arc::new(SpaceReserve::open(&disk, 1 << 20).unwrap()),
+        free_min_bytes: 0,
         voters: Vec::new(),
     }
 }
@@ -63,16 +73,25 @@ fn put(state: &StateFile, index: u64, state_hash: u128, rows: std::ops::Range<u3
 }
 
 fn source(state: &StateFile) -> SnapshotSource {
-    SnapshotSource::new(state.database(), TABLES, CLUSTER).unwrap()
+    state.checkpoint().unwrap();
+    SnapshotSource::new(state.pin().unwrap(), CLUSTER).unwrap()
 }
 
 fn streamed(mut source: SnapshotSource) -> (Bytes, Vec<Bytes>) {
     let mut pieces = Vec::new();
-    while let Some(piece) = source.next_piece().unwrap() {
-        assert!(piece.len() <= SNAPSHOT_PIECE_BYTES);
-        pieces.push(piece);
+    while let Some(piece) = source.next_records().unwrap() {
+        pieces.extend(piece.chunks(SNAPSHOT_PIECE_BYTES).map(Bytes::copy_from_slice));
     }
     (source.head().encode(), pieces)
+}
+
+fn first_error(source: &mut SnapshotSource) -> SnapshotError {
+    loop {
+        match source.next_records() {
+            Ok(records) => assert!(records.is_some(), "the stream has ended"),
+            Err(error) => return error,
+        }
+    }
 }
 
 fn begin(
@@ -193,10 +212,7 @@ fn a_bad_database_does_not_spread() {
     let state = filled(&disk, 1, 7, 6);
     put(&state, 8, 1, 0..0);
     let mut source = source(&state);
-    assert!(
-        matches!(source.next_piece(), Err(SnapshotError::HashMismatch)),
-        "all rows fit into one piece"
-    );
+    assert!(matches!(first_error(&mut source), SnapshotError::HashMismatch));
 }
 
 #[test]
@@ -257,13 +273,186 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
                 receiver.finish()
             });
         let Err(refused) = outcome else { panic!("it took {available} bytes") };
-        assert!(matches!(refused, SnapshotError::File(OpenError::Full { .. })), "{refused}");
+        assert!(matches!(refused, SnapshotError::ReceiverFull { .. }), "{refused}");
+        assert!(refused.to_string().contains(STATE_NEW));
         assert!(to.contents(STATE_NEW).is_none() && to.space().unwrap().available == available);
     }
 
     // The disk gets full all the same. The reserve is for others.
     to.set_capacity((64 << 20) - available + (1 << 20));
-    assert!(receive(config(&to, 2), &head, &pieces).is_err());
+    let Err(refused) = receive(config(&to, 2), &head, &pieces) else { panic!("it had room") };
+    assert!(refused.to_string().contains(STATE_NEW), "{refused}");
+    assert!(to.contents(STATE_RUNS).is_none());
     assert_eq!(to.contents(crate::space::RESERVE).unwrap().len(), 1 << 20);
     assert_eq!(count(&old), 10, "the old rows live on");
+}
+
+/// Changes rows in one transaction. A length of `None` deletes the row.
+fn change(state: &StateFile, changes: &[(usize, u16, Option<usize>)]) {
+    let mut progress = super::super::get_progress(state).unwrap();
+    let txn = state.begin().unwrap();
+    let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash);
+    for &(table, number, length) in changes {
+        let row_key = number.to_string().repeat(usize::from(number % 40) + 1);
+        let (table, row_key) = (TABLES[table], row_key.as_bytes());
+        match length {
+            Some(length) => batch.put(table, row_key, &vec![number as u8; length]).unwrap(),
+            None => drop(batch.delete(table, row_key).unwrap()),
+        }
+    }
+    progress.state_hash = batch.state_hash();
+    drop(batch);
+    put_progress(&txn, &progress).unwrap();
+    txn.commit().unwrap();
+}
+
+type AllRows = BTreeMap<(String, Vec<u8>), Vec<u8>>;
+
+/// Returns the rows as redb's iterator gives them.
+fn iterated(state: &StateFile) -> AllRows {
+    let (view, mut rows) = (state.view().unwrap(), AllRows::new());
+    for table in TABLES {
+        let mut visit = |row_key: &[u8], value: &[u8]| {
+            rows.insert((table.name().to_owned(), row_key.to_vec()), value.to_vec());
+            ControlFlow::Continue(())
+        };
+        view.scan(*table, b"", None, &mut visit).unwrap();
+    }
+    rows
+}
+
+fn batches() -> impl Strategy<Value = Vec<Vec<(usize, u16, Option<usize>)>>> {
+    // Some values are larger than a page.
+    let length = prop_oneof![30 => 0..300_usize, 1 => 3000..20_000_usize];
+    let change = (0..2_usize, 0..1500_u16, prop::option::weighted(0.8, length));
+    prop::collection::vec(prop::collection::vec(change, 0..600), 0..6)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn a_walk_gives_the_rows_of_redbs_iterator_whatever_is_written_meanwhile(
+        before in batches(),
+        meanwhile in batches(),
+        is_reopened: bool,
+    ) {
+        let disk = SimulatedDisk::new(256 << 20);
+        let mut state = filled(&disk, 1, 7, 0);
+        before.iter().for_each(|changes| change(&state, changes));
+        state.checkpoint().unwrap();
+        if is_reopened {
+            drop(state);
+            state = StateFile::open(&config(&disk, 1)).unwrap().0;
+        }
+
+        let (expected, pinned) = (iterated(&state), state.pin().unwrap());
+        let (mut walk, mut found) = (pinned.walk(ReadFrom::Medium).unwrap(), AllRows::new());
+        let mut visit = |table: &str, row_key: &[u8], _: &[u8], value: Option<&[u8]>| {
+            let row = (table.to_owned(), row_key.to_vec());
+            assert!(table == "consensus" || found.insert(row, value.unwrap().to_vec()).is_none());
+        };
+        for changes in &meanwhile {
+            change(&state, changes);
+            state.checkpoint().unwrap();
+        }
+        while pinned.step(&mut walk, &mut visit).unwrap().is_some() {}
+        prop_assert!(found == expected);
+    }
+}
+
+/// Returns a state whose keys were inserted in no order.
+fn scattered(disk: &SimulatedDisk, rows: u16) -> StateFile {
+    let state = filled(disk, 1, 7, 0);
+    for first in (0..rows).step_by(1000) {
+        let row = |number: u16| (usize::from(number % 2), number.wrapping_mul(40_503), Some(300));
+        change(&state, &(first..first + 1000).map(row).collect::<Vec<_>>());
+        state.checkpoint().unwrap();
+    }
+    state
+}
+
+#[test]
+fn a_large_state_is_sent_and_merged_in_few_reads() {
+    let (from, to) = (SimulatedDisk::new(256 << 20), SimulatedDisk::new(256 << 20));
+    let sender = scattered(&from, 40_000);
+    let (source, reads_before) = (source(&sender), from.read_counts().reads);
+    let (head, pieces) = streamed(source);
+    // The rows fill over 4,000 leaves.
+    let reads = from.read_counts().reads - reads_before;
+    assert!(reads < 60, "{reads} reads");
+
+    let mut receiver = begin(config(&to, 2), &ReceiverSlot::default(), &head).unwrap();
+    receiver.push(records::PADDING).unwrap();
+    pieces.iter().for_each(|piece| receiver.push(piece).unwrap());
+    assert!(to.contents(STATE_RUNS).is_some_and(|runs| runs.len() > 4 << 20));
+    let (state, _) = receiver.finish().unwrap().install().unwrap();
+    assert!(iterated(&state) == iterated(&sender) && to.contents(STATE_RUNS).is_none());
+}
+
+#[test]
+fn a_damaged_run_is_not_merged() {
+    let (from, to) = (SimulatedDisk::new(256 << 20), SimulatedDisk::new(256 << 20));
+    let (head, pieces) = streamed(source(&scattered(&from, 20_000)));
+    let mut receiver = begin(config(&to, 2), &ReceiverSlot::default(), &head).unwrap();
+    pieces.iter().for_each(|piece| receiver.push(piece).unwrap());
+    to.damage(STATE_RUNS, 1 << 20, b"\xff\xfe");
+    assert!(matches!(receiver.finish(), Err(SnapshotError::Damaged(_))));
+    assert!(to.contents(STATE_RUNS).is_none() && to.contents(STATE_NEW).is_none());
+}
+
+#[test]
+fn damage_in_a_walk_names_the_file_and_an_unused_bad_sector_is_none() {
+    let disk = SimulatedDisk::new(64 << 20);
+    let state = scattered(&disk, 2000);
+    let mut outcomes = BTreeMap::<_, u32>::new();
+    let mut sources: Vec<_> = (0..120).map(|_| source(&state)).collect();
+    let image = disk.contents(STATE).unwrap();
+
+    for (number, source) in sources.iter_mut().enumerate() {
+        let at = 4096 * (1 + 3 * number) + if number % 3 == 0 { 0 } else { 1500 };
+        match number % 3 {
+            2 => disk.make_unreadable(STATE, at as u64, 1),
+            _ => disk.damage(STATE, at as u64, &[!image[at]]),
+        }
+        let outcome =
+            std::iter::from_fn(|| source.next_records().transpose()).find_map(Result::err);
+        if let Some(error) = &outcome {
+            assert!(error.is_state_damaged() && error.to_string().contains(STATE), "{error}");
+        }
+        *outcomes.entry((number % 3, outcome.is_some())).or_default() += 1;
+        disk.make_readable();
+        disk.damage(STATE, at as u64, &[image[at]]);
+    }
+    assert_eq!(outcomes.len(), 6, "{outcomes:?}");
+}
+
+#[test]
+fn a_reader_gives_up_before_its_checkpoint_takes_the_space_of_commands() {
+    let disk = SimulatedDisk::new(48 << 20);
+    let state = scattered(&disk, 2000);
+    let (mut source, free) = (source(&state), disk.space().unwrap().available);
+    while source.checkpoint().check_space().is_ok() {
+        change(&state, &(0..2000).map(|number| (0, number, Some(300))).collect::<Vec<_>>());
+        state.checkpoint().unwrap();
+    }
+    let left = disk.space().unwrap().available;
+    assert!((free * 4 / 10..free * 7 / 10).contains(&left), "{left} of {free}");
+    assert_eq!(source.checkpoint().speed(ScanSpeed::Background), ScanSpeed::Full);
+    assert!(matches!(first_error(&mut source), SnapshotError::OutOfSpace { .. }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_takes_nothing_releases_its_checkpoint() {
+    let disk = SimulatedDisk::new(64 << 20);
+    let state = scattered(&disk, 4000);
+    let users = Arc::strong_count(state.database());
+    let mut pieces = source(&state).into_stream(Arc::default(), ScanSpeed::Full, |_| panic!());
+
+    tokio::time::sleep(std::time::Duration::from_secs(50)).await;
+    assert!(Arc::strong_count(state.database()) > users);
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    assert_eq!(Arc::strong_count(state.database()), users);
+    assert!(pieces.next().await.unwrap().is_ok());
+    assert!(pieces.next().await.unwrap().unwrap_err().message.contains("took nothing"));
 }

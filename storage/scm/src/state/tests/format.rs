@@ -255,7 +255,13 @@ fn rows_of_the_first_version_decode() {
     );
     check(
         "lease",
-        &LeaseRow { container: ContainerId(4), first: LocalId(1), count: 65_536, request: 9 },
+        &LeaseRow {
+            container: ContainerId(4),
+            first: LocalId(1),
+            count: 65_536,
+            request: 9,
+            pipeline: None,
+        },
     );
     check("request", &LeaseId(3));
     check("deletion", &DeletionRow { blocks: vec![LocalId(1), LocalId(300)] });

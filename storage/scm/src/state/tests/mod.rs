@@ -13,6 +13,7 @@ use consensus::{LogRecorder, MemoryStore, Rows};
 use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
+use wire::upgrade::FeatureLevel;
 
 use super::{Reply, apply};
 use crate::command::{self, Command};
@@ -44,7 +45,7 @@ impl TestScmState {
         // SCM's rows do not depend on the index.
         self.recorder.push(0, &command.encode());
         let command = Command::decode(&command.encode()).unwrap();
-        self.store.write(|batch| apply(batch, command)).unwrap()
+        self.store.write(|batch| apply(batch, FeatureLevel::NEWEST, command)).unwrap()
     }
 
     fn container(&self, id: u64) -> schema::ContainerRow {

@@ -6,7 +6,7 @@ use wire::domain::FailureDomain;
 use wire::ids::ContainerId;
 use wire::worker::PauseWorker;
 
-use super::{TestScmState, close, grant, register, replica_key, seal};
+use super::{TestScmState, close, delete, grant, pass, register, replica_key, seal};
 use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};
 use crate::state::{Reply, ScmState, scrub_request};
 
@@ -65,4 +65,20 @@ fn the_commands_without_a_script_change_rows_once() {
         core.apply(&Command::StartScrub(3000));
         assert_eq!(scrub_request(&core.store.view()).unwrap(), number);
     }
+}
+
+#[test]
+fn one_command_passes_the_deletions_of_several_containers() {
+    let mut core = TestScmState::new();
+    core.apply(&register(1));
+    let passes = [1, 2].map(|id| {
+        core.apply(&grant(id, None, &[1], 1000));
+        core.apply(&delete(2 * id, 0, id, &[1]));
+        core.apply(&delete(2 * id + 1, 0, id, &[2]));
+        let Command::PassDeletions(pass) = pass(id, &[(1, id)]) else { unreachable!() };
+        pass
+    });
+
+    core.apply_twice(&Command::PassManyDeletions(passes.into()));
+    assert_eq!(core.deletions().into_keys().collect::<Vec<_>>(), [(1, 2)]);
 }

@@ -1,0 +1,66 @@
+//! Decides how much of the log is kept for members that are behind.
+//!
+//! The log is kept while a member lacks it, until that exceeds both 256 MiB and a tenth of the
+//! state. Then a snapshot costs little more. The leader tells its followers what is needed, because
+//! any of them may lead next.
+//!
+//! Invariants:
+//! * The entries after a snapshot are kept while it is on its way and its peer catches up. Otherwise
+//!   a large state under steady writes would need one snapshot after the other.
+//! * Nothing is kept for peers that takes more space than the disk has left.
+//!
+//! Not here: the log that a sole voter keeps with the copy of its state (see `protection`).
+
+use super::Driver;
+use crate::log::RETAINED_BYTES;
+
+/// What a replica knows about the needs of the other members.
+#[derive(Debug, Default)]
+pub(super) struct LogRetention {
+    /// What the leader last said: the entry after which some member needs the log.
+    pub(super) needed_after: u64,
+    /// The entry before this replica's log when it began to lead. A peer that has not answered since
+    /// is taken to need everything after it.
+    pub(super) term_base: u64,
+}
+
+impl<R: Send + 'static> Driver<R> {
+    /// Returns the index up to which the log may be recycled, and notes what peers need.
+    pub(super) fn recyclable(&mut self, checkpoint: u64) -> u64 {
+        if self.membership.is_alone(self.node.raft.id) {
+            return checkpoint;
+        }
+
+        // The recycled segments may be the room that is missing. Peers that are behind then get a
+        // snapshot.
+        let log = self.node.store().log();
+        if log.is_short_of(self.admission.log_reserve_bytes())
+            || (!self.is_leader() && self.admission.is_used_up())
+        {
+            return checkpoint;
+        }
+
+        let limit = self.config.log_keep_bytes;
+        let limit = limit.unwrap_or_else(|| RETAINED_BYTES.max(self.shared.state_bytes() / 10));
+        let is_worth_keeping = |after: u64, limit: u64| {
+            let bytes = log.bytes_after(after);
+            // The last segment stays anyway.
+            let extra = bytes.saturating_sub(self.admission.segment_bytes);
+            after + 1 >= log.first_index() && bytes <= limit && extra <= self.admission.spare_bytes
+        };
+
+        if !self.is_leader() {
+            let after = self.retention.needed_after.max(log.first_index() - 1);
+            return if is_worth_keeping(after, limit) { after.min(checkpoint) } else { checkpoint };
+        }
+
+        let peers = self.node.raft.prs().iter().map(|(_, peer)| match peer.matched {
+            0 => self.retention.term_base,
+            matched => matched,
+        });
+        let peers = peers.filter(|after| is_worth_keeping(*after, limit));
+        let snapshot = self.snapshots.oldest_index().filter(|it| is_worth_keeping(*it, u64::MAX));
+        self.retention.needed_after = peers.chain(snapshot).min().unwrap_or(checkpoint);
+        self.retention.needed_after.min(checkpoint)
+    }
+}

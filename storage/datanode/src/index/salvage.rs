@@ -1,0 +1,134 @@
+//! Copies the intact rows of a damaged index to a new one.
+//!
+//! Finding the blocks in the container files again takes a day or two for a large disk. So only
+//! containers that may have lost a row are left out, and the start scans these as if there were no
+//! index.
+//!
+//! | damaged table | containers that are left out |
+//! | --- | --- |
+//! | `block` | those whose rows no longer give their count and their sum of digests |
+//! | `container` | those without a row |
+//! | `intent`, `deleted`, `suspect` | those that are not settled, or have suspects |
+//! | `disk` | one that is being rewritten |
+//!
+//! Invariant: whatever is lost would also be lost with the whole index.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use platform::disk::is_process_error;
+use platform::pages::{DamagedPage, Finding, RawRow, Walk};
+use redb::{Key, TableDefinition, TableHandle, Value, WriteTransaction};
+use wire::ids::{ContainerId, LocalId};
+
+use super::{
+    BLOCK, CONTAINER, DELETED, DISK, DiskRow, INTENT, Index, IndexBatch, IndexError, SUSPECT,
+    TOMBSTONE, decode_extent, fail, prefer_io_error,
+};
+
+/// The number of blocks of a container, and the wrapping sum of their digests.
+type BlockTotals = (u64, u64);
+
+/// Returns whether the rows that a walk could not read in a table may be given up. Bytes that
+/// cannot be read may be readable later, so they are given up only if the files hold the same.
+pub(crate) fn is_salvageable(table: &str, error: &io::Error) -> bool {
+    // redb's own tables have no name here. A new index makes its own.
+    let is_redundant = [BLOCK.name(), CONTAINER.name(), ""].contains(&table);
+    DamagedPage::behind(error).is_some() || (is_redundant && !is_process_error(error))
+}
+
+impl Index {
+    /// Fills this empty index from the walk of a damaged one, durably. Returns the number of
+    /// containers that were left out although they had a row.
+    pub(crate) fn salvage(&self, walk: Walk) -> Result<usize, IndexError> {
+        let copied = self.copy_rows(walk);
+        let (mut totals, damaged) =
+            copied.map_err(|error| prefer_io_error(&self.io_error, error))?;
+        let has_lost = |tables: &[&str]| tables.iter().any(|table| damaged.contains(*table));
+
+        let mut batch = IndexBatch::default();
+        for (id, row) in self.containers()? {
+            let found = totals.remove(&id).unwrap_or_default();
+            let is_whole = row.is_some_and(|row| {
+                let has_other_rows = !row.is_settled || row.suspect_pages > 0;
+                found == (row.block_count, row.digest_sum)
+                    && !(has_other_rows
+                        && has_lost(&[INTENT.name(), DELETED.name(), SUSPECT.name()]))
+            });
+            batch.purge.extend((!is_whole).then_some(id));
+        }
+        let left_out = batch.purge.len();
+        batch.purge.extend(totals.keys());
+
+        // A row that fits no checksum says that the state of a rewrite is unknown.
+        if has_lost(&[DISK.name()]) {
+            batch.put_disk_rows.push((DiskRow::Rewrite, Vec::new()));
+        }
+        self.commit(&batch, true).map(|()| left_out)
+    }
+
+    /// Returns what the blocks of each container add up to, and the names of the damaged tables.
+    fn copy_rows(
+        &self,
+        mut walk: Walk,
+    ) -> Result<(BTreeMap<ContainerId, BlockTotals>, BTreeSet<String>), IndexError> {
+        let (mut totals, mut damaged) = (BTreeMap::new(), BTreeSet::new());
+        loop {
+            let (txn, mut outcome) = (self.begin(false)?, Ok(()));
+            let stepped = walk.step(|table, finding| match finding {
+                Finding::Rows(rows) if outcome.is_ok() => {
+                    if table == BLOCK.name() {
+                        add_blocks(&mut totals, &rows);
+                    }
+                    outcome = insert_rows(&txn, table, &rows);
+                }
+                Finding::Rows(_) => {}
+                Finding::Lost(error) if !is_salvageable(table, &error) => {
+                    outcome = Err(IndexError::of_disk(&error));
+                }
+                Finding::Lost(_) | Finding::SuspectRows(..) => {
+                    damaged.insert(table.to_owned());
+                }
+            });
+
+            outcome?;
+            txn.commit().map_err(fail)?;
+            if stepped.map_err(|error| IndexError::of_disk(&error))?.is_none() {
+                return Ok((totals, damaged));
+            }
+        }
+    }
+}
+
+fn add_blocks(totals: &mut BTreeMap<ContainerId, BlockTotals>, rows: &[RawRow<'_>]) {
+    for (row_key, value) in rows {
+        let (container, local) = <(u64, u64)>::from_bytes(row_key);
+        let (count, digest_sum) = totals.entry(ContainerId(container)).or_default();
+        if let Some(extent) = decode_extent(ContainerId(container), LocalId(local), value) {
+            (*count, *digest_sum) = (*count + 1, digest_sum.wrapping_add(extent.digest.0));
+        }
+    }
+}
+
+fn insert_rows(txn: &WriteTransaction, table: &str, rows: &[RawRow<'_>]) -> Result<(), IndexError> {
+    fn insert<K: Key, V: Value>(
+        txn: &WriteTransaction,
+        definition: TableDefinition<'_, K, V>,
+        table: &str,
+        rows: &[RawRow<'_>],
+    ) -> Result<(), IndexError> {
+        if definition.name() == table {
+            let mut opened = txn.open_table(definition).map_err(fail)?;
+            for (row_key, value) in rows {
+                opened.insert(K::from_bytes(row_key), V::from_bytes(value)).map_err(fail)?;
+            }
+        }
+        Ok(())
+    }
+
+    [BLOCK, INTENT, SUSPECT].into_iter().try_for_each(|it| insert(txn, it, table, rows))?;
+    insert(txn, CONTAINER, table, rows)?;
+    insert(txn, DELETED, table, rows)?;
+    insert(txn, TOMBSTONE, table, rows)?;
+    insert(txn, DISK, table, rows)
+}

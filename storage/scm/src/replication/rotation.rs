@@ -1,0 +1,77 @@
+//! A set of containers that take turns.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use wire::ids::ContainerId;
+
+/// How far a walk has come that goes through the ids again and again. A later one sorts last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LapPosition {
+    /// How often it has begun anew.
+    pub(super) laps: u64,
+    /// The last id that it visited.
+    pub(super) after: ContainerId,
+}
+
+impl LapPosition {
+    /// Returns the position at which every id has been visited once more.
+    pub(super) fn one_lap_on(self) -> Self {
+        Self { laps: self.laps + 1, ..self }
+    }
+}
+
+/// Containers, and whose turn it is.
+#[derive(Debug, Default)]
+pub(crate) struct Rotation {
+    pub(super) ids: BTreeSet<ContainerId>,
+    pub(super) position: LapPosition,
+}
+
+impl Rotation {
+    /// Returns each container once, beginning with the one whose turn it is.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ContainerId> {
+        let after = self.position.after;
+        self.ids.range((Excluded(after), Unbounded)).chain(self.ids.range(..=after)).copied()
+    }
+
+    /// Records that a container has had its turn.
+    pub(super) fn pass(&mut self, id: ContainerId) {
+        self.position.laps += u64::from(id <= self.position.after);
+        self.position.after = id;
+    }
+
+    /// Returns up to `max` containers, whose turn is then over. They stay in the set.
+    pub(super) fn next_turns(&mut self, max: usize) -> Vec<ContainerId> {
+        let ids: Vec<_> = self.iter().take(max).collect();
+        ids.iter().for_each(|id| self.pass(*id));
+        ids
+    }
+
+    /// Adds or removes a container.
+    pub(super) fn set(&mut self, id: ContainerId, is_member: bool) {
+        match is_member {
+            true => self.ids.insert(id),
+            false => self.ids.remove(&id),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newcomers_do_not_keep_others_from_their_turn() {
+        let mut rotation =
+            Rotation { ids: [5, 6, 7].map(ContainerId).into(), ..Default::default() };
+        assert_eq!(rotation.next_turns(2), [5, 6].map(ContainerId));
+        let goal = rotation.position.one_lap_on();
+
+        rotation.set(ContainerId(1), true);
+        assert_eq!(rotation.next_turns(3), [7, 1, 5].map(ContainerId));
+        assert!(rotation.position < goal);
+        assert_eq!(rotation.next_turns(1), [ContainerId(6)]);
+        assert!(rotation.position >= goal);
+    }
+}

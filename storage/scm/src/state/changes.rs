@@ -1,0 +1,58 @@
+//! Tells the leader which rows `apply` has changed, so that it never scans for them.
+//!
+//! An entry is recorded before views show it. So each record has the entry's index, and is handed
+//! out only for a view that has reached it.
+
+use std::collections::VecDeque;
+
+use consensus::{Entry, WriteBatch};
+use parking_lot::Mutex;
+use wire::ids::ContainerId;
+
+use crate::schema::{CONTAINER, DATANODE, parse_number};
+
+/// The changes that the leader has not taken yet.
+#[derive(Debug, Default)]
+pub(crate) struct RowChanges(Mutex<ChangeLog>);
+
+#[derive(Debug, Default)]
+struct ChangeLog {
+    /// The term that this replica leads or led last. Containers are recorded only in it.
+    term: u64,
+    /// Changed containers with the indices of their entries, ascending by these.
+    containers: VecDeque<(u64, ContainerId)>,
+    /// The index of the last entry that changed a datanode.
+    datanodes_index: u64,
+}
+
+impl RowChanges {
+    /// Begins to record for the leader of a new term.
+    pub(crate) fn follow(&self, term: u64) {
+        let mut log = self.0.lock();
+        (log.term, log.containers) = (term, VecDeque::new());
+    }
+
+    /// Records what an entry has written.
+    pub(super) fn record(&self, batch: &WriteBatch<'_>, entry: Entry<'_>) {
+        let mut log = self.0.lock();
+        if batch.entry_keys(DATANODE).next().is_some() {
+            log.datanodes_index = entry.index;
+        }
+        if entry.term == log.term {
+            let ids = batch.entry_keys(CONTAINER).flat_map(|key| parse_number(CONTAINER, key));
+            log.containers.extend(ids.map(|id| (entry.index, ContainerId(id))));
+        }
+    }
+
+    /// Returns the index of the last entry that changed a datanode.
+    pub(crate) fn datanodes_index(&self) -> u64 {
+        self.0.lock().datanodes_index
+    }
+
+    /// Takes the containers that changed up to an index. `None` if a later term has begun.
+    pub(crate) fn take_containers(&self, term: u64, through: u64) -> Option<Vec<ContainerId>> {
+        let mut log = self.0.lock();
+        let count = log.containers.partition_point(|(index, _)| *index <= through);
+        (log.term == term).then(|| log.containers.drain(..count).map(|(_, id)| id).collect())
+    }
+}

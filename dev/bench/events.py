@@ -33,7 +33,7 @@ SPANS = {"PUT to answer": (0, 1), "PUT to event": (0, 2), "answer to event": (1,
 async def read_message(reader):
     """Returns the head and the body of the next HTTP message."""
     head = await reader.readuntil(b"\r\n\r\n")
-    length = re.search(rb"content-length: (\d+)", head)
+    length = re.search(rb"content-length: (\d+)", head, re.IGNORECASE)
     return head, await reader.readexactly(int(length[1]) if length else 0)
 
 

@@ -474,12 +474,15 @@ fn check_pages(config: &StateConfig) -> Result<bool, OpenError> {
     let failed = |source| OpenError::Io { action: "read", path: config.path(), source };
     let file = open_as_stored(&*config.disk, STATE, u64::MAX).map_err(failed)?;
 
-    let mut are_intact = true;
+    let (mut are_intact, mut has_foreign_row) = (true, false);
+    let tables = config.tables.iter().map(Table::name).chain([CONSENSUS_NAME]);
     let checked = Commit::newest(&file, ReadFrom::Medium).and_then(|commit| {
         commit.check_internal_tables()?;
         let mut walk = commit.walk(|_| true)?;
-        let mut visit = |_: &str, _: &[u8], _: &[u8], value: Option<&[u8]>| {
+        let mut visit = |_: &str, row_key: &[u8], stored: &[u8], value: Option<&[u8]>| {
             are_intact &= value.is_some();
+            let fits = |table| unseal_row(table, row_key, stored).is_some();
+            has_foreign_row |= value.is_none() && tables.clone().any(fits);
         };
         while checkpoint::read_rows(&mut walk, &mut visit)?.is_some() {}
         Ok(())
@@ -488,6 +491,11 @@ fn check_pages(config: &StateConfig) -> Result<bool, OpenError> {
         Some(damage) => damaged(config, damage.to_string()),
         None => failed(source),
     })?;
+
+    // redb is not given such a page, so opening the file would only end the process again.
+    if has_foreign_row {
+        return Err(damaged(config, "a page holds the rows of another table".to_owned()));
+    }
     Ok(are_intact)
 }
 

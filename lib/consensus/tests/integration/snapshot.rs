@@ -69,6 +69,12 @@ async fn behind() -> (TestCluster, Group<Registers>, u64) {
     net.isolate(away);
     let index = net.group(away).status().log_last_index;
     write_past(&net, &leader, index).await;
+
+    // A follower keeps the log until it has heard that its leader gave it up.
+    let other = net.group(6 - away - id(&leader));
+    while other.status().log_first_index <= index + 1 {
+        write_past(&net, &leader, leader.status().log_last_index).await;
+    }
     (net, leader, away)
 }
 

@@ -47,6 +47,11 @@ pub(crate) struct GroupMetrics {
     pub(crate) elections_won: Counter,
 }
 
+/// Pages of a state file that were read because they were not in the process's cache.
+pub(crate) fn page_reads(group: &str) -> Counter {
+    counter!("consensus_page_reads_total", "group" => group.to_owned())
+}
+
 impl GroupMetrics {
     pub(crate) fn new(group: &str) -> Self {
         let labels = [("group", group.to_owned())];

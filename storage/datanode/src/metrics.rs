@@ -12,6 +12,11 @@ pub(crate) fn sync_done(elapsed_ns: u64) {
     histogram!("datanode_sync_seconds").record(elapsed_ns as f64 / 1e9);
 }
 
+/// Counts a page of an index that was read because it was not in the process's cache.
+pub(crate) fn index_page_read() {
+    counter!("datanode_index_page_reads_total").increment(1);
+}
+
 /// Counts a block that became durable.
 pub(crate) fn block_written(bytes: u64) {
     counter!("datanode_blocks_written_total").increment(1);

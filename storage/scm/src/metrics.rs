@@ -23,6 +23,11 @@ pub(crate) fn audit_finding() {
     counter!("scm_audit_findings_total").increment(1);
 }
 
+/// Containers whose locations were looked up for readers.
+pub(crate) fn containers_located(count: usize) {
+    counter!("scm_locations_total").increment(count as u64);
+}
+
 /// Heartbeats answered.
 pub(crate) fn heartbeat() {
     counter!("scm_heartbeats_total").increment(1);

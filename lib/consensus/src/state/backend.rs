@@ -17,6 +17,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use metrics::Counter;
 use parking_lot::Mutex;
 use platform::disk::{BlockFile, is_process_error};
 use platform::pages::{DamagedPage, PageChecks};
@@ -47,6 +48,7 @@ pub(crate) struct StateBackend {
     reserve: Option<Arc<SpaceReserve>>,
     checks: PageChecks,
     health: Arc<StateHealth>,
+    page_reads: Counter,
 }
 
 impl StateBackend {
@@ -59,9 +61,17 @@ impl StateBackend {
         health: Arc<StateHealth>,
     ) -> io::Result<Self> {
         length.store(file.length()?, Ordering::Relaxed);
-        let (group, written_bytes, allocated) =
-            (group.to_owned(), Arc::default(), Mutex::default());
-        Ok(StateBackend { group, file, length, written_bytes, allocated, reserve, checks, health })
+        Ok(StateBackend {
+            group: group.to_owned(),
+            file,
+            length,
+            written_bytes: Arc::default(),
+            allocated: Mutex::default(),
+            reserve,
+            checks,
+            health,
+            page_reads: crate::metrics::page_reads(group),
+        })
     }
 
     fn ensure_allocated(&self, offset: u64, size: u64) -> io::Result<()> {
@@ -100,6 +110,7 @@ impl StorageBackend for StateBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.page_reads.increment(1);
         let read = self.checks.read(&*self.file, offset, out);
         match &read {
             Ok(None) => {}

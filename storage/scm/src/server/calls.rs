@@ -147,6 +147,7 @@ impl Scm {
         request: LocateContainers,
     ) -> Result<Vec<ContainerLocation>, Failure> {
         let view = self.read().await?;
+        metrics::containers_located(request.containers.len());
         let mut locations = Vec::new();
         for id in request.containers {
             locations.extend(locate(&*view, id).map_err(store_failure)?);

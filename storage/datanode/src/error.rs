@@ -82,6 +82,18 @@ pub enum OpenError {
         /// The disk.
         disk: String,
     },
+    /// The index is damaged, and there is too little space for a copy of its intact rows.
+    #[error(
+        "index.redb on the disk {disk} is damaged, and the disk has no room to mend it. No data is \
+         lost. Free {needed_mib} MiB and start again. If you cannot, delete that file: the next \
+         start then reads all data on the disk to make it again"
+    )]
+    NoRoomToSalvage {
+        /// The disk.
+        disk: String,
+        /// The size of the index in MiB.
+        needed_mib: u64,
+    },
     /// The index failed.
     #[error("the index of the disk {disk} failed: {reason}")]
     Index {

@@ -41,7 +41,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::chunk::BlockDigest;
-use wire::clock::UnixMs;
+use wire::clock::{UnixMs, steady_ns};
 use wire::erasure::Shard;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::message_pack;
@@ -55,6 +55,8 @@ pub(crate) use salvage::is_salvageable;
 
 /// Name of the file that asks the next start to salvage the index.
 pub(crate) const SALVAGE_NOTE_NAME: &str = "index.salvage";
+/// A salvage has helped if no damage is found for this many nanoseconds after it.
+const SALVAGE_PROVEN_NS: u64 = 600 * 1_000_000_000;
 
 const BLOCK: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("block");
 const CONTAINER: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("container");
@@ -144,11 +146,11 @@ pub(crate) struct ContainerRow {
     #[serde(default)]
     pub(crate) shard: Option<Shard>,
     /// The rest of the file's header page. None in the rows of 0.3.0, and if that page was lost.
-    #[serde(default)]
+    #[serde(skip)]
     pub(crate) header: Option<RowHeader>,
     /// Whether the file is sealed and exactly what the rows say, and nothing waits to be punched. A
     /// start does not open such a file. This is durably false before the file changes otherwise.
-    #[serde(default)]
+    #[serde(skip)]
     pub(crate) is_settled: bool,
 }
 
@@ -236,8 +238,8 @@ pub(crate) struct IndexHealth {
     disk: Arc<dyn DiskIo>,
     /// Whether a page was found damaged or unreadable.
     is_damaged: AtomicBool,
-    /// Set when the start is through. It says whether that start has salvaged the index.
-    was_salvaged: OnceLock<bool>,
+    /// Set when the start is through. It is the steady time before which another start would not help.
+    restart_from_ns: OnceLock<u64>,
 }
 
 impl IndexHealth {
@@ -245,7 +247,7 @@ impl IndexHealth {
         Arc::new(Self {
             disk: disk.clone(),
             is_damaged: false.into(),
-            was_salvaged: OnceLock::new(),
+            restart_from_ns: OnceLock::new(),
         })
     }
 
@@ -255,7 +257,8 @@ impl IndexHealth {
 
     /// Notes that the start is through. From now on damage ends the process.
     pub(crate) fn begin_use(&self, was_salvaged: bool) {
-        let _ = self.was_salvaged.set(was_salvaged);
+        let from_ns = if was_salvaged { steady_ns() + SALVAGE_PROVEN_NS } else { 0 };
+        let _ = self.restart_from_ns.set(from_ns);
     }
 
     /// Asks the next start to salvage the index. Returns whether that is durable.
@@ -268,13 +271,13 @@ impl IndexHealth {
     /// failed to help.
     pub(crate) fn found_damage(&self, damage: &dyn std::fmt::Display) {
         self.is_damaged.store(true, Ordering::Release);
-        let Some(was_salvaged) = self.was_salvaged.get() else { return };
+        let Some(restart_from_ns) = self.restart_from_ns.get() else { return };
         let why = format!("a block index is damaged: {damage}");
         tracing::error!(
             disk = %self.disk.name(),
             "{why}. No wrong answer was given, and no block is lost. The next start mends the index"
         );
-        if self.note() && !was_salvaged {
+        if self.note() && steady_ns() >= *restart_from_ns {
             platform::abort::restart(&why);
         }
         platform::abort::abort(&why)
@@ -708,7 +711,10 @@ fn container_row_crc(container: ContainerId, fields: &[u8]) -> u32 {
 }
 
 fn encode_container(container: ContainerId, row: &ContainerRow) -> Vec<u8> {
-    let fields = message_pack::encode(row);
+    // An operator may go back to 0.3.0. That would take a longer array for damage and read the whole
+    // disk, but it ignores a second value.
+    let mut fields = message_pack::encode(row);
+    message_pack::encode_to(&mut fields, &(row.header, row.is_settled));
     let mut bytes = container_row_crc(container, &fields).to_le_bytes().to_vec();
     bytes.extend_from_slice(&fields);
     bytes
@@ -719,7 +725,10 @@ fn decode_container(container: ContainerId, bytes: &[u8]) -> Option<ContainerRow
     if *crc != container_row_crc(container, fields).to_le_bytes() {
         return None;
     }
-    message_pack::decode(fields).ok()
+    match message_pack::decode_pair(fields) {
+        Ok((row, (header, is_settled))) => Some(ContainerRow { header, is_settled, ..row }),
+        Err(_) => message_pack::decode(fields).ok(),
+    }
 }
 
 /// The redb storage backend over a file of the disk. The disk's lock keeps other processes away.
@@ -750,6 +759,7 @@ impl StorageBackend for IndexBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        crate::metrics::index_page_read();
         let read = self.record_error(self.checks.read(&*self.file, offset, out)).map(|_| ());
         match read.as_ref().map_err(|error| (DamagedPage::behind(error), error)) {
             Err((Some(damage), _)) => self.health.found_damage(&damage),

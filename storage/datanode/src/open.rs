@@ -314,7 +314,11 @@ fn salvage_index(
         Err(error) => {
             // If this fails, the next start removes the file.
             let _ = io.remove(INDEX_NEW_NAME);
-            return Err(index_failure(&**io, error));
+            let IndexError::Io { is_full: true, .. } = error else {
+                return Err(index_failure(&**io, error));
+            };
+            let needed_mib = old.length().map_err(failed)?.div_ceil(1 << 20);
+            return Err(OpenError::NoRoomToSalvage { disk, needed_mib });
         }
     };
     renamed.and_then(|()| io.sync_names()).map_err(failed)?;

@@ -2,9 +2,9 @@
 //! replicas can still repair it.
 //!
 //! A *pass* visits the replicas of a disk in the order of their ids, and their extents in file
-//! order. At its end it walks the index. It begins half a period after the last one began, or when an operator has asked for it. A
-//! request waits for the pass under way, so that frequent requests cannot keep the end of a disk
-//! from being read.
+//! order. At its end it walks the index. It begins half a period after the last one began, or when
+//! an operator has asked for it. A request waits for the pass under way, so that frequent requests
+//! cannot keep the end of a disk from being read.
 //!
 //! A disk without clients is read at full speed. Otherwise the scrub takes a small share of the
 //! disk's time, but never less than it needs to keep the period.
@@ -504,9 +504,16 @@ async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
         begun => Some(begun?),
     };
 
+    // Meanwhile each change of the index takes new space, which deletions on a full disk need.
+    let mut free_min = None;
     while let Some((mut walk, view)) = next {
         let own = disk.clone();
         let stepped = share.step(ScanSpeed::Background, move |_| {
+            let free = own.space()?.available;
+            if free < free_min.unwrap_or(0) {
+                return Err(BlockError::DiskFull);
+            }
+
             let mut lost = None;
             let stepped = walk.step(|table, finding| {
                 if let Finding::Lost(error) = finding {
@@ -515,10 +522,11 @@ async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
             });
             match lost {
                 Some((table, error)) => Err(index_page_failed(&own, &table, error)),
-                None => Ok(stepped.map_err(BlockError::Short)?.map(|_| (walk, view))),
+                None => Ok((stepped.map_err(BlockError::Short)?.map(|_| (walk, view)), free)),
             }
         });
-        next = stepped.await??;
+        let (rest, free) = stepped.await??;
+        (next, free_min) = (rest, free_min.or(Some(free / 2)));
     }
     Ok(())
 }

@@ -1,7 +1,10 @@
 //! What a start and a batch of deletions cost, counted on a simulated disk.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use client::service::DatanodeService;
+use datanode::{Datanode, OpenError};
 use futures_util::future::join_all;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::{ReadCounts, SimulatedDisk};
@@ -72,34 +75,108 @@ fn a_start_reads_no_rows_of_blocks() {
     assert!(many.reads <= few.reads + 10, "{few:?} and {many:?}");
 }
 
+/// Damages the row of a block in a stopped datanode's index, and has the next start salvage it.
+fn damage_row(node: &TestDatanode, container: u64, local: u64) {
+    let row_key = [container.to_le_bytes(), local.to_le_bytes()].concat();
+    let index = node.disk.contents("index.redb").unwrap();
+    let pages = index.chunks(4096).enumerate().filter(|(_, page)| page[0] == 1);
+    for (number, page) in pages.filter(|(_, page)| page.windows(16).any(|it| it == row_key)) {
+        node.disk.damage("index.redb", number as u64 * 4096 + position_of(page, &row_key), &[7]);
+    }
+    node.disk.open("index.salvage", OpenMode::Either).unwrap();
+    node.disk.sync_names().unwrap();
+}
+
+async fn assert_readable(node: &TestDatanode, entries: &[BlockEntry]) {
+    for entry in entries {
+        assert_eq!(node.read(entry, 0, 9).await.unwrap(), pattern(entry.block.local.0, 9));
+    }
+}
+
+fn try_open(node: &TestDatanode) -> Result<Datanode, OpenError> {
+    Datanode::open(node.config.clone(), Arc::new(node.disk.clone()))
+}
+
+#[test]
+fn a_salvage_without_room_names_the_file_and_the_way_out() {
+    simulated(1, async {
+        let (mut node, entries) = sealed(3, 40).await;
+        stop(&node).await;
+        damage_row(&node, 2, 30);
+        let _ = node.disk.remove("ballast");
+        let space = node.disk.space().unwrap();
+        node.disk.set_capacity(space.capacity - space.available + 8192);
+
+        let before = node.disk.contents("index.redb");
+        let refused = try_open(&node).err().unwrap().to_string();
+        assert!(refused.contains("index.redb") && refused.contains("delete that"), "{refused}");
+        assert!(node.disk.contents("index.redb") == before);
+
+        node.disk.remove("index.redb").unwrap();
+        node.reopen().await;
+        assert_readable(&node, &entries).await;
+    });
+}
+
 #[test]
 fn a_bad_leaf_has_only_its_containers_read() {
     simulated(1, async {
         let (mut node, entries) = sealed(30, 60).await;
         stop(&node).await;
-
-        // This is the key of block 50 in container 25.
-        let row_key = [25u64.to_le_bytes(), 50u64.to_le_bytes()].concat();
-        let index = node.disk.contents("index.redb").unwrap();
-        let pages = index.chunks(4096).enumerate().filter(|(_, page)| page[0] == 1);
-        for (number, page) in pages.filter(|(_, page)| page.windows(16).any(|it| it == row_key)) {
-            node.disk.damage(
-                "index.redb",
-                number as u64 * 4096 + position_of(page, &row_key),
-                &[7],
-            );
-        }
-        node.disk.open("index.salvage", OpenMode::Either).unwrap();
+        damage_row(&node, 25, 50);
 
         // A leaf has rows of at most two containers. The rest are the two indexes and notes.
         let damaged = start(&mut node).await;
         stop(&node).await;
         let intact = start(&mut node).await;
         assert!((3..=5).contains(&(damaged.opens - intact.opens)), "{intact:?} and {damaged:?}");
-        for entry in &entries {
-            assert_eq!(node.read(entry, 0, 9).await.unwrap(), pattern(entry.block.local.0, 9));
-        }
+        assert_readable(&node, &entries).await;
     });
+}
+
+/// Damages the leaf of this number in an index that has an intent and a tombstone. Returns whether
+/// the deleted block came back, or `None` if there is no such leaf.
+async fn lose_leaf(number: usize) -> Option<bool> {
+    const NAME: &str = "0000000000000001.container";
+    let (mut node, entries) = sealed(3, 3).await;
+    node.command(3, DatanodeAction::DeleteReplica).await;
+
+    // A copy that is being made keeps the deleted block from being punched.
+    let fetch = node.datanode.fetch_replica(node.fetch_request(1)).await.unwrap();
+    let deletion =
+        DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(0)], purged: 0 };
+    node.command(1, deletion.clone()).await;
+    node.until(|node| node.report_of(1).unwrap().deletion_done == 1).await;
+    let is_punched = |node: &TestDatanode| {
+        !node.disk.contents(NAME).unwrap().windows(9).any(|bytes| bytes == pattern(0, 9))
+    };
+    node.disk.kill();
+    node.datanode.shutdown().await;
+    drop(fetch);
+    assert!(!is_punched(&node));
+
+    let index = node.disk.contents("index.redb").unwrap();
+    let (page, _) = index.chunks(4096).enumerate().filter(|(_, page)| page[0] == 1).nth(number)?;
+    node.disk.damage("index.redb", page as u64 * 4096 + 4, &[0xa5; 64]);
+    node.disk.open("index.salvage", OpenMode::Either).unwrap();
+    node.reopen().await;
+
+    // A block that is back must be reported, and go when its deletion is ordered again.
+    let report = node.report_of(1).unwrap();
+    let is_back = report.block_count == 3;
+    assert_eq!(report.deletion_done, u64::from(!is_back), "leaf {number}");
+    node.command(1, deletion).await;
+    node.until(is_punched).await;
+
+    assert_readable(&node, &entries[1..6]).await;
+    assert!(node.read(&entries[6], 0, 9).await.is_err(), "leaf {number}");
+    Some(is_back)
+}
+
+#[test]
+fn a_lost_intent_or_tombstone_loses_no_block_and_leaks_none() {
+    let outcomes: Vec<bool> = (0..).map_while(|number| simulated(1, lose_leaf(number))).collect();
+    assert!(outcomes.contains(&true) && outcomes.contains(&false), "{outcomes:?}");
 }
 
 #[test]
@@ -126,7 +203,28 @@ fn the_deletions_of_one_heartbeat_share_their_syncs() {
 }
 
 mod slow {
-    use super::clean_start;
+    use super::*;
+
+    #[test]
+    fn a_crash_at_any_operation_of_a_salvage_loses_no_block() {
+        let is_cut_short = async |step| {
+            let (mut node, entries) = sealed(3, 40).await;
+            stop(&node).await;
+            damage_row(&node, 2, 30);
+
+            node.disk.crash_after(step, step);
+            let opened = try_open(&node);
+            if node.disk.cancel_crash() {
+                return false;
+            }
+            drop(opened);
+            node.reopen().await;
+            assert_readable(&node, &entries).await;
+            true
+        };
+        let crashes = (1..).take_while(|step| simulated(*step, is_cut_short(*step))).count();
+        assert!(crashes > 20, "{crashes}");
+    }
 
     #[test]
     fn starts_with_500_and_5000_containers_open_equally_many_files() {

@@ -340,16 +340,18 @@ impl TestDatanode {
         self.scm.command(vec![self.make_command(container, action)]);
     }
 
-    /// Fetches a whole replica and returns the number of pieces.
-    pub(crate) async fn fetch(&self, container: u64) -> Result<usize, Failure> {
-        let request = FetchReplica {
+    pub(crate) fn fetch_request(&self, container: u64) -> FetchReplica {
+        FetchReplica {
             container: ContainerId(container),
             generation: Generation(1),
             token: self.token(BlockOperation::CopyReplica, container),
             scope: FetchScope::Replica,
-        };
+        }
+    }
 
-        let mut pieces = self.datanode.fetch_replica(request).await?;
+    /// Fetches a whole replica and returns the number of pieces.
+    pub(crate) async fn fetch(&self, container: u64) -> Result<usize, Failure> {
+        let mut pieces = self.datanode.fetch_replica(self.fetch_request(container)).await?;
         let mut count = 0;
         while let Some(piece) = pieces.next().await {
             piece?;

@@ -118,6 +118,21 @@ async fn failed_replicas_are_left_and_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reader_that_gets_by_without_a_replica_doubts_the_location_once() {
+    let fixture = fixture().await;
+    let refreshes = async || {
+        for _ in 0..6 {
+            fixture.reads_all().await;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        fixture.cluster.om.state.lock().refreshes
+    };
+    assert_eq!(refreshes().await, 0);
+    (0..2).for_each(|at| fixture.holder(at).set(Mode::Refuses(Status::NotFound)));
+    assert_eq!(refreshes().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn replica_that_came_back_serves_again() {
     let fixture = fixture().await;
     fixture.holder(0).set(Mode::Dead);

@@ -328,6 +328,8 @@ impl StateKeeper {
             }
             Err(ScrubError::Interrupted(cause)) => {
                 tracing::info!(group, cause, "the scrub of the state was interrupted");
+                // It may have been begun by a request, so the next one is due whatever its date.
+                jobs.last_scrub_ms = Some(0);
                 jobs.not_before_ns = after_delay(&self.config);
             }
         }

@@ -292,3 +292,22 @@ mod slow {
         voters.set(&leader, 0).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn the_log_for_an_absent_follower_does_not_fill_the_disks() {
+    let voters = Voters::new();
+    let leader = voters.net.leader().await;
+    voters.net.stop(id(&leader) % 3 + 1).await;
+    for disk in voters.disks.values() {
+        let room = disk.space().unwrap();
+        disk.set_capacity(room.capacity - room.available + (8 << 20));
+    }
+
+    // These take twice the free space.
+    for _ in 0..400 {
+        let command = |_| Bytes::from(format!("set r {}", "x".repeat(4000)));
+        let proposals = (0..10).map(command).map(|command| leader.propose(command));
+        let outcomes = voters.net.during(join_all(proposals)).await;
+        assert!(outcomes.iter().all(Result::is_ok), "{:?}", leader.status());
+    }
+}

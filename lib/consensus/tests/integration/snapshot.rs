@@ -275,6 +275,24 @@ async fn writes_go_on_while_a_snapshot_is_on_its_way() {
 }
 
 #[tokio::test]
+async fn a_snapshot_may_take_any_time_while_its_receiver_makes_progress() {
+    let (net, _leader, _) = behind().await;
+    net.fail_snapshots(&[SnapshotFault::Slow]);
+    net.heal();
+    net.until("a snapshot", || (!net.snapshots().is_empty()).then_some(())).await;
+    for _ in 0..3 {
+        net.hold_snapshots(false);
+        net.ticks(300).await;
+    }
+    assert_eq!(net.snapshots().len(), 1);
+
+    // After a minute without progress it is sent again.
+    net.ticks(400).await;
+    net.agree(&[1, 2, 3]).await;
+    assert_eq!(net.snapshots().len(), 2);
+}
+
+#[tokio::test]
 async fn snapshots_for_others_are_refused() {
     let (net, leader, away) = behind().await;
     net.hold_snapshots(true);
@@ -541,5 +559,39 @@ async fn threads_of_a_server_do_the_same() {
     direct.endpoints.lock().unwrap().clear();
     for group in &groups {
         group.shutdown().await;
+    }
+}
+
+mod slow {
+    use futures_util::future::try_join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_follower_that_missed_200000_entries_needs_no_snapshot() {
+        let mut net = TestCluster::with(3, |config| {
+            config.log_segment_bytes = 8 << 20;
+            config.checkpoint_rows = 10_000;
+        });
+        let leader = net.leader().await;
+        net.agree(&[1, 2, 3]).await;
+        let away = others(&[1, 2, 3], id(&leader))[0];
+        net.stop(away).await;
+
+        // OM's entry for a small object has about 300 bytes.
+        let value = "x".repeat(600);
+        for batch in 0..400 {
+            let command = |number| Bytes::from(format!("set r{number} {batch} {value}"));
+            let proposals = (0..500).map(|number| leader.propose(command(number)));
+            net.during(try_join_all(proposals)).await.unwrap();
+        }
+
+        net.start(away);
+        net.agree(&[1, 2, 3]).await;
+        assert!(net.group(away).status().applied_index > 200_000);
+        assert!(net.snapshots().is_empty());
+
+        // Now that nobody needs it, the log goes.
+        write_past(&net, &leader, 150_000).await;
     }
 }

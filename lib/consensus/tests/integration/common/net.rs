@@ -42,6 +42,8 @@ pub(crate) enum SnapshotFault {
     Flipped(usize),
     /// A bit of what precedes the rows flips, at this byte.
     Head(usize),
+    /// Each piece waits for a call of [`TestCluster::hold_snapshots`].
+    Slow,
 }
 
 #[derive(Default)]
@@ -140,6 +142,10 @@ fn faulty(
     let pieces = pieces.take(limit).enumerate().then(move |(number, piece)| {
         let mut held = held.clone();
         async move {
+            if fault == Some(SnapshotFault::Slow) {
+                held.mark_seen();
+                held.changed().await.unwrap();
+            }
             held.wait_for(|held| !held).await.unwrap();
             let mut piece = piece.to_vec();
             if fault == Some(SnapshotFault::Flipped(number)) {

@@ -60,6 +60,7 @@ bugs! {
     revoked_key_cached "a gateway does not tell OM which cached permissions it relies on",
     voters_share_disk "a lost voter is replaced on a disk that has one already",
     failed_event_dropped "an event that its target has not accepted counts as delivered",
+    changed_datanode_unmarked "the containers of a datanode that falls silent are not judged again",
 }
 
 #[cfg(not(debug_assertions))]

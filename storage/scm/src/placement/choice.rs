@@ -31,26 +31,24 @@ pub(crate) fn place(
         None if replication.code().is_some() => {
             Ok(choose_shards(topology, replication, candidates, seed))
         }
-        None => Ok(choose(topology, replication.width(), candidates, Vec::new(), seed)),
+        None => Ok(choose(topology, replication.width(), candidates, seed)),
     }
 }
 
-/// Chooses up to `wanted` candidates in different failure domains, as far from `holders` and from
-/// each other as possible.
-pub(crate) fn choose(
+/// Chooses up to `wanted` candidates in different failure domains, as far from each other as
+/// possible.
+fn choose(
     topology: Topology<'_>,
     wanted: usize,
     mut candidates: Vec<PlacementCandidate>,
-    mut holders: Vec<DatanodeId>,
     seed: u64,
 ) -> Vec<DatanodeId> {
     let mut random = SplitMix64::seed_from_u64(seed);
     let mut members = Vec::with_capacity(wanted);
     while members.len() < wanted
-        && let eligible = farthest(topology, &holders, &candidates)
+        && let eligible = farthest(topology, &members, &candidates)
         && let Some(chosen) = choose_one(eligible, wanted - members.len(), random.next_u64())
     {
-        holders.push(chosen);
         members.push(chosen);
         candidates.retain(|candidate| topology.is_apart(&[chosen], candidate.id));
     }

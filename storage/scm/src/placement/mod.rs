@@ -6,7 +6,7 @@ mod choice;
 mod code;
 mod space;
 
-pub(crate) use self::choice::{awaited_domains, choose, choose_one, farthest, place};
+pub(crate) use self::choice::{awaited_domains, choose_one, farthest, place};
 pub(crate) use self::code::{cluster_code, code_of, missing_disks, permanent_nodes};
 pub(crate) use self::space::{
     is_freeing_space, lacks_space, must_await_conversions, with_free_space,

@@ -29,7 +29,7 @@ use crate::containers::spread::{
 };
 use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
 use crate::nodes::{Liveness, PlacementCandidate};
-use crate::placement::{choose, choose_one, farthest};
+use crate::placement::{choose_one, farthest};
 use crate::schema::ReplicaState;
 
 /// A new replica that can begin now.
@@ -153,30 +153,35 @@ fn copy_replica(
         return Err(Deferral::Busy);
     }
 
-    // The copy overwrites what its target has of the container.
-    let mut targets = replica_targets(container, report.written_bytes);
-    targets.retain(|target| {
-        let may_overwrite = cluster.fleet.stored(target.id, *id).is_some();
-        !may_overwrite || activity.read_backs.may_give_up(container, target.id, &[source])
-    });
-
     // With enough replicas, one more is useful only in a domain that the container lacks.
+    let mut targets = replica_targets(container, report.written_bytes);
     if container.count(Replica::is_healthy) >= row.replication.width() {
         let is_better = better_places(container).ok_or(Deferral::Blocked)?;
         targets.retain(|target| is_better(target.id));
     }
-    if targets.is_empty() {
-        return Err(Deferral::Blocked);
-    }
+
+    // The copy overwrites what its target has of the container. That is rare, and to look it up on
+    // every datanode would take most of a repair's time.
+    let is_allowed = |target: DatanodeId| {
+        cluster.fleet.stored(target, *id).is_none()
+            || activity.read_backs.may_give_up(container, target, &[source])
+    };
 
     // Prefer the best spread, even if the copy must wait for it, and then an idle node.
     let holders = expected_holders(container);
-    let mut targets = farthest(cluster.topology(), &holders, &targets);
-    targets.retain(|target| slots.has(TaskKind::Replicate, target.id));
-    targets.iter_mut().for_each(|target| target.write_load = load(target.id));
-    let target =
-        choose(cluster.topology(), 1, targets, holders, seed).pop().ok_or(Deferral::Busy)?;
-    Ok(copy_of(container, source, target))
+    while !targets.is_empty() {
+        let best = farthest(cluster.topology(), &holders, &targets);
+        let mut free = best.clone();
+        free.retain(|target| slots.has(TaskKind::Replicate, target.id));
+        free.iter_mut().for_each(|target| target.write_load = load(target.id));
+
+        match choose_one(free, 1, seed) {
+            Some(target) if is_allowed(target) => return Ok(copy_of(container, source, target)),
+            None if best.iter().any(|target| is_allowed(target.id)) => return Err(Deferral::Busy),
+            _ => targets.retain(|target| is_allowed(target.id)),
+        }
+    }
+    Err(Deferral::Blocked)
 }
 
 fn copy_or_reconstruct_shard(

@@ -107,7 +107,9 @@ impl ReplicationManager {
     /// Marks the containers of the datanodes that have changed.
     pub(crate) fn watch_datanodes(&mut self, cluster: &ClusterView<'_>, rows: &impl Rows) {
         for id in self.attention.changed_datanodes(cluster) {
-            self.attention.mark(self.findings.on(id));
+            if !wire::planted::changed_datanode_unmarked() {
+                self.attention.mark(self.findings.on(id));
+            }
         }
         let fresh = std::mem::take(&mut self.attention.fresh);
         self.judge_all(cluster, rows, fresh);

@@ -103,7 +103,7 @@ mod tests {
                 ScmRequest::TakeOrphanCandidates(_) => {
                     Ok(ScmReply::TakeOrphanCandidates(Default::default()))
                 }
-                ScmRequest::CheckBlocks(_) => Ok(ScmReply::CheckBlocks(())),
+                ScmRequest::CheckBlocks(_) => Ok(ScmReply::CheckBlocks(true)),
                 other => panic!("om asked scm {}", other.name()),
             }
         }

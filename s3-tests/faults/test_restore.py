@@ -200,8 +200,17 @@ def test_a_container_that_was_retired_after_the_backup_is_retired_again(make_ser
 
     restart_from(server, server.directory / "backup")
     wait_until("the lost key", lambda: problem_about(server, "box/gone"))
-    client_of(server).delete_object(Bucket="box", Key="gone")
     admin(server, "confirm-restore")
+    last = reconcile(server)["last_pass"]
+
+    # A start begins no pass, and does not forget what the last one found.
+    server.stop()
+    server.start()
+    wait_until("the lost key", lambda: problem_about(server, "box/gone"))
+    found = answer(server, "reconcile", "status")
+    assert (found["is_running"], found["last_pass"]) == (False, last)
+
+    client_of(server).delete_object(Bucket="box", Key="gone")
     wait_until("all is well", lambda: is_healthy(server), DEADLINE_S)
 
 

@@ -7,7 +7,8 @@ use admin_api::{
 };
 use tokio::time::timeout;
 use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
-use wire::operator::{self, GetOmOverview, GetScmOverview};
+use wire::operator::{self, GetLifecyclePaused};
+use wire::scrub::GetScrubRequest;
 
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
@@ -40,11 +41,11 @@ pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<Gr
         return Ok(found);
     }
 
-    // Only a leader answers this call, and the client then sends the next call there first.
+    // Only a leader answers this cheap call, and the client then sends the next call there first.
     let lead = async {
         match group {
-            Service::Om => context.om(GetOmOverview {}).await.map(drop),
-            Service::Scm => context.scm(GetScmOverview {}).await.map(drop),
+            Service::Om => context.om(GetLifecyclePaused {}).await.map(drop),
+            Service::Scm => context.scm(GetScrubRequest {}).await.map(drop),
         }
     };
     match timeout(LEADER_TIMEOUT, lead).await {

@@ -41,6 +41,11 @@ impl StepDeadline {
     /// A deadline that never passes.
     pub const NONE: Self = Self(u64::MAX);
 
+    /// Returns the deadline of a step that begins now.
+    pub fn after(length: Duration) -> Self {
+        Self(steady_ns() + length.as_nanos() as u64)
+    }
+
     /// Returns whether the step should end now.
     pub fn has_passed(self) -> bool {
         steady_ns() >= self.0

@@ -326,21 +326,6 @@ impl Lifecycle {
             .enumerate()
             .filter(|(_, rule)| rule.is_enabled && rule.filter.matches(subject))
     }
-
-    /// Returns the longest prefix of all keys that an enabled rule can be about. None if no rule is
-    /// enabled.
-    pub fn prefix(&self) -> Option<&str> {
-        let mut prefixes = self
-            .rules
-            .iter()
-            .filter(|rule| rule.is_enabled)
-            .map(|rule| rule.filter.prefix.as_deref().unwrap_or(""));
-        let first = prefixes.next()?;
-        Some(prefixes.fold(first, |common, prefix| {
-            let same = common.chars().zip(prefix.chars()).take_while(|(one, other)| one == other);
-            &common[..same.map(|(character, _)| character.len_utf8()).sum()]
-        }))
-    }
 }
 
 #[cfg(test)]
@@ -400,13 +385,9 @@ mod tests {
         assert_eq!(expiry("logs/2013"), Some(RuleDue { at_ms: days(365), rule: 0 }));
         assert_eq!(expiry("logs/2014/01/x"), Some(RuleDue { at_ms: days(30), rule: 1 }));
         assert_eq!(expiry("log"), None);
-        assert_eq!(rules.prefix(), Some("logs/"));
 
         let disabled = of([Rule { is_enabled: false, ..rule("", Expiration::Days(1)) }]);
-        assert_eq!(
-            (disabled.expiry(&object("a", &[]), 0, Day::REAL), disabled.prefix()),
-            (None, None)
-        );
+        assert_eq!(disabled.expiry(&object("a", &[]), 0, Day::REAL), None);
     }
 
     #[test]

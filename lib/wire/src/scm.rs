@@ -188,6 +188,8 @@ pub const CHECKED_BLOCKS_MAX: usize = 16_384;
 ///
 /// This finds blocks that were lost unnoticed, for example because an older
 /// backup of the metadata was restored.
+///
+/// SCM answers whether it has the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckBlocks {
     /// The container.
@@ -281,7 +283,7 @@ service_calls! {
     change StartScrub => u64,
     read GetScrubRequest => u64,
     read GetScmOverview => ScmOverview,
-    read CheckBlocks => (),
+    read CheckBlocks => bool,
     read ListUnreadableBlocks => Vec<BlockId>,
     once UnlistedBlocks => (),
     once TakeOrphanCandidates => OrphanCandidates,

@@ -8,9 +8,11 @@
 //! Not here: the words of the warnings (admin).
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use client::service::CallError;
 use consensus::{ReadView, StoreError};
+use platform::scan::StepDeadline;
 use platform::task;
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
@@ -34,6 +36,8 @@ use crate::state::{RowsExt, bucket_config, end_of};
 
 /// Maximum number of rows that are read in the search. Status is asked often.
 const ROWS_MAX: usize = 10_000;
+/// The longest time for that, because status must answer in time on a cold hard disk too.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Handle for ConfirmTime {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<TimeConfirmed, CallError> {
@@ -92,8 +96,8 @@ pub(crate) fn awaits_confirmation(
     clock: ClockReport,
 ) -> Result<bool, StoreError> {
     let Some(judged_ms) = clock.judged_ms else { return Ok(false) };
-    let mut search =
-        DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: ROWS_MAX };
+    let (now_ms, deadline) = (clock.now_ms, StepDeadline::after(SEARCH_TIME_MAX));
+    let mut search = DueSearch { view, config, judged_ms, now_ms, rows_left: ROWS_MAX, deadline };
     any_bucket(view, |BucketRow { id, settings, .. }| {
         Ok((settings.lock.is_some() && search.finds_retention(id)?)
             || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?))
@@ -123,6 +127,7 @@ struct DueSearch<'a> {
     judged_ms: UnixMs,
     now_ms: UnixMs,
     rows_left: usize,
+    deadline: StepDeadline,
 }
 
 impl DueSearch<'_> {
@@ -146,7 +151,7 @@ impl DueSearch<'_> {
                 }
 
                 self.rows_left = self.rows_left.saturating_sub(1);
-                is_found |= self.rows_left == 0;
+                is_found |= self.rows_left == 0 || self.deadline.has_passed();
                 Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
         }
@@ -160,7 +165,7 @@ impl DueSearch<'_> {
         };
 
         let search = LifecycleSearch {
-            deadline: platform::scan::StepDeadline::NONE,
+            deadline: self.deadline,
             bucket,
             single_replica_classes: &self.config.single_replica_classes,
             rules: &rules,

@@ -112,7 +112,14 @@ impl Handle for GetLifecyclePaused {
 impl Handle for PreviewLifecycle {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<LifecyclePreview, CallError> {
         let (config, now_ms) = (om.config().clone(), om.lock_clock().now_ms());
-        om.read_many(false, move |view| preview_lifecycle(view, self, &config, now_ms)).await
+        drop(om.view().await?);
+
+        // The console asks for page after page, so this is a scan like the worker's.
+        let read = move |view: &ReadView, deadline| {
+            Ok(preview_lifecycle(view, self, &config, now_ms, deadline))
+        };
+        let page = om.scan(read).await?.map_err(|error| om.store_error(&error))?;
+        page.map_err(|error| om.state_error(error))
     }
 }
 

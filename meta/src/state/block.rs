@@ -18,6 +18,7 @@ use consensus::{Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, WriteId};
 use wire::names::KeyName;
+use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,
@@ -102,7 +103,7 @@ pub(crate) fn drop_reference(
             &row_key,
             &BlockRow { state: BlockState::Freed, references: 0, key: None, ..row },
         )?;
-        return queue_freed(txn, block);
+        return queue_freed(txn, block, row.length);
     }
 
     let references = row.references - 1;
@@ -138,11 +139,12 @@ pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), Sto
         key: None,
     };
     txn.put(BLOCK, &block.to_row_key(), &row)?;
-    queue_freed(txn, block)
+    queue_freed(txn, block, 0)
 }
 
-fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), StoreError> {
+fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(), StoreError> {
     let row_key = ordinal_row_key(txn.index, txn.next_ordinal());
-    let row = DeletedRow { block, freed_ms: txn.now_ms };
+    let length = (txn.level >= FeatureLevel::FIRST_RELEASE).then_some(length);
+    let row = DeletedRow { block, freed_ms: txn.now_ms, length };
     txn.put_bytes(DELETED, &row_key, &encode(&row))
 }

@@ -219,13 +219,8 @@ pub(crate) fn backlog_bytes(
     rows: &impl Rows,
     count_max: usize,
 ) -> Result<(u64, Option<u64>), StoreError> {
-    let mut bytes = 0u64;
     let waiting = rows.readable_rows::<DeletedRow>(DELETED, &[], None, count_max)?;
-    for (_, row) in &waiting.rows {
-        // The length of a block with a damaged row is unknown.
-        let block = rows.row::<BlockRow>(BLOCK, &row.block.to_row_key()).ok().flatten();
-        bytes = bytes.saturating_add(block.map_or(0, |block| block.length));
-    }
+    let bytes = waiting.rows.iter().filter_map(|(_, row)| row.length).fold(0, u64::saturating_add);
 
     let newest = match rows.seek_back(DELETED, &[], None) {
         Ok(Some((row_key, value))) => {

@@ -7,21 +7,22 @@
 //!   upload_order    unfinished uploads
 //! ```
 //!
-//! Only the rows that begin with the common prefix of all rules are read, and most of them only as
-//! far as their head.
+//! Only the rows that begin with the prefix of a rule for that table are read, and most of them only
+//! as far as their head.
 //!
 //! A damaged row is skipped. Nothing below it is found too early: fewer versions are counted
 //! than there are, and a delete marker above it stays, because its removal needs the damaged row.
 //!
 //! Not here: what the rules say ([`wire::lifecycle`]), removing what was found (the worker).
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError, Table};
 use platform::scan::StepDeadline;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
-use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, RuleDue, VersionAge};
+use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, Rule, RuleDue, VersionAge};
 use wire::names::KeyName;
 use wire::om::{
     DeleteMarker, EventType, KeySettings, ObservedVersion, StorageClass, VersionName,
@@ -138,8 +139,12 @@ impl LifecycleSearch<'_> {
     ) -> Result<LifecyclePage, StoreError> {
         let mut page = LifecyclePage::default();
         while let Some(table) = TABLES.get(usize::from(cursor.table)) {
-            if let Some((from, end)) = self.range(*table, &cursor) {
-                cursor.from = from.into();
+            for (first, end) in self.ranges(*table) {
+                // A range lies wholly within an earlier one, or after it.
+                if end <= *cursor.from {
+                    continue;
+                }
+                cursor.from = first.max(cursor.from.to_vec()).into();
                 let is_finished = match *table {
                     VERSION => self.read_versions(rows, &mut cursor, &end, &mut page)?,
                     table => self.read_table(rows, table, &mut cursor, &end, &mut page)?,
@@ -148,31 +153,34 @@ impl LifecycleSearch<'_> {
                     page.next = Some(cursor);
                     return Ok(page);
                 }
+                cursor.from = end.into();
             }
             cursor = SearchPlace { table: cursor.table + 1, ..SearchPlace::default() };
         }
         Ok(page)
     }
 
-    /// Returns the range of a table's rows to which rules can apply, if there is one.
-    fn range(&self, table: Table, cursor: &SearchPlace) -> Option<(Vec<u8>, Vec<u8>)> {
-        let is_concerned = |rule: &wire::lifecycle::Rule| match (table, rule.expiration) {
+    /// Returns the ranges of a table's rows to which rules can apply, ascending.
+    fn ranges(&self, table: Table) -> BTreeSet<(Vec<u8>, Vec<u8>)> {
+        let is_concerned = |rule: &&Rule| match (table, rule.expiration) {
             (KEY | VERSION, _) if !rule.transitions.is_empty() => true,
             (KEY, Some(Expiration::LoneMarkers(_)) | None) => false,
             (KEY, _) => true,
             (VERSION, expiration) => expiration.is_some() || rule.noncurrent.is_some(),
             _ => rule.abort_upload_days.is_some(),
         };
-        let mut enabled = self.rules.rules.iter().filter(|rule| rule.is_enabled);
-        let prefix = self.rules.prefix().filter(|_| enabled.any(is_concerned))?;
-
-        let mut first = self.bucket.to_be_bytes().to_vec();
-        match table {
-            KEY => first.extend_from_slice(prefix.as_bytes()),
-            _ => escape(prefix.as_bytes(), &mut first),
-        }
-        let end = end_of(&first);
-        Some((first.max(cursor.from.to_vec()), end))
+        let range = |rule: &Rule| {
+            let prefix = rule.filter.prefix.as_deref().unwrap_or("").as_bytes();
+            let mut first = self.bucket.to_be_bytes().to_vec();
+            match table {
+                KEY => first.extend_from_slice(prefix),
+                _ => escape(prefix, &mut first),
+            }
+            let end = end_of(&first);
+            (first, end)
+        };
+        let enabled = self.rules.rules.iter().filter(|rule| rule.is_enabled);
+        enabled.filter(is_concerned).map(range).collect()
     }
 
     fn is_full(&self, page: &LifecyclePage) -> bool {

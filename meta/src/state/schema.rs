@@ -11,6 +11,7 @@
 //! Not here: the CRC over key and value of every row (consensus adds and verifies it).
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use consensus::{StoreError, Table};
 use serde::de::DeserializeOwned;
@@ -721,6 +722,9 @@ pub(crate) struct LoanRow {
 pub(crate) struct DeletedRow {
     pub(crate) block: BlockId,
     pub(crate) freed_ms: UnixMs,
+    /// Its length in bytes, so that status need not read its row. Rows of 0.3.0 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) length: Option<u64>,
 }
 
 /// A batch of freed blocks on its way to SCM: the rows of `deleted` up to and including `last`.
@@ -748,6 +752,12 @@ pub(crate) struct ReconciliationRow {
     pub(crate) running: Option<(ContainerId, ReconciliationPass)>,
     /// The last complete pass.
     pub(crate) last: Option<ReconciliationPass>,
+    /// Whether another pass must follow the one under way.
+    #[serde(default)]
+    pub(crate) is_requested: bool,
+    /// Containers with live blocks that SCM does not have.
+    #[serde(default)]
+    pub(crate) gone: BTreeSet<ContainerId>,
 }
 
 /// Where the search for what lifecycle rules remove continues in a bucket.

@@ -68,8 +68,8 @@ impl Worker for JournalQuota {
         if om.group().status().level < FeatureLevel::FIRST_RELEASE {
             return Ok(Progress::done(0));
         }
-        let commands = om.read_apart(Arc::new(om.applied_view()?), due);
-        let commands = commands.await.map_err(failure_of)?;
+        let commands = om.scan(|view, _| Ok(due(view))).await?.map_err(|error| om.fault(&error))?;
+        let commands = commands.map_err(|error| failure_of(om.state_error(error)))?;
 
         let count = commands.len() as u64;
         for command in commands {

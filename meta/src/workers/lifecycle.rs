@@ -41,7 +41,7 @@ use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
 use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
-use wire::names::S3_VOLUME;
+use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
     AbortUpload, Authority, BucketInfo, BucketRef, ChangeSource, DELETE_KEYS_PER_COMMAND,
     DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, Rejection,
@@ -152,14 +152,18 @@ fn steady_ms() -> u64 {
 /// Returns the buckets of S3 with rules, in the order of their names. Blocked ones are left out.
 /// Links are followed, so a bucket may be there twice.
 fn buckets_with_rules(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
-    let defaults = view.current()?.defaults;
     let first = bucket_row_key(S3_VOLUME, "");
     let mut names = Vec::new();
     view.scan_readable(BUCKET, &first, Some(&end_of(&first)), &mut |row_key, _| {
         names.extend(bucket_of_row_key(row_key).map(|(_, name)| name));
         Ok(ControlFlow::Continue(()))
     })?;
+    with_rules(view, names)
+}
 
+/// Returns those of the named buckets that have rules and are not blocked.
+fn with_rules(view: &ReadView, names: Vec<BucketName>) -> Result<Vec<BucketInfo>, StoreError> {
+    let defaults = view.current()?.defaults;
     let mut buckets_with_rules = Vec::new();
     for name in names {
         match bucket::resolve(view, bucket::s3_volume(), name.clone()) {
@@ -240,7 +244,18 @@ impl Worker for LifecycleWorker {
             return Ok(Progress::done(0));
         }
 
+        // A bucket that is under way goes on without a look at all the others.
         let view = om.applied_view()?;
+        let progress = memory.lifecycle.lock().progress.clone();
+        if let Some(LifecycleRow { bucket: Some(name), place: Some((id, place)), .. }) = progress
+            && let Some(bucket) = with_rules(&view, vec![name]).map_err(|it| om.fault(&it))?.pop()
+            && bucket.id == id
+        {
+            drop(view);
+            let page = process_page(om, memory, &bucket, place).await?;
+            return Ok(Progress { has_more: true, ..Progress::done(page.done) });
+        }
+
         let load = move || {
             Ok::<_, StoreError>((buckets_with_rules(&view)?, view.row(META, META_LIFECYCLE)?))
         };
@@ -634,6 +649,7 @@ pub(crate) fn preview(
     request: PreviewLifecycle,
     config: &OmConfig,
     now_ms: UnixMs,
+    deadline: StepDeadline,
 ) -> Result<LifecyclePreview, StateError> {
     let day = config.lifecycle_day;
     let (found, row) = bucket::resolve(view, bucket::s3_volume(), request.bucket)?;
@@ -664,7 +680,7 @@ pub(crate) fn preview(
         until_ms: day.later(now_ms, 30),
         rows_max: ROWS_MAX,
         found_max: ROWS_MAX,
-        deadline: StepDeadline::NONE,
+        deadline,
     };
     let page = search.page(view, place)?;
 

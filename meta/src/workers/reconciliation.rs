@@ -10,6 +10,9 @@
 //! the replica of an open container has vanished. Its position is kept in a row, so neither a start
 //! nor a new leader makes it begin again.
 //!
+//! SCM's leader knows only from these lists which blocks were in containers that are gone. Such
+//! lists are repeated each minute, so that status names their keys under a new leader too.
+//!
 //! Not here: what is an orphan (see `state::orphan`), what happens about missing blocks (SCM).
 
 use std::collections::BTreeSet;
@@ -25,7 +28,7 @@ use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::operator::{ListContainers, LivenessInfo, PAGE_MAX, ReplicaInfo};
 use wire::reconcile::{OrphanHold, ReconciliationPass, TakeOrphanCandidates};
-use wire::scm::ContainerState;
+use wire::scm::{CheckBlocks, ContainerState};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
@@ -52,6 +55,10 @@ const WAITING_INTERVAL_MS: u64 = 250;
 const RESTORE_PAUSE_MS: u64 = 60_000;
 /// Milliseconds between two commands that store the position of a pass.
 const SAVE_INTERVAL_MS: u64 = 10_000;
+/// Milliseconds between two lists of a container that is gone.
+const GONE_INTERVAL_MS: u64 = 60_000;
+/// Maximum number of such containers that are remembered. Status names only the first keys anyway.
+const GONE_MAX: usize = 1000;
 
 /// What the worker shares with operators' calls.
 #[derive(Default)]
@@ -67,6 +74,8 @@ struct PassState {
     is_requested: bool,
     is_running: bool,
     last: Option<ReconciliationPass>,
+    /// Containers with live blocks that SCM does not have.
+    gone: BTreeSet<ContainerId>,
 }
 
 impl PassState {
@@ -158,19 +167,26 @@ pub(super) struct Reconciliation {
     is_loaded: bool,
     /// Whether the replicas of the open containers were looked at in this term.
     has_checked_open: bool,
+    /// When the lists of containers that are gone are sent next, in steady milliseconds.
+    gone_due_ms: u64,
 }
 
 impl Reconciliation {
     pub(super) fn new(memory: Arc<LeaderMemory>) -> Self {
-        Self { memory, pass: None, is_loaded: false, has_checked_open: false }
+        Self { memory, pass: None, is_loaded: false, has_checked_open: false, gone_due_ms: 0 }
     }
 
     /// Continues where the last leader was. With a damaged row, a new pass begins.
     fn load(&mut self, om: &Om) -> Result<(), Failure> {
         let stored = om.applied_view()?.row(META, META_RECONCILIATION);
         let stored = stored.inspect_err(|error| drop(om.fault(error))).unwrap_or_default();
-        let ReconciliationRow { running, last } = stored.unwrap_or_default();
+        let ReconciliationRow { running, last, is_requested, gone } = stored.unwrap_or_default();
 
+        {
+            let mut state = self.memory.reconciliation.state.lock();
+            state.is_requested |= is_requested;
+            state.gone = gone;
+        }
         self.memory.reconciliation.set_last(last, pause_ms(om)?, running.is_some());
         self.pass = running.map(|(finished, found)| Pass {
             listed_until: finished,
@@ -198,6 +214,10 @@ impl Worker for Reconciliation {
             self.load(om)?;
         }
         let memory = &*self.memory;
+        if steady_ms() >= self.gone_due_ms {
+            repeat_gone(om, memory).await?;
+            self.gone_due_ms = steady_ms() + GONE_INTERVAL_MS;
+        }
         if self.pass.is_none() && !self.has_checked_open {
             // While SCM does not answer, the next turn asks again.
             self.has_checked_open = check_open(om, memory).await.unwrap_or(false);
@@ -209,8 +229,7 @@ impl Worker for Reconciliation {
 
         if steady_ms() >= pass.save_ms {
             let running = Some((pass.finished, pass.found.clone()));
-            save(om, ReconciliationRow { running, last: memory.reconciliation.progress().1 })
-                .await?;
+            save(om, memory, running, memory.reconciliation.progress().1).await?;
             pass.save_ms = steady_ms() + SAVE_INTERVAL_MS;
         }
 
@@ -234,7 +253,7 @@ impl Worker for Reconciliation {
         }
 
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };
-        save(om, ReconciliationRow { running: None, last: Some(found.clone()) }).await?;
+        save(om, memory, None, Some(found.clone())).await?;
         tracing::info!(?found, "a pass of reconciliation ended");
         memory.reconciliation.set_last(Some(found), pause_ms(om)?, false);
         self.pass = None;
@@ -256,10 +275,24 @@ fn pause_ms(om: &Om) -> Result<u64, Failure> {
 }
 
 /// Stores the progress, if the feature level and the disk allow it. Otherwise work is repeated.
-async fn save(om: &Om, progress: ReconciliationRow) -> Result<(), Failure> {
+async fn save(
+    om: &Om,
+    memory: &LeaderMemory,
+    running: Option<(ContainerId, ReconciliationPass)>,
+    last: Option<ReconciliationPass>,
+) -> Result<(), Failure> {
     if om.group().status().level < FeatureLevel::FIRST_RELEASE {
         return Ok(());
     }
+    let progress = {
+        let state = memory.reconciliation.state.lock();
+        ReconciliationRow {
+            running,
+            last,
+            is_requested: state.is_requested,
+            gone: state.gone.clone(),
+        }
+    };
     match propose(om, NoteReconciliation { progress }).await {
         Err(failure) if failure.status != Status::DiskFull => Err(failure),
         _ => Ok(()),
@@ -376,6 +409,44 @@ fn containers_after(
     Ok((found, ContainerId(u64::MAX)))
 }
 
+/// Sends the first list of each container that is gone.
+async fn repeat_gone(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
+    let gone = memory.reconciliation.state.lock().gone.clone();
+    for container in gone {
+        // The pass reports a damaged row.
+        if let Ok(list) = read_list(om, container, LocalId(0)).await? {
+            check(memory, list).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn read_list(
+    om: &Om,
+    container: ContainerId,
+    first: LocalId,
+) -> Result<Result<CheckBlocks, StoreError>, Failure> {
+    om.scan(move |view, deadline| {
+        list_live_within(view, container, first, |_| deadline.has_passed())
+    })
+    .await
+}
+
+/// Sends a list to SCM, and remembers whether its container is gone.
+async fn check(memory: &LeaderMemory, list: CheckBlocks) -> Result<(), Failure> {
+    let (container, has_live) = (list.container, !list.live.is_empty());
+    let is_whole = (list.first.0, list.last.0) == (0, u64::MAX);
+    let exists = memory.call(list).await?;
+
+    let gone = &mut memory.reconciliation.state.lock().gone;
+    if exists || (is_whole && !has_live) {
+        gone.remove(&container);
+    } else if has_live && gone.len() < GONE_MAX {
+        gone.insert(container);
+    }
+    Ok(())
+}
+
 /// Sends the next list of a container. Returns how many blocks it names, or `None` if SCM is busy.
 async fn send_list(
     om: &Om,
@@ -383,16 +454,10 @@ async fn send_list(
     pass: &mut Pass,
     container: ContainerId,
 ) -> Result<Option<u64>, Failure> {
-    let first = pass.first;
-    let listed = om.scan(move |view, deadline| {
-        list_live_within(view, container, first, |_| deadline.has_passed())
-    });
-    let listed = listed.await?;
-
-    let (count, last) = match listed {
+    let (count, last) = match read_list(om, container, pass.first).await? {
         Ok(list) => {
             let sent = (list.live_ids().count() as u64, list.last);
-            match memory.call(list).await {
+            match check(memory, list).await {
                 Err(failure) if failure.status == Status::Retry => return Ok(None),
                 outcome => outcome?,
             }

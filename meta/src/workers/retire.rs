@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use consensus::StoreError;
+use consensus::{ReadView, StoreError};
 use platform::worker::{Progress, Spec, Worker};
 use wire::ids::ContainerId;
 use wire::scm::{self, ListRetirable};
@@ -52,8 +52,8 @@ impl Worker for ContainerRetirement {
         for _ in 0..PAGES_MAX {
             let after = self.after;
             let candidates = memory.call(ListRetirable { after, max: CANDIDATES_MAX }).await?;
-            for container in &candidates {
-                match retire_one(om, memory, *container).await {
+            for (container, is_empty) in look_up(om, candidates.clone()).await? {
+                match retire_one(om, memory, container, is_empty).await {
                     Ok(is_retired) => done += u64::from(is_retired),
                     // SCM may refuse one container. The others can still be retired.
                     Err(failure) => failed = Some(failure),
@@ -82,10 +82,19 @@ async fn retire_one(
     om: &Om,
     memory: &LeaderMemory,
     container: ContainerId,
+    is_empty: Result<bool, StoreError>,
 ) -> Result<bool, Failure> {
-    if !is_empty(om, container)? {
-        return Ok(false);
+    match is_empty {
+        Ok(true) => {}
+        Ok(false) => return Ok(false),
+        // A container with a damaged row is not empty.
+        Err(error @ StoreError::Corrupt { .. }) => {
+            om.stop_if_damaged(&error);
+            return Ok(false);
+        }
+        Err(error) => return Err(om.fault(&error)),
     }
+
     let retired = super::reclaim::propose(om, RetireContainer { container }).await?;
     if retired != Some(true) {
         return Ok(false);
@@ -96,17 +105,18 @@ async fn retire_one(
     Ok(true)
 }
 
-/// Whether a container is empty. This is checked first, so that no useless command is logged. A
-/// container with a damaged row is not empty.
-fn is_empty(om: &Om, container: ContainerId) -> Result<bool, Failure> {
-    let view = om.applied_view()?;
-    let looked = lease::is_retired(&view, container)
-        .and_then(|is_retired| Ok(is_retired || lease::is_retirable(&view, container)?));
-    match looked {
-        Err(error @ StoreError::Corrupt { .. }) => {
-            om.stop_if_damaged(&error);
-            Ok(false)
-        }
-        outcome => outcome.map_err(|error| om.fault(&error)),
+/// Returns whether each container is empty, so that no useless command is logged. An old store has
+/// many that are nearly empty for years, and each costs a seek.
+async fn look_up(
+    om: &Om,
+    containers: Vec<ContainerId>,
+) -> Result<Vec<(ContainerId, Result<bool, StoreError>)>, Failure> {
+    if containers.is_empty() {
+        return Ok(Vec::new());
     }
+    let read = move |view: &ReadView, _| {
+        let is_empty = |id| Ok(lease::is_retired(view, id)? || lease::is_retirable(view, id)?);
+        Ok(containers.into_iter().map(|id| (id, is_empty(id))).collect())
+    };
+    om.scan(read).await?.map_err(|error| om.fault(&error))
 }

@@ -411,7 +411,12 @@ fn all_commands() -> Vec<Command> {
     commands().into_iter().for_each(|command| drop(core.apply(command)));
     let pass =
         wire::reconcile::ReconciliationPass { containers: 4, freed: 1, ..Default::default() };
-    let progress = schema::ReconciliationRow { running: Some((ContainerId(4), pass)), last: None };
+    let progress = schema::ReconciliationRow {
+        running: Some((ContainerId(4), pass)),
+        last: None,
+        is_requested: true,
+        gone: [ContainerId(2)].into(),
+    };
     let last = vec![command::NoteReconciliation { progress }.into()];
     [commands(), super::journal::apply_samples(&mut core), last].concat()
 }

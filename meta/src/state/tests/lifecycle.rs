@@ -122,6 +122,16 @@ impl TestBucket {
 
     /// Searches in pages of so many rows.
     fn search(&self, rules: &Lifecycle, until_ms: u64, rows_max: usize) -> Vec<LifecycleAction> {
+        self.search_counted(rules, until_ms, rows_max).0
+    }
+
+    /// Like `search`, and also returns the number of rows that were read.
+    fn search_counted(
+        &self,
+        rules: &Lifecycle,
+        until_ms: u64,
+        rows_max: usize,
+    ) -> (Vec<LifecycleAction>, usize) {
         let search = LifecycleSearch {
             deadline: platform::scan::StepDeadline::NONE,
             bucket: BucketId(self.bucket),
@@ -134,14 +144,15 @@ impl TestBucket {
             found_max: 1000,
         };
 
-        let (mut found, mut cursor) = (Vec::new(), SearchPlace::default());
+        let (mut found, mut rows, mut cursor) = (Vec::new(), 0, SearchPlace::default());
         loop {
             let page = search.page(&self.core.view(), cursor).unwrap();
             assert!(page.rows <= rows_max && page.damaged.is_empty());
             found.extend(page.found);
+            rows += page.rows;
             match page.next {
                 Some(next) => cursor = next,
-                None => return found,
+                None => return (found, rows),
             }
         }
     }
@@ -223,6 +234,33 @@ fn every_kind_is_found_in_pages_of_any_size() {
 
     for rows_max in 2..12 {
         assert_eq!(fixture.search(&rules, now_ms + 1000, rows_max), whole, "{rows_max}");
+    }
+}
+
+#[test]
+fn only_rows_under_the_prefixes_of_rules_are_read() {
+    let mut fixture = TestBucket::new();
+    for key in ["a", "logs/1", "logs/old/1", "logs/z", "photos/1", "photos/2", "tmp/1", "z"] {
+        fixture.put(key);
+        fixture.put(key);
+    }
+
+    let under = |prefix: &str| Rule {
+        filter: Filter { prefix: Some(prefix.to_owned()), ..Filter::default() },
+        expiration: Some(Expiration::Days(1)),
+        noncurrent: Some(NoncurrentExpiration { days: 1, keep: None }),
+        ..rule()
+    };
+    let (uploads, disabled) =
+        (Rule { abort_upload_days: Some(1), ..rule() }, Rule { is_enabled: false, ..under("") });
+    let rules = vec![under("tmp/"), uploads, under("logs/old/"), disabled, under("logs/")];
+    let rules = Lifecycle { rules, minimum_size_varies: false };
+
+    let keys = ["logs/1", "logs/old/1", "logs/z", "tmp/1"];
+    let expected = ["current", "noncurrent"].map(|kind| keys.map(|key| format!("{key} {kind}")));
+    for rows_max in 2..10 {
+        let (found, rows) = fixture.search_counted(&rules, fixture.core.now_ms + 1000, rows_max);
+        assert_eq!((shown(&found), rows), (expected.concat(), 8), "{rows_max}");
     }
 }
 

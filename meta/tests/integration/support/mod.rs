@@ -162,7 +162,7 @@ impl ScmService for FakeScm {
             }
             ScmRequest::CheckBlocks(request) => {
                 state.checked.push(request);
-                Ok(ScmReply::CheckBlocks(()))
+                Ok(ScmReply::CheckBlocks(true))
             }
             ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
             ScmRequest::TakeOrphanCandidates(_) => {

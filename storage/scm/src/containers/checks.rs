@@ -21,7 +21,7 @@ use wire::scm::{
 use wire::status::{Failure, Status};
 
 use crate::nodes::ClusterView;
-use crate::schema::{ReplicaRow, container};
+use crate::schema::{ContainerRow, ReplicaRow, container};
 
 /// Maximum number of checks that wait for their datanodes. OM sends further ones later.
 const WAITING_MAX: usize = 256;
@@ -45,20 +45,31 @@ pub(crate) struct BlockChecks {
 struct PendingBlockCheck {
     check: CheckBlocks,
     since_ms: u64,
+    /// The datanodes with VALID replicas, when the row was last read. Only their heartbeats read it.
+    holders: Vec<DatanodeId>,
     sent_to: BTreeSet<DatanodeId>,
 }
 
 impl BlockChecks {
     /// Queues a check for the datanodes of its container.
-    pub(crate) fn push(&mut self, check: CheckBlocks, now_ns: u64) -> Result<(), Failure> {
+    pub(crate) fn push(
+        &mut self,
+        check: CheckBlocks,
+        row: &ContainerRow,
+        now_ns: u64,
+    ) -> Result<(), Failure> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(Failure::new(
                 Status::Retry,
                 "datanodes are still looking for other blocks",
             ));
         }
-        let since_ms = now_ns / 1_000_000;
-        self.waiting.push_back(PendingBlockCheck { check, since_ms, sent_to: BTreeSet::new() });
+        self.waiting.push_back(PendingBlockCheck {
+            check,
+            since_ms: now_ns / 1_000_000,
+            holders: row.valid().map(|replica| replica.datanode).collect(),
+            sent_to: BTreeSet::new(),
+        });
         Ok(())
     }
 
@@ -92,6 +103,11 @@ impl BlockChecks {
     ) -> Vec<DatanodeCommand> {
         let mut commands = Vec::new();
         self.waiting.retain_mut(|waiting| {
+            let age_ms = (cluster.now_ns / 1_000_000).saturating_sub(waiting.since_ms);
+            if !waiting.holders.contains(&datanode) {
+                return !waiting.holders.is_empty() && age_ms < CHECK_TIMEOUT_MS;
+            }
+
             let id = waiting.check.container;
             let row = match container(rows, id) {
                 Ok(Some(row)) => row,
@@ -128,9 +144,9 @@ impl BlockChecks {
                 });
             }
 
-            let is_sent = row.valid().all(|replica| waiting.sent_to.contains(&replica.datanode));
-            !is_sent
-                && (cluster.now_ns / 1_000_000).saturating_sub(waiting.since_ms) < CHECK_TIMEOUT_MS
+            waiting.holders = row.valid().map(|replica| replica.datanode).collect();
+            let is_sent = waiting.holders.iter().all(|holder| waiting.sent_to.contains(holder));
+            !is_sent && age_ms < CHECK_TIMEOUT_MS
         });
         commands
     }
@@ -145,7 +161,7 @@ mod tests {
     use super::*;
     use crate::config::ScmConfig;
     use crate::nodes::Fleet;
-    use crate::schema::{CONTAINER, ContainerRow, ReplicaState, TABLES, save};
+    use crate::schema::{CONTAINER, ReplicaState, TABLES, save};
 
     #[test]
     fn a_corrupt_row_costs_only_the_check_of_its_container() {
@@ -182,17 +198,17 @@ mod tests {
                 last: LocalId(1),
                 live: Vec::new(),
             };
-            checks.waiting.push_back(PendingBlockCheck {
-                check,
-                since_ms: 0,
-                sent_to: BTreeSet::new(),
-            });
+            checks.push(check, &row, 0).unwrap();
         }
 
         store.corrupt_row(CONTAINER, &ContainerId(2).to_be_bytes());
         let (rows, fleet) = (store.view(), Fleet::new(0));
         let config = ScmConfig::new("unused".into(), ClusterId::default());
         let cluster = ClusterView::load(&rows, &fleet, &config, 0, 0).unwrap();
+
+        // The heartbeat of another datanode reads none of these rows.
+        assert!(checks.due(&cluster, &rows, DatanodeId::random(), 1).is_empty());
+        assert_eq!(checks.waiting.len(), 3);
 
         // The datanode has not reported its replicas yet, so the checks wait for it.
         assert!(checks.due(&cluster, &rows, datanode, 1).is_empty());

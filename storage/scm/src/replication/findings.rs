@@ -60,9 +60,10 @@ pub(crate) enum Label {
 }
 
 /// The labels whose containers can be listed. Few have them, unless much is to be done.
-const LISTED: [Label; 5] = [
+const LISTED: [Label; 6] = [
     Label::Active,
     Label::Impaired,
+    Label::Missing,
     Label::HasUnreadable,
     Label::Retirable,
     Label::AwaitsConversion,

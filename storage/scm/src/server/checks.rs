@@ -20,24 +20,26 @@ use crate::schema::{LEASE, LeaseRow, parse_number, scan};
 use crate::state::find_serving;
 
 impl Scm {
-    /// Accepts a list of blocks from OM, for the datanodes that should have them.
+    /// Accepts a list of blocks from OM, for the datanodes that should have them. Returns whether
+    /// their container exists.
     pub(crate) async fn check_blocks(
         &self,
         leader: &ScmLeader,
         check: CheckBlocks,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let view = self.read().await?;
         let serving = find_serving(&*view, check.container).map_err(store_failure)?;
 
         let mut checks = leader.checks.lock();
-        let Some((container, _)) = serving.filter(|(_, row)| !row.is_retired()) else {
+        let Some((container, row)) = serving.filter(|(_, row)| !row.is_retired()) else {
             checks.note_gone(&check);
-            return Ok(());
+            return Ok(false);
         };
 
         // The container may have been adopted since the last list.
         checks.gone.remove(&check.container);
-        checks.push(CheckBlocks { container, ..check }, self.clock().steady_ns())
+        checks.push(CheckBlocks { container, ..check }, &row, self.clock().steady_ns())?;
+        Ok(true)
     }
 
     /// Returns the checks that were not sent to a datanode yet.
@@ -103,7 +105,7 @@ impl Scm {
         &self,
         leader: &ScmLeader,
         check: CheckBlocks,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let serving = find_serving(&self.view()?, check.container).map_err(store_failure)?;
         let replicas =
             serving.iter().flat_map(|(id, row)| row.valid().map(move |it| (it.datanode, *id)));

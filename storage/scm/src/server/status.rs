@@ -70,6 +70,10 @@ impl Scm {
             ListContainers {
                 state: Some(ContainerState::Open | ContainerState::Closing), ..
             } => Some(self.origins_with(leader, Label::Active, request.after).await?),
+            // Each status asks for these.
+            ListContainers { health: Some(ContainerHealth::Missing), .. } => {
+                Some(self.origins_with(leader, Label::Missing, request.after).await?)
+            }
             ListContainers { health: Some(health), .. } if health != ContainerHealth::Healthy => {
                 Some(self.origins_with(leader, Label::Impaired, request.after).await?)
             }

@@ -76,7 +76,7 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Reads a range, which must not be empty, into the page cache.
+    /// Reads a range into the page cache, where it counts as being in use.
     fn prefetch(&self, _offset: u64, _length: u64) -> io::Result<()> {
         Ok(())
     }
@@ -512,7 +512,15 @@ impl BlockFile for SystemFile {
             let span = std::num::NonZeroU64::new(HINT_BYTES.min(end - start));
             rustix::fs::fadvise(&self.file, start, span, Advice::WillNeed)?;
         }
-        self.read_into(end - 1, &mut [0])
+
+        // Linux first evicts pages that were read only once, so a stream of objects leaves these.
+        let mut buffer = vec![0; HINT_BYTES as usize];
+        for start in (offset..end).step_by(HINT_BYTES as usize) {
+            let part = &mut buffer[..HINT_BYTES.min(end - start) as usize];
+            self.read_into(start, part)?;
+            self.read_into(start, part)?;
+        }
+        Ok(())
     }
 
     fn is_unlinked(&self) -> io::Result<bool> {

@@ -7,6 +7,8 @@
 
     aged    one disk with 2 million objects of 2 KiB under random keys: GETs, PUTs, a listing and a
             backup. Then the same with 512 MiB of memory, in which the state is not read ahead.
+    pages   the pages that a start, a status, a listing and a PUT read with 2 million keys and with
+            a tenth of them
     minio   400,000 such objects in Ferrozone and in MinIO: GETs, PUTs and a listing
     voter   four disks with 500,000 empty objects: a voter of OM is replaced under PUTs
     scm     `cargo xtask bench-scm`: 1,200 datanodes and a million containers
@@ -27,11 +29,13 @@ import json
 import os
 import pathlib
 import random
+import re
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 
 from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server, answers, free_port
 from disks import DISKS, ENVIRONMENT
@@ -42,7 +46,6 @@ HARD_DISK = ["150", "8"]
 CLIENTS = 16
 SMALL_MEMORY_BYTES = 512 * MIB
 LISTED_KEYS = 1000
-OBJECTS = {"aged": 2_000_000, "minio": 400_000, "voter": 500_000}
 
 missed = []
 
@@ -120,11 +123,12 @@ def memory_limit(limit_bytes):
 class Store:
     """A store of Ferrozone or MinIO with the public bucket `box`."""
 
-    def __init__(self, arguments, base, program, disk_count, body_bytes):
+    def __init__(self, arguments, base, program, disk_count, body_bytes, objects):
         self.arguments, self.base, self.program = arguments, base, program
         self.directories = [base / f"d{number + 1}/data" for number in range(disk_count)]
-        self.body_bytes, self.objects, self.server = body_bytes, 0, None
-        self.new_numbers = itertools.count()
+        self.body_bytes, self.objects, self.server = body_bytes, objects, None
+        # Keys that no earlier run has written.
+        self.new_numbers = itertools.count(time.time_ns())
 
     @contextlib.contextmanager
     def running(self, prefix=()):
@@ -149,7 +153,7 @@ class Store:
         keys = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
         return run(self.arguments.binary, *words, *where, **keys)
 
-    def fill(self, objects):
+    def fill(self):
         actions = ["s3:PutObject", "s3:GetObject", "s3:ListBucket"]
         resources = ["arn:aws:s3:::box", "arn:aws:s3:::box/*"]
         to_all = {"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": resources}
@@ -161,10 +165,9 @@ class Store:
             if self.program != self.arguments.minio:
                 self.command("bucket", "public-access-block", "s3://box", "--clear")
             self.command("bucket", "policy", "s3://box", "--file", policy)
-            filled = self.load(itertools.islice(self.requests("PUT"), objects), 64)
-        print(f"filled with {objects} objects: {filled}", flush=True)
+            filled = self.load((("PUT", f"/box/{key(it)}") for it in range(self.objects)), 64)
+        print(f"filled with {self.objects} objects: {filled}", flush=True)
         check("the store is filled", filled.errors == 0)
-        self.objects = objects
 
     def requests(self, kind):
         while True:
@@ -227,19 +230,25 @@ class Store:
 
 
 @contextlib.contextmanager
-def filled(arguments, part, program, disk_count=1, body_bytes=2048):
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as base:
-        subprocess.run([DISKS, "up", base, str(disk_count), "0", "0"], check=True)
-        try:
-            store = Store(arguments, pathlib.Path(base), program, disk_count, body_bytes)
-            store.fill(arguments.objects or OBJECTS[part])
-            yield store
-        finally:
+def filled(arguments, program, objects, disk_count=1, body_bytes=2048):
+    """Yields a store with these objects. One that `--keep` has kept is not filled again."""
+    name = f"{'minio' if program == arguments.minio else 'ferrozone'}-{disk_count}-{objects}"
+    base = arguments.keep / name if arguments.keep else tempfile.mkdtemp(dir="/var/tmp")
+    store = Store(arguments, pathlib.Path(base), program, disk_count, body_bytes, objects)
+    try:
+        if not (store.base / "model").exists():
+            subprocess.run([DISKS, "up", base, str(disk_count), "0", "0"], check=True)
+            store.fill()
+        yield store
+    finally:
+        if not arguments.keep:
             subprocess.run([DISKS, "down", base], check=True)
+            store.base.rmdir()
 
 
 def aged(arguments):
-    with filled(arguments, "aged", arguments.earlier or arguments.binary) as store:
+    objects = arguments.objects or 2_000_000
+    with filled(arguments, arguments.earlier or arguments.binary, objects) as store:
         if arguments.earlier:
             store.measure("GET")
             store.measure("PUT")
@@ -264,17 +273,59 @@ def aged(arguments):
             check(f"at most {reads_max} reads for a {kind}", result.reads <= reads_max)
 
 
+def count_pages(store):
+    """Returns the pages that each step reads after a start, besides reading ahead."""
+
+    def so_far():
+        time.sleep(6)  # Scrapes are cached for a moment.
+        with urllib.request.urlopen(f"{store.admin}/metrics") as response:
+            pattern = r"^ferrozone_(\w+)_page_reads_total\S* (\S+)$"
+            series = re.findall(pattern, response.read().decode(), re.MULTILINE)
+        in_index = sum(int(count) for name, count in series if name == "datanode_index")
+        return sum(int(count) for _, count in series), in_index
+
+    def send_some(kind, count):
+        assert not store.load(itertools.islice(store.requests(kind), count), 1).errors
+
+    steps = {
+        "status": (1, lambda: store.command("admin", "status")),
+        "listing page": (10, lambda: send_some("LIST", 10)),
+        "PUT": (100, lambda: send_some("PUT", 100)),
+    }
+    with store.cold(0):
+        before, in_index = so_far()
+        counts = {"start": before, "start of the datanode": in_index}
+        for name, (repeats, step) in steps.items():
+            step()
+            after, _ = so_far()
+            counts[name], before = (after - before) / repeats, after
+    print(f"pages with {store.objects} keys, ready after {store.ready_s:.1f} s: {counts}")
+    return counts
+
+
+def pages(arguments):
+    objects = arguments.objects or 2_000_000
+    with filled(arguments, arguments.binary, objects // 10) as store:
+        few = count_pages(store)
+    with filled(arguments, arguments.binary, objects) as store:
+        many = count_pages(store)
+    for step, count in many.items():
+        check(f"at most twice the pages for a {step}", count <= 2 * few[step])
+    check("at most 100 pages of the index for a start", many["start of the datanode"] <= 100)
+
+
 def minio(arguments):
     rates = []
     for program in arguments.binary, arguments.minio:
-        with filled(arguments, "minio", program) as store:
+        with filled(arguments, program, arguments.objects or 400_000) as store:
             rates.append({kind: store.measure(kind).rate for kind in ("GET", "PUT", "LIST")})
     for kind, ours in rates[0].items():
         check(f"more {kind}s than MinIO", ours > rates[1][kind])
 
 
 def voter(arguments):
-    with filled(arguments, "voter", arguments.binary, disk_count=4, body_bytes=0) as store:
+    objects = arguments.objects or 500_000
+    with filled(arguments, arguments.binary, objects, disk_count=4, body_bytes=0) as store:
         lost = next(path for disk in store.directories for path in disk.glob("om*/state.redb"))
         lost.unlink()
 
@@ -298,7 +349,7 @@ def scm(_):
 
 
 def main():
-    parts = {part.__name__: part for part in (aged, minio, voter, scm)}
+    parts = {part.__name__: part for part in (aged, pages, minio, voter, scm)}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -307,6 +358,12 @@ def main():
     parser.add_argument("--earlier", help="an earlier server, which fills the aged store")
     parser.add_argument("--minio", help="MinIO's program")
     parser.add_argument("--objects", type=int, help="in place of each part's number")
+    parser.add_argument(
+        "--keep",
+        type=pathlib.Path,
+        metavar="DIR",
+        help="keep the stores mounted here for later runs; `slow-disks/disks down` removes one",
+    )
     parser.add_argument("--after", type=float, default=60, help="seconds from a start to the load")
     parser.add_argument("--seconds", type=float, default=20, help="duration of each load")
     arguments = parser.parse_args()

@@ -67,7 +67,7 @@ class Result:
     reads: float = 0
 
     def __str__(self):
-        times = f"{self.rate:.1f} a second, p99 {1000 * self.p99_s:.0f} ms"
+        times = f"{self.rate:.4g} a second, p99 {1000 * self.p99_s:.0f} ms"
         return f"{times}, {self.reads:.1f} reads each, {self.errors} errors"
 
 
@@ -206,7 +206,8 @@ class Store:
             in_time = itertools.takewhile(lambda _: time.monotonic() < end, self.requests(kind))
             result = self.load(in_time, 1 if kind == "LIST" else CLIENTS)
         name = pathlib.Path(self.program).name + " in 512 MiB" * bool(memory_bytes)
-        print(f"{name}, ready after {self.ready_s:.1f} s, {kind}: {result}", flush=True)
+        start = f"{self.objects} objects, ready after {self.ready_s:.1f} s"
+        print(f"{name}, {start}, {kind}: {result}", flush=True)
         return result
 
     def under_puts(self, work, rate=None):
@@ -261,8 +262,12 @@ def aged(arguments):
             check(f"80 {kind}s a second", result.rate >= 80 and not result.errors)
             check(f"a p99 of {kind}s under 2 s", result.p99_s < 2)
 
-        with store.cold(0):
-            backup = lambda: store.command("admin", "backup", store.base / "model/backup")
+        with filled(arguments, arguments.binary, 100) as fresh:
+            share = result.rate / fresh.measure("PUT").rate
+        print(f"the aged store makes {share:.2f} of a fresh one's PUTs; the aim is 0.5", flush=True)
+
+        with store.cold(0), tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+            backup = lambda: store.command("admin", "backup", f"{directory}/backup")
             seconds, puts = store.under_puts(backup, rate=20)
         print(f"a cold backup took {seconds:.0f} s; PUTs meanwhile: {puts}", flush=True)
         check("a backup in two minutes", seconds < 120 and not puts.errors)
@@ -292,6 +297,9 @@ def count_pages(store):
         "listing page": (10, lambda: send_some("LIST", 10)),
         "PUT": (100, lambda: send_some("PUT", 100)),
     }
+    # The first start after a load has that load's unused block ids to free.
+    with store.cold(0):
+        so_far()
     with store.cold(0):
         before, in_index = so_far()
         counts = {"start": before, "start of the datanode": in_index}
@@ -329,10 +337,14 @@ def voter(arguments):
         lost = next(path for disk in store.directories for path in disk.glob("om*/state.redb"))
         lost.unlink()
 
+        def has_three_voters():
+            members = json.loads(store.command("admin", "om", "members", "--json"))["members"]
+            voters = [it for it in members if it["role"] == "voter" and it["is_active"]]
+            return len(members) == sum(not it["is_behind"] for it in voters) == 3
+
         def replaced():
-            """The damaged voter's directory goes only when another voter has taken its place."""
             deadline = time.monotonic() + 1200
-            while lost.parent.exists():
+            while not has_three_voters():
                 if time.monotonic() > deadline:
                     raise RuntimeError(f"the voter was not replaced:\n{store.server.tail()}")
                 time.sleep(1)

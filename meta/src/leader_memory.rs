@@ -77,6 +77,9 @@ pub(crate) struct LeaderMemory {
     pub(crate) iam_changes: AccountTurns,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
+    /// Locked while a preview of lifecycle rules waits for its turn among the scans, and reads. So
+    /// any number of previews delay the workers' scans no more than one does.
+    pub(crate) previewing: tokio::sync::Mutex<()>,
     /// Which gateway delivers to which target.
     pub(crate) claims: Mutex<TargetClaims>,
     /// What the reconciliation shares with operators.
@@ -152,6 +155,7 @@ impl LeaderMemory {
             iam_reads: AccountTurns::default(),
             iam_changes: AccountTurns::default(),
             lifecycle: Mutex::default(),
+            previewing: tokio::sync::Mutex::default(),
             claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),
             is_space_short: AtomicBool::new(false),

@@ -110,7 +110,8 @@ impl Handle for GetLifecyclePaused {
 }
 
 impl Handle for PreviewLifecycle {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<LifecyclePreview, CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<LifecyclePreview, CallError> {
+        let _turn = memory.previewing.lock().await;
         let (config, now_ms) = (om.config().clone(), om.lock_clock().now_ms());
         drop(om.view().await?);
 

@@ -207,6 +207,12 @@ fn recover_disk(
                 opened.containers.insert(container, recovered);
             }
         }
+
+        // Making a lost index again reads every file and can take days. So the rows of each file
+        // leave memory at once, and a start that is interrupted does not read it again.
+        if !batch.put_blocks.is_empty() {
+            disk.index.commit(&std::mem::take(&mut batch), true).map_err(index_failed)?;
+        }
     }
 
     // A row without a file is a lost replica.

@@ -500,7 +500,10 @@ async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
     });
     let mut next = match begun.await? {
         // No commit can be pinned on a full disk, whose blocks are scrubbed all the same.
-        Err(BlockError::DiskFull) => None,
+        Err(BlockError::DiskFull) => {
+            tracing::warn!(disk = %disk.io.name(), "disk is full: the scrub left out its index");
+            None
+        }
         begun => Some(begun?),
     };
 

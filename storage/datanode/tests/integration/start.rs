@@ -1,5 +1,6 @@
 //! What a start and a batch of deletions cost, counted on a simulated disk.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -224,6 +225,39 @@ mod slow {
         };
         let crashes = (1..).take_while(|step| simulated(*step, is_cut_short(*step))).count();
         assert!(crashes > 20, "{crashes}");
+    }
+
+    #[test]
+    fn an_interrupted_rebuild_of_the_index_keeps_the_containers_that_it_has_read() {
+        let opens_after_crash = async |step| {
+            let (mut node, entries) = sealed(5, 3).await;
+            stop(&node).await;
+            node.disk.remove("index.redb").unwrap();
+            node.disk.sync_names().unwrap();
+
+            node.disk.crash_after(step, step);
+            let opened = try_open(&node);
+            if node.disk.cancel_crash() {
+                return None;
+            }
+            drop(opened);
+
+            // This start runs no scrub, which would open the other files.
+            let before = node.disk.read_counts().opens;
+            let opened = try_open(&node).unwrap();
+            let opens = node.disk.read_counts().opens - before;
+            node.disk.kill();
+            drop(opened);
+
+            node.reopen().await;
+            assert_readable(&node, &entries).await;
+            Some(opens)
+        };
+
+        // The next start has any number of the five files left to read.
+        let opens: BTreeSet<u64> =
+            (1..).map_while(|step| simulated(step, opens_after_crash(step))).collect();
+        assert!(opens.len() > 5, "{opens:?}");
     }
 
     #[test]

@@ -6,7 +6,8 @@
     dev/bench/scale.py aged --binary NEW --earlier OLD
 
     aged    one disk with 2 million objects of 2 KiB under random keys: GETs, PUTs, a listing and a
-            backup. Then the same with 512 MiB of memory, in which the state is not read ahead.
+            backup. Then the same with 512 MiB of memory, in which a quarter of the state is
+            read ahead.
     pages   the pages that a start, a status, a listing and a PUT read with 2 million keys and with
             a tenth of them
     minio   400,000 such objects in Ferrozone and in MinIO: GETs, PUTs and a listing

@@ -43,8 +43,15 @@ def test_gets_that_are_repeated_after_a_minute_never_call_scm(make_disk_server):
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
     bodies = {"replicated": pattern(2000), "coded": pattern(3 << 20)}
-    for key, body in bodies.items():
-        s3.put_object(Bucket="box", Key=key, Body=body)
+    s3.put_object(Bucket="box", Key="replicated", Body=bodies["replicated"])
+
+    def is_coded():
+        s3.put_object(Bucket="box", Key="coded", Body=bodies["coded"])
+        where = admin(server, "where", "s3://box/coded", "--json")
+        return json.loads(where)["blocks"][0].get("code")
+
+    # A new server writes replicas until the gateway knows the code.
+    wait_until("a coded upload", is_coded, DEADLINE_S, pause_s=1)
 
     def are_closed():
         listed = json.loads(admin(server, "container", "list", "--json"))["items"]

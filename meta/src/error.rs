@@ -43,8 +43,8 @@ pub(crate) fn of_store(error: &StoreError) -> CallError {
         }
         // The text names files of this machine, so it goes to the log and not to clients.
         error => {
-            tracing::error!(%error, "the state file failed");
-            Failure::new(Status::Internal, "om's state cannot be read").into()
+            tracing::error!(?error, "a call could not read the state");
+            Failure::new(error.status(), "om's state cannot be read").into()
         }
     }
 }

@@ -594,6 +594,20 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_get_succeeds_while_the_leaders_disk_dies_under_rows_that_are_not_cached(
+    server_on_volumes,
+):
+    server = server_on_volumes
+    bodies = fill(server)
+    server.stop()
+
+    members = server.start().status()["om_group"]["members"]
+    (leader,) = [found["member"]["node"] for found in members if found["is_leader"]]
+    cut_power(next(disk for disk in server.disks if str(disk) == leader))
+    check(server, bodies)
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_power_cuts_lose_nothing(server_on_volumes):
     server, bodies = server_on_volumes, {}

@@ -41,6 +41,17 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns what the caller of a service should do about this error.
+    pub fn status(&self) -> Status {
+        match self {
+            Self::Corrupt { .. } => Status::Corrupt,
+            // The disk may have failed, and then another voter soon leads. The call may have
+            // committed a command before this read.
+            Self::Redb(_) => Status::Unknown,
+            Self::UnknownEntry { .. } => Status::Internal,
+        }
+    }
+
     /// Returns whether the state file found no room on its disk.
     pub(crate) fn is_full(&self) -> bool {
         let StoreError::Redb(cause) = self else { return false };

@@ -44,9 +44,5 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
 /// Converts the error of a row for the caller.
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(crate) fn store_failure(error: StoreError) -> Failure {
-    let status = match error {
-        StoreError::Corrupt { .. } => Status::Corrupt,
-        StoreError::Redb(_) | StoreError::UnknownEntry { .. } => Status::Internal,
-    };
-    Failure::new(status, format!("scm: {error}"))
+    Failure::new(error.status(), format!("scm: {error}"))
 }

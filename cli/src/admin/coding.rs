@@ -26,7 +26,7 @@ pub(super) enum CodingCommand {
         /// disks, or `off` to code nothing more.
         #[arg(value_name = "CODE")]
         choice: CodeChoice,
-        /// Show the progress until all containers are converted, or none can be.
+        /// Show the progress until all present containers are converted, or none can be.
         #[arg(long)]
         wait: bool,
     },
@@ -49,7 +49,8 @@ async fn wait_until_converted(context: &CliContext) -> anyhow::Result<()> {
     let (mut shown, mut holds) = (0, 0);
     loop {
         let info = call_retrying(context, true, || GetCoding {}).await?;
-        if info.waiting_containers == 0 {
+        // Clients may keep filling new containers, which wait for `scm.coding_delay`.
+        if info.urgent_containers == 0 {
             return Ok(());
         }
         let hold = info.hold.as_ref().or(info.blocked.as_ref());

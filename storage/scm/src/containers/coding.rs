@@ -49,6 +49,14 @@ impl CodingGoal {
                 || (is_closed_for(0) && cluster.is_space_short()))
     }
 
+    /// Whether the operator's choice has asked for a container's conversion. Replicas that were
+    /// written since then are not part of that request.
+    pub(crate) fn is_requested(&self, container: &ContainerView<'_>) -> bool {
+        let ContainerView { cluster, row, .. } = container;
+        let is_older = cluster.coding.is_some_and(|policy| row.created_ms < policy.set_ms);
+        (is_older || row.is_coded()) && self.includes(container)
+    }
+
     /// Whether a container is to be converted sooner or later.
     pub(crate) fn includes(&self, container: &ContainerView<'_>) -> bool {
         let state = container.row.state;

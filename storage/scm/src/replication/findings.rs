@@ -36,6 +36,8 @@ pub(crate) enum Label {
     Retirable,
     /// It is to be converted sooner or later.
     AwaitsConversion,
+    /// The operator's choice of the code has asked for that.
+    ConversionRequested,
     Open,
     Closed,
     Deleting,
@@ -151,6 +153,7 @@ impl Finding {
             (Label::HasUnreadable, is_serving && container.valid().any(has_unreadable)),
             (Label::Retirable, is_retirable(container)),
             (Label::AwaitsConversion, goal.is_some_and(|goal| goal.includes(container))),
+            (Label::ConversionRequested, goal.is_some_and(|goal| goal.is_requested(container))),
             (Label::Open, row.state == ContainerState::Open),
             (Label::Closed, row.state == ContainerState::Closed),
             (Label::Deleting, row.state == ContainerState::Deleting),

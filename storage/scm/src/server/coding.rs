@@ -98,6 +98,7 @@ impl Scm {
                 waiting_containers,
                 waiting_bytes: findings.unconverted_bytes,
                 converting_containers,
+                urgent_containers: findings.count(Label::ConversionRequested),
                 blocked,
             })
         })

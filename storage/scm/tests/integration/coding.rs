@@ -4,6 +4,7 @@ use client::service::call_scm;
 use wire::block::Replication;
 use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::ids::LocalId;
+use wire::operator::CloseContainer;
 use wire::scm::{ContainerState, ReplicaReport};
 
 use crate::harness::{TestFleet, members_of, replica};
@@ -56,7 +57,8 @@ async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_convert
 
     fleet.cluster.clock.advance_ms(1);
     call_scm(&*scm, SetCoding { choice: CodeChoice::Auto }).await.unwrap();
-    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().waiting_containers, 1);
+    let info = call_scm(&*scm, GetCoding {}).await.unwrap();
+    assert_eq!((info.waiting_containers, info.urgent_containers), (1, 1));
 
     // The test's datanodes build no shards, so the replicas are damaged before they are sealed.
     let is_closing = async || fleet.details(lease.container).await.state == ContainerState::Closing;
@@ -70,5 +72,27 @@ async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_convert
         blocked,
         "container 1 waits, because one of its replicas has a damaged or unfinished block"
     );
+    scm.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_container_that_is_newer_than_the_choice_of_the_code_is_not_urgent() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = TestFleet::open(dir.path(), 6).await;
+    let scm = fleet.cluster.scm.clone();
+    call_scm(&*scm, SetCoding { choice: CodeChoice::Auto }).await.unwrap();
+
+    fleet.cluster.clock.advance_ms(1);
+    let lease = fleet.cluster.grant(Replication::Three, 1, &[]).await.unwrap();
+    let report = ReplicaReport { used_bytes: 8 * MIB, block_count: 8, ..replica(lease.container) };
+    for member in members_of(&lease) {
+        fleet.held.insert((member, lease.container.0), report.clone());
+    }
+    fleet.beat().await;
+    call_scm(&*scm, CloseContainer { container: lease.container }).await.unwrap();
+    fleet.until(lease.container, |details| details.state == ContainerState::Closed).await;
+
+    let info = call_scm(&*scm, GetCoding {}).await.unwrap();
+    assert_eq!((info.waiting_containers, info.urgent_containers), (1, 0));
     scm.shutdown().await;
 }

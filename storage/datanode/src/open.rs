@@ -467,10 +467,12 @@ fn recover_container(
         seal.map(|seal| seal.end.max(state.allocated_end.next_multiple_of(PAGE_BYTES)));
     let is_row_old =
         sealed_end.zip(row.as_ref()).is_some_and(|(end, row)| row.checkpoint_end < end);
-    if is_row_old {
+    // After a crash of the process, blocks may be only in the page cache. No row may precede them.
+    let may_be_unsynced = is_row_old || (!is_sealed && !was_clean);
+    if may_be_unsynced {
         file.sync_data().map_err(failed)?;
     }
-    if is_header_right && (row.is_none() || is_row_old || (!is_sealed && !was_clean)) {
+    if is_header_right && (row.is_none() || may_be_unsynced) {
         let from = row.as_ref().map_or(first, |row| row.checkpoint_end);
         let mut known = Vec::new();
         // Without a row the whole file is read, and what it holds replaces the rows of blocks.

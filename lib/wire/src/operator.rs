@@ -399,8 +399,8 @@ pub struct CodingInfo {
     pub waiting_bytes: u64,
     /// The number of these containers that are being converted now.
     pub converting_containers: u64,
-    /// The number of these containers that the operator's last choice of the code converts at once.
-    /// The others are newer, and wait for `scm.coding_delay`.
+    /// The number of containers that the operator's last choice of the code may still convert. Newer
+    /// ones are left out. Those that no datanode has reported to this leader yet are counted.
     pub urgent_containers: u64,
     /// The size of the disks in service in bytes. Each file system counts once.
     pub raw_bytes: u64,

@@ -8,7 +8,7 @@ use wire::limits::CHUNK_BYTES;
 use wire::scm::ContainerState;
 
 use super::view::ContainerView;
-use crate::nodes::{ClusterView, ReportedReplica};
+use crate::nodes::{ClusterView, Liveness, ReportedReplica};
 use crate::placement::{cluster_code, missing_disks};
 
 /// About how many bytes an extent takes on a disk beyond its length.
@@ -54,7 +54,13 @@ impl CodingGoal {
     pub(crate) fn is_requested(&self, container: &ContainerView<'_>) -> bool {
         let ContainerView { cluster, row, .. } = container;
         let is_older = cluster.coding.is_some_and(|policy| row.created_ms < policy.set_ms);
-        (is_older || row.is_coded()) && self.includes(container)
+
+        // A new leader cannot tell what a container holds until one of its datanodes has registered.
+        let is_unreported = row.replication == Replication::Three
+            && !row.is_standby()
+            && container.valid().all(|it| it.stored.is_none())
+            && container.valid().any(|it| it.liveness == Liveness::Unknown);
+        (is_older && is_unreported) || ((is_older || row.is_coded()) && self.includes(container))
     }
 
     /// Whether a container is to be converted sooner or later.

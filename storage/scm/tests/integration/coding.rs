@@ -7,7 +7,7 @@ use wire::ids::LocalId;
 use wire::operator::CloseContainer;
 use wire::scm::{ContainerState, ReplicaReport};
 
-use crate::harness::{TestFleet, members_of, replica};
+use crate::harness::{TestFleet, TestScm, fleet_config, members_of, replica};
 
 const MIB: u64 = 1 << 20;
 
@@ -72,6 +72,13 @@ async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_convert
         blocked,
         "container 1 waits, because one of its replicas has a damaged or unfinished block"
     );
+    scm.shutdown().await;
+
+    // A new leader has no reports, and must not say that the conversion is done.
+    let clock = fleet.cluster.clock.clone();
+    drop((scm, fleet));
+    let scm = TestScm::open_with(fleet_config(dir.path()), clock).await.scm;
+    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().urgent_containers, 1);
     scm.shutdown().await;
 }
 

@@ -124,6 +124,7 @@ impl<M: StateMachine> Applier<M> {
     /// Processes all waiting inputs. Breaks after a stop, with everything durable.
     pub(crate) fn step(&mut self, inputs: &mut Vec<ApplyInput<M::Reply>>) -> ControlFlow<()> {
         let _guard = AbortOnPanic;
+        self.state.database().health().end_after_failed_read();
 
         // The inbox has room again, and the raft thread can fill it in the meantime.
         if self.shared.backlogged.swap(false, Ordering::AcqRel) {

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::Counter;
 use parking_lot::Mutex;
-use platform::disk::{BlockFile, is_process_error};
+use platform::disk::BlockFile;
 use platform::pages::{DamagedPage, PageChecks};
 use redb::StorageBackend;
 
@@ -115,14 +115,10 @@ impl StorageBackend for StateBackend {
         match &read {
             Ok(None) => {}
             Ok(Some(damage)) => self.health.found_damaged_rows(damage),
-            Err(error) => {
-                if let Some(damage) = DamagedPage::behind(error) {
-                    self.health.found_damage(damage);
-                } else if !is_process_error(error) {
-                    let damage = format!("the page at byte {offset} cannot be read: {error}");
-                    self.health.rebuild_if_protected(&damage);
-                }
-            }
+            Err(error) => match DamagedPage::behind(error) {
+                Some(damage) => self.health.found_damage(damage),
+                None => self.health.found_unreadable(offset, error),
+            },
         }
         read.map(|_| ())
     }

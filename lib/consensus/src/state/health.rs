@@ -6,6 +6,7 @@
 //! | --- | --- | --- |
 //! | rows | it is opened | what needs a damaged row fails; a replica with peers is rebuilt |
 //! | anything else | the start is refused | the process ends, and the next start is refused |
+//! | a read fails | the start is refused | the process ends, and the next start tries again |
 //!
 //! A note makes the next start read the whole file. Without it, a page that only some requests need
 //! would end the process again and again.
@@ -22,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use platform::disk::{DiskIo, OpenMode};
+use platform::disk::{DiskIo, OpenMode, is_process_error};
 use platform::pages::DamagedPage;
 
 use crate::error::{advice, advice_for_rows};
@@ -45,6 +46,8 @@ pub(crate) struct StateHealth {
     is_scrub_wanted: AtomicBool,
     /// The tables and keys of the damaged rows that a scrub has found, until the service takes them.
     named_rows: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
+    /// The first read that has failed.
+    failed_read: OnceLock<String>,
     /// Set once the group runs.
     protection: OnceLock<Arc<Protection>>,
 }
@@ -58,6 +61,7 @@ impl StateHealth {
             has_damaged_rows: AtomicBool::new(false),
             is_scrub_wanted: AtomicBool::new(false),
             named_rows: Mutex::default(),
+            failed_read: OnceLock::new(),
             protection: OnceLock::new(),
         }
     }
@@ -68,7 +72,7 @@ impl StateHealth {
     }
 
     /// Ends the process for a rebuild of the state, if there is a copy to rebuild it from.
-    pub(super) fn rebuild_if_protected(&self, damage: &dyn Display) {
+    fn rebuild_if_protected(&self, damage: &dyn Display) {
         if let Some(protection) = self.protection.get() {
             protection.found_damage(damage);
         }
@@ -165,6 +169,29 @@ impl StateHealth {
         );
         self.note();
         platform::abort::abort(&format!("{}: {damage}", self.group));
+    }
+
+    /// Reports that a read has failed.
+    pub(super) fn found_unreadable(&self, offset: u64, error: &io::Error) {
+        let what = format!("the page at byte {offset} cannot be read: {error}");
+        if !is_process_error(error) {
+            self.rebuild_if_protected(&what);
+        }
+        let _ = self.failed_read.set(what);
+    }
+
+    /// Ends the process if a read has failed. redb refuses all later ones, so a leader would go on
+    /// leading without answering.
+    pub(crate) fn end_after_failed_read(&self) {
+        let Some(what) = self.failed_read.get() else { return };
+        let dir = self.disk.name();
+        tracing::error!(
+            group = %self.group,
+            "the state file in {dir} has failed: {what}. No wrong answer was given, and this \
+             replica ends. Look after the disk if it happens again. {}",
+            advice(Path::new(&dir))
+        );
+        platform::abort::abort(&format!("{}: {what}", self.group));
     }
 
     /// Makes the next start read the whole state file.

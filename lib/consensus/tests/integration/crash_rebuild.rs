@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{COUNTER, Registers, propose, read};
+use crate::common::{COUNTER, REGISTER, Registers, propose, read};
 use consensus::{Group, GroupConfig, OfflineReplica, OpenError, Rows};
 use platform::disk::{DiskIo, OpenMode};
 use platform::machine::Machine;
@@ -324,6 +324,27 @@ async fn a_scrub_finds_rot_below_the_page_cache() {
         }
         assert_eq!(check(&disk, REGISTERS).await.rebuilds, 1, "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_read_ends_a_voter_that_has_no_copy() {
+    let disk = filled(PADDING).await;
+    let failing = disk.clone();
+    let read_a_bad_sector = async move |group: Group<Registers>| {
+        let used = DISK_BYTES - failing.space().unwrap().available;
+        failing.set_capacity(used + (1 << 20) + 4096);
+        until(&group, |protection| protection.state == ProtectionState::NoSpace).await;
+
+        places(&failing, STATE, 7).into_iter().for_each(|at| failing.make_unreadable(STATE, at, 1));
+        assert!(group.read().await.unwrap().get(REGISTER, b"r7").is_err());
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    };
+    assert!(run(&disk, uncached(&disk), read_a_bad_sector).await.is_none(), "the process ends");
+
+    // The fault may have been one of the cable.
+    disk.set_capacity(DISK_BYTES);
+    disk.make_readable();
+    check(&disk, REGISTERS).await;
 }
 
 #[tokio::test(start_paused = true)]

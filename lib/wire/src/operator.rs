@@ -401,12 +401,13 @@ pub struct CodingInfo {
     pub converting_containers: u64,
     /// The number of containers that the operator's last choice of the code may still convert. Newer
     /// ones are left out. Those that no datanode has reported to this leader yet are counted.
-    pub urgent_containers: u64,
+    pub requested_containers: u64,
     /// The size of the disks in service in bytes. Each file system counts once.
     pub raw_bytes: u64,
     /// Their free space in bytes.
     pub raw_free_bytes: u64,
-    /// Why none of the waiting containers can be converted now. It names the first of them.
+    /// Why none of the waiting containers can be converted now. It names the first of them. While
+    /// there are requested containers, only these count.
     pub blocked: Option<String>,
 }
 

@@ -7,7 +7,7 @@ use wire::erasure::ErasureCode;
 use wire::limits::CHUNK_BYTES;
 use wire::scm::ContainerState;
 
-use super::view::ContainerView;
+use super::view::{ContainerView, Replica, ReplicaHealth};
 use crate::nodes::{ClusterView, Liveness, ReportedReplica};
 use crate::placement::{cluster_code, missing_disks};
 
@@ -56,10 +56,12 @@ impl CodingGoal {
         let is_older = cluster.coding.is_some_and(|policy| row.created_ms < policy.set_ms);
 
         // A new leader cannot tell what a container holds until one of its datanodes has registered.
+        let may_report =
+            |it: &Replica<'_>| it.liveness == Liveness::Unknown || it.health == ReplicaHealth::Dead;
         let is_unreported = row.replication == Replication::Three
             && !row.is_standby()
             && container.valid().all(|it| it.stored.is_none())
-            && container.valid().any(|it| it.liveness == Liveness::Unknown);
+            && container.valid().any(may_report);
         (is_older && is_unreported) || ((is_older || row.is_coded()) && self.includes(container))
     }
 

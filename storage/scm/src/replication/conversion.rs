@@ -77,6 +77,8 @@ pub(crate) fn why_blocked(
     let idle = DiskSlots::idle(container.cluster);
     if container.row.state != ContainerState::Closed {
         Some("it is not closed yet")
+    } else if container.valid().all(|replica| replica.stored.is_none()) {
+        Some("none of its replicas has been reported")
     } else if !goal.is_due(container) {
         Some("it was closed less than scm.coding_delay ago")
     } else if has_standby(rows, container) {

@@ -62,13 +62,14 @@ pub(crate) enum Label {
 }
 
 /// The labels whose containers can be listed. Few have them, unless much is to be done.
-const LISTED: [Label; 6] = [
+const LISTED: [Label; 7] = [
     Label::Active,
     Label::Impaired,
     Label::Missing,
     Label::HasUnreadable,
     Label::Retirable,
     Label::AwaitsConversion,
+    Label::ConversionRequested,
 ];
 
 /// What was found of one container.

@@ -22,7 +22,7 @@ use crate::replication::ReplicationManager;
 use crate::replication::conversion::why_blocked;
 use crate::replication::findings::Label;
 use crate::schema::{CodingPolicy, container};
-use crate::state::{paused_workers, policy};
+use crate::state::{paused_workers, policy, related};
 
 /// Number of waiting containers that are looked at, besides the next ones in the queue, to find out
 /// whether conversions are blocked.
@@ -80,12 +80,8 @@ impl Scm {
                 space_shares(disks).sum();
 
             let findings = &manager.findings;
-            let waiting_containers = findings.count(Label::AwaitsConversion);
-            let converting_containers = findings.count(Label::Converting);
             let blocked = match goal {
-                Some(_) if waiting_containers == 0 || converting_containers > 0 => None,
-                Some(_) if is_paused => Some(format!("the worker {CODER} is paused")),
-                Some(goal) => blocked_conversion(manager, cluster, rows, goal)?,
+                Some(goal) => blocked_conversion(manager, cluster, rows, goal, is_paused)?,
                 None => None,
             };
             Ok(CodingInfo {
@@ -95,34 +91,56 @@ impl Scm {
                 raw_bytes,
                 raw_free_bytes,
                 stored: findings.stored(),
-                waiting_containers,
+                waiting_containers: findings.count(Label::AwaitsConversion),
                 waiting_bytes: findings.unconverted_bytes,
-                converting_containers,
-                urgent_containers: findings.count(Label::ConversionRequested),
+                converting_containers: findings.count(Label::Converting),
+                requested_containers: findings.count(Label::ConversionRequested),
                 blocked,
             })
         })
     }
 }
 
-/// Says why the first waiting container is not converted, unless another one can be.
+/// Says why the first waiting container is not converted, unless another one can be. While the
+/// operator's request is not done, only its containers count.
 fn blocked_conversion(
     manager: &ReplicationManager,
     cluster: &ClusterView<'_>,
     rows: &impl Rows,
     goal: CodingGoal,
+    is_paused: bool,
 ) -> Result<Option<String>, StoreError> {
-    let waiting = manager.findings.list(Label::AwaitsConversion, ContainerId(0)).map(|(_, id)| id);
+    let findings = &manager.findings;
+    let requested = findings.count(Label::ConversionRequested);
+    let label = if requested > 0 { Label::ConversionRequested } else { Label::AwaitsConversion };
+
+    // A running conversion counts as progress, unless all requested containers can be looked at.
+    let is_converting = findings.count(Label::Converting) > 0;
+    let are_few = (1..=BLOCKED_VISITS_MAX as u64).contains(&requested);
+    if findings.count(label) == 0 || (is_converting && !are_few) {
+        return Ok(None);
+    }
+    if is_paused && !is_converting {
+        return Ok(Some(format!("the worker {CODER} is paused")));
+    }
+
+    let waiting = findings.list(label, ContainerId(0)).map(|(_, id)| id);
     let mut blocked = None;
     for id in waiting.take(BLOCKED_VISITS_MAX).chain(manager.next_conversions()) {
         let Some(row) = container(rows, id)? else { continue };
         let container = ContainerView::new(cluster, id, &row);
-        let Some(why) = why_blocked(rows, &container, goal, &manager.activity) else {
-            return Ok(None);
+        if requested > 0 && !goal.is_requested(&container) {
+            continue;
+        }
+
+        let is_running =
+            related(rows, id, &row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()));
+        match why_blocked(rows, &container, goal, &manager.activity) {
+            Some(why) if !is_running => blocked.get_or_insert((row.origin(id), why)),
+            _ => return Ok(None),
         };
-        blocked.get_or_insert_with(|| format!("container {} waits, because {why}", row.origin(id)));
     }
-    Ok(blocked)
+    Ok(blocked.map(|(origin, why)| format!("container {origin} waits, because {why}")))
 }
 
 /// Returns what writers must know of coding.

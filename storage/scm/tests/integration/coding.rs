@@ -1,10 +1,13 @@
 //! Tests of when containers are closed so that they can be coded, and of what holds them up.
 
+use std::time::Duration;
+
 use client::service::call_scm;
+use tokio::time::timeout;
 use wire::block::Replication;
 use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::ids::LocalId;
-use wire::operator::CloseContainer;
+use wire::operator::{CloseContainer, ListDatanodes, LivenessInfo};
 use wire::scm::{ContainerState, ReplicaReport};
 
 use crate::harness::{TestFleet, TestScm, fleet_config, members_of, replica};
@@ -58,7 +61,7 @@ async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_convert
     fleet.cluster.clock.advance_ms(1);
     call_scm(&*scm, SetCoding { choice: CodeChoice::Auto }).await.unwrap();
     let info = call_scm(&*scm, GetCoding {}).await.unwrap();
-    assert_eq!((info.waiting_containers, info.urgent_containers), (1, 1));
+    assert_eq!((info.waiting_containers, info.requested_containers), (1, 1));
 
     // The test's datanodes build no shards, so the replicas are damaged before they are sealed.
     let is_closing = async || fleet.details(lease.container).await.state == ContainerState::Closing;
@@ -67,23 +70,50 @@ async fn choosing_a_code_closes_open_containers_and_names_what_cannot_be_convert
     }
     fleet.held.values_mut().for_each(|report| report.unreadable = vec![LocalId(1)]);
     fleet.until(lease.container, |details| details.state == ContainerState::Closed).await;
-    let blocked = call_scm(&*scm, GetCoding {}).await.unwrap().blocked.unwrap();
-    assert_eq!(
-        blocked,
-        "container 1 waits, because one of its replicas has a damaged or unfinished block"
-    );
+    let why = "container 1 waits, because one of its replicas has a damaged or unfinished block";
+    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().blocked.unwrap(), why);
+
+    // The conversion of a newer container does not hide that.
+    let newer = fleet.cluster.grant(Replication::Three, 2, &[]).await.unwrap();
+    let report = ReplicaReport { used_bytes: 8 * MIB, block_count: 8, ..replica(newer.container) };
+    for member in members_of(&newer) {
+        fleet.held.insert((member, newer.container.0), report.clone());
+    }
+    call_scm(&*scm, CloseContainer { container: newer.container }).await.unwrap();
+    let info = async {
+        loop {
+            fleet.beat().await;
+            let info = call_scm(&*scm, GetCoding {}).await.unwrap();
+            if info.converting_containers > 0 {
+                return info;
+            }
+        }
+    };
+    let info = timeout(Duration::from_secs(60), info).await.expect("a conversion begins");
+    assert!(info.blocked.unwrap().starts_with("container 1 waits"));
     scm.shutdown().await;
 
     // A new leader has no reports, and must not say that the conversion is done.
     let clock = fleet.cluster.clock.clone();
     drop((scm, fleet));
-    let scm = TestScm::open_with(fleet_config(dir.path()), clock).await.scm;
-    assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().urgent_containers, 1);
+    let config = fleet_config(dir.path());
+    let dead_after_s = config.dead_silence_ms / 1000;
+    let scm = TestScm::open_with(config, clock.clone()).await.scm;
+
+    // Nor may it say so when the datanodes count as dead.
+    for _ in 0..2 * dead_after_s {
+        assert_eq!(call_scm(&*scm, GetCoding {}).await.unwrap().requested_containers, 1);
+        clock.advance_ms(1000);
+    }
+    let datanodes = call_scm(&*scm, ListDatanodes {}).await.unwrap();
+    assert!(datanodes.iter().all(|datanode| datanode.liveness == LivenessInfo::Dead));
+    let blocked = call_scm(&*scm, GetCoding {}).await.unwrap().blocked.unwrap();
+    assert_eq!(blocked, "container 1 waits, because none of its replicas has been reported");
     scm.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_container_that_is_newer_than_the_choice_of_the_code_is_not_urgent() {
+async fn a_container_that_is_newer_than_the_choice_of_the_code_is_not_requested() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = TestFleet::open(dir.path(), 6).await;
     let scm = fleet.cluster.scm.clone();
@@ -100,6 +130,6 @@ async fn a_container_that_is_newer_than_the_choice_of_the_code_is_not_urgent() {
     fleet.until(lease.container, |details| details.state == ContainerState::Closed).await;
 
     let info = call_scm(&*scm, GetCoding {}).await.unwrap();
-    assert_eq!((info.waiting_containers, info.urgent_containers), (1, 0));
+    assert_eq!((info.waiting_containers, info.requested_containers), (1, 0));
     scm.shutdown().await;
 }

@@ -322,9 +322,8 @@ impl TestFleet {
                     ..replica(command.container)
                 });
                 match command.action {
-                    DatanodeAction::BuildShard(_) => {
-                        panic!("only the simulator has datanodes with shards")
-                    }
+                    // Only the simulator's datanodes build shards.
+                    DatanodeAction::BuildShard(_) => continue,
                     DatanodeAction::Close => report.is_sealed = true,
                     DatanodeAction::DeleteReplica => {
                         report.generation = command.generation;
@@ -440,6 +439,7 @@ pub(crate) fn fleet_config(dir: &Path) -> ScmConfig {
     let mut config = config(dir);
     config.heartbeat_interval_ms = 1;
     config.repair_delay_ms = 100_000;
+    config.coding_delay_ms = 60_000;
     config
 }
 

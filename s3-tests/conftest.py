@@ -29,6 +29,12 @@ def pytest_collection_modifyitems(config, items):
         items[:] = [item for item in items if item not in left_out]
 
 
+@pytest.fixture(scope="session", autouse=True)
+def state_directory(tmp_path_factory):
+    """Keeps the servers' notes of their disks out of the user's home, and away from later runs."""
+    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+
+
 @pytest.fixture(scope="session")
 def server(tmp_path_factory):
     server = with_alt(servers.make(tmp_path_factory.mktemp("server")).start())

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use clap::builder::FalseyValueParser;
 use node::config::{Config, Role};
 use node::identity::CredentialsOrigin;
 use node::{Certificates, Endpoints, Node, SetupError, systemd};
@@ -41,6 +42,10 @@ pub(crate) struct ServerArgs {
     /// The data directory, as other commands take it.
     #[arg(long, value_name = "DIR", conflicts_with = "directories")]
     data_dir: Option<PathBuf>,
+    /// Allow a new store in several empty directories that lie on one device. Otherwise they are
+    /// taken for the mount points of disks that are not mounted.
+    #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = FalseyValueParser::new())]
+    one_device: bool,
     /// TOML file of documented keys (docs/configuration.md).
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -124,6 +129,7 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
         crate::minio::check(&config, !directories.is_empty())?;
     }
 
+    config.allows_one_device = args.one_device;
     if let Some(address) = args.s3_addr {
         config.s3.address = address;
     }

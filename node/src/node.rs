@@ -93,6 +93,7 @@ impl Node {
         config.buckets.extend(config.directory_buckets());
 
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
+        disk_set::keep_note(&config, cluster.id, &survey).await;
         let (root, root_origin) = Credentials::establish(&config.credentials_file(), |name| {
             config.credential_variable(name)
         })

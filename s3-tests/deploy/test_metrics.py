@@ -143,8 +143,6 @@ def test_the_metrics_follow_the_status_and_forget_a_deleted_bucket(make_server):
 @pytest.mark.slow
 def test_a_lost_disk_of_a_server_is_reported_and_has_no_space(tmp_path):
     disks = [tmp_path / f"d{number}" for number in range(3)]
-    for disk in disks:
-        disk.mkdir()
     server = DiskServer(tmp_path / "server", disks)
 
     def has_disks(working):

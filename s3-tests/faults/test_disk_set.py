@@ -208,14 +208,20 @@ def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
     assert len(nodes.status()["disk_set"]["on_one_device"]) == 3
     nodes.asked = b
 
-    # The two new voters are a majority. A node whose disks are not mounted does not start.
+    # The two new voters are a majority.
     nodes.kill(c)
-    check(gateway, bodies | fill(gateway))
+    check(gateway, bodies := bodies | fill(gateway))
+
+    # A node that has lost all its disks gets a voter with a new raft id.
     for disk in (nodes.out / c).glob("d?"):
         shutil.rmtree(disk)
-    refused = ferrozone("server", "--config", nodes.file(c))
-    assert refused.returncode == 78 and "all disks of this node are empty" in refused.stderr
-    assert not list((nodes.out / c).glob("d?"))
+    nodes.start(c)
+    wait_until("a new voter", lambda: list((nodes.out / c).glob("d*/om.*")), DEADLINE_S)
+    nodes.wait_for_one_voter_each()
+    assert not list((nodes.out / c).glob("d*/om"))
+    nodes.kill(a)
+    gateway.endpoint = f"http://127.0.0.1:{ports[2]}"
+    check(gateway, bodies | fill(gateway))
 
 
 @pytest.mark.parametrize("lost", [0, 1])

@@ -51,6 +51,8 @@ impl Program {
     pub(crate) fn server(&self, wrapper: &[&str]) -> Command {
         let mut command = self.command_under(wrapper);
         command.arg("server").envs(self.settings.iter().cloned());
+        // Otherwise the server would leave a note of its disks in the caller's home.
+        command.env_remove("HOME").env_remove("XDG_STATE_HOME");
         command
     }
 

@@ -94,7 +94,8 @@ impl FileSystem for Host {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let is_dir = self.directory(path)?.exists();
         let length = if is_dir { 0 } else { self.open(path, OpenMode::Existing)?.length()? };
-        Ok(Metadata { is_file: !is_dir, is_dir, length, mode: 0o700, modified_s: 0 })
+        let device = self.drive(path)?;
+        Ok(Metadata { is_file: !is_dir, is_dir, length, mode: 0o700, modified_s: 0, device })
     }
 
     fn list_at_most(&self, dir: &Path, count: usize) -> io::Result<Vec<String>> {

@@ -35,6 +35,19 @@ pub fn is_dir(path: &Path) -> bool {
     current().metadata(path).is_ok_and(|found| found.is_dir)
 }
 
+/// Returns where the file system that holds a path is mounted, without links. A bind mount from the
+/// same file system does not count.
+///
+/// # Errors
+/// If the path leads to nothing.
+pub fn mount_point(path: &Path) -> io::Result<PathBuf> {
+    let files = current();
+    let real = files.canonicalize(path)?;
+    let device = files.metadata(&real)?.device;
+    let is_on_device = |dir: &&Path| files.metadata(dir).is_ok_and(|found| found.device == device);
+    Ok(real.ancestors().take_while(is_on_device).last().unwrap_or(&real).to_owned())
+}
+
 /// Returns the text of a file.
 ///
 /// # Errors
@@ -68,6 +81,7 @@ impl FileSystem for System {
             length: found.len(),
             mode: found.mode(),
             modified_s: found.mtime(),
+            device: found.dev(),
         })
     }
 

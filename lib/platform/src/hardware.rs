@@ -29,6 +29,8 @@ pub struct Metadata {
     pub mode: u32,
     /// The time of its last change, in seconds since 1970.
     pub modified_s: i64,
+    /// The number of its file system's device.
+    pub device: u64,
 }
 
 /// Files and directories by path. All calls block, and follow symbolic links. Whatever they create

@@ -28,8 +28,9 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("cluster.key_file", "file with the cluster's id and key, readable by its owner alone"),
     (
         "cluster.marker_dir",
-        "where it is noted that this node's replicas of the metadata have lived, so that a wiped \
-         one is noticed: not on the data's disk [the key file's directory]",
+        "where this node records that its replicas of the metadata have lived and where its disks \
+         are mounted, so that a wiped or missing disk is noticed: not on the data's disk [in a \
+         cluster the key file's directory, else ~/.local/state/ferrozone]",
     ),
     (
         "cluster.credentials_file",

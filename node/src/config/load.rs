@@ -72,6 +72,7 @@ impl Config {
 
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
         config.ignored_variables = ignored_variables;
+        config.state_dir = state_dir(&environment);
         if let Some(dir) = file.and_then(Path::parent) {
             config.resolve_paths(dir, data_dir_is_given);
         }
@@ -121,6 +122,16 @@ impl Config {
             *path = dir.join(&*path);
         }
     }
+}
+
+/// Returns the directory that the XDG Base Directory Specification gives this program for its state.
+fn state_dir(environment: &[(String, String)]) -> Option<PathBuf> {
+    let path = |variable: &str| {
+        let (_, value) = environment.iter().find(|(name, _)| name == variable)?;
+        Some(PathBuf::from(value)).filter(|path| path.is_absolute())
+    };
+    let in_home = || Some(path("HOME").filter(|home| fs::is_dir(home))?.join(".local/state"));
+    Some(path("XDG_STATE_HOME").or_else(in_home)?.join("ferrozone"))
 }
 
 /// Moves the default addresses of S3 and the admin API to `node.listen`.

@@ -65,6 +65,12 @@ pub struct Config {
     /// Not a key. The store ends with its process, so it keeps no reserves for a full disk.
     #[serde(skip)]
     pub is_temporary: bool,
+    /// Not a key: the user's directory for the state of this program, if the environment has one.
+    #[serde(skip)]
+    pub state_dir: Option<PathBuf>,
+    /// Not a key. The operator allows a new store in several empty directories on one device.
+    #[serde(skip)]
+    pub allows_one_device: bool,
     /// Not a key. Only the simulator sets it.
     #[serde(skip)]
     pub hooks: SharedHooks,
@@ -93,6 +99,8 @@ impl Default for Config {
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
             is_temporary: false,
+            state_dir: None,
+            allows_one_device: false,
             hooks: SharedHooks::default(),
         }
     }

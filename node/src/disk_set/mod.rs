@@ -22,7 +22,7 @@
 //!
 //! Code map:
 //! * `list`: the files on each disk. `survey`: which directories are used at a start.
-//! * `only_copy`: refuses to start empty on a disk that is not mounted.
+//! * `note`, `only_copy`: refuse to start empty on disks that are not mounted.
 //! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
 //! * `membership`: adds and replaces voters.
 //! * here: the start, the watch over each disk, replacing one, and the shutdown.
@@ -32,6 +32,7 @@
 mod disk;
 mod list;
 mod membership;
+mod note;
 mod only_copy;
 mod survey;
 mod voters;
@@ -72,6 +73,7 @@ pub(crate) use self::list::moved_replica;
 use self::list::{DiskList, LIST_NAME, ListFile, REPLACE_NAME, replica_dir};
 pub use self::list::{RestoreTarget, allow_replacement, directories_of};
 use self::membership::{VOTERS, VoterKeeper};
+pub(crate) use self::note::keep_note;
 pub(crate) use self::only_copy::is_empty;
 use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 pub(crate) use self::survey::{Survey, survey};
@@ -250,7 +252,7 @@ impl DiskSet {
         // Another disk has a copy of what a missing one lacks, unless there is only one.
         if !self.config.is_cluster() && self.config.data_disk_count() <= 1 {
             let dir = self.config.disks.first().unwrap_or(&self.config.data_dir).clone();
-            task::spawn_blocking(move || only_copy::note_first_start(&dir)).await??;
+            task::spawn_blocking(move || only_copy::mark_first_start(&dir)).await??;
         }
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! Keeps a single server from starting empty when a directory with its only copy is missing.
 //!
 //! `om`, `scm` and `disk1` may be mount points, and a disk that is not mounted looks like an unused
-//! one. So a server with one data disk leaves a note there after its first start. From then on it
+//! one. So a server with one data disk leaves a marker there after its first start. From then on it
 //! formats one of these directories only after `ferrozone disk replace`.
 //!
-//! Not here: a data directory that is missing completely, because a new server starts like that;
-//! clusters, in which other nodes hold what an empty disk lacks.
+//! Not here: a data directory that is missing completely (`note`); clusters, in which other nodes
+//! hold what an empty disk lacks.
 
 use std::path::Path;
 
@@ -18,14 +18,14 @@ use crate::backup_file::is_beside_metadata;
 use crate::config::{Config, DATANODE_NAME, Group, Role};
 use crate::files::write_unless_disk_full;
 
-/// The name of the note. Only its existence counts.
-const NOTE_NAME: &str = "lived.json";
-/// The text for a person who finds the note.
-const NOTE_TEXT: &str = "This server has kept data here, and must not start without it.";
+/// The name of the marker. Only its existence counts.
+const MARKER_NAME: &str = "lived.json";
+/// The text for a person who finds the marker.
+const MARKER_TEXT: &str = "This server has kept data here, and must not start without it.";
 
 /// Refuses the data disk `dir` of a single server if a part of the store is missing there. Blocking.
 pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result<()> {
-    let has_run = fs::exists(&dir.join(NOTE_NAME));
+    let has_run = fs::exists(&dir.join(MARKER_NAME));
     let mut parts = Vec::new();
     // The first start makes the datanode last. With a list, the metadata may be on other disks.
     let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
@@ -57,10 +57,10 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     Ok(())
 }
 
-/// Notes that the first start with the data disk `dir` is complete. Blocking.
-pub(super) fn note_first_start(dir: &Path) -> anyhow::Result<()> {
-    let note = dir.join(NOTE_NAME);
-    if fs::exists(&note) { Ok(()) } else { write_unless_disk_full(&note, &NOTE_TEXT) }
+/// Records that the first start with the data disk `dir` is complete. Blocking.
+pub(super) fn mark_first_start(dir: &Path) -> anyhow::Result<()> {
+    let marker = dir.join(MARKER_NAME);
+    if fs::exists(&marker) { Ok(()) } else { write_unless_disk_full(&marker, &MARKER_TEXT) }
 }
 
 /// Returns whether a directory is missing or holds only what an empty file system, a refused start
@@ -79,7 +79,7 @@ mod tests {
     use crate::config::STORE_NAMES;
     use crate::disk_set::allow_replacement;
 
-    /// Returns a data directory with these parts, and without a note.
+    /// Returns a data directory with these parts, and without a marker.
     fn data(names: &[&str]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         for name in names {
@@ -97,7 +97,7 @@ mod tests {
     fn an_empty_directory_is_refused_only_where_data_was() {
         check(&data(&[])).unwrap();
         let dir = data(&STORE_NAMES);
-        note_first_start(dir.path()).unwrap();
+        mark_first_start(dir.path()).unwrap();
 
         for name in STORE_NAMES {
             let (path, aside) = (dir.path().join(name), dir.path().join("aside"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_missed_without_a_note_if_a_disk_has_data() {
+    fn metadata_is_missed_without_a_marker_if_a_disk_has_data() {
         assert!(check(&data(&["scm", "disk1"])).is_err());
         assert!(check(&data(&["om", "disk1"])).is_err());
 
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_lost_disk_is_given_up_alone_and_for_one_start() {
         let dir = data(&["om", "scm"]);
-        note_first_start(dir.path()).unwrap();
+        mark_first_start(dir.path()).unwrap();
         let disk = dir.path().join("disk1");
         let refusal = check(&dir).unwrap_err();
         let advice = format!("ferrozone disk replace {}", disk.display());

@@ -5,7 +5,8 @@
 //! mistake of the operator ends the start instead, before anything is written.
 //!
 //! Invariants:
-//! * A new store is founded only if every directory could be read and none has data.
+//! * A new store is founded only if every directory could be read, none has data, and nothing
+//!   suggests that they are not mounted (`note`).
 //! * An empty directory may be a disk that is not mounted. So while a known disk is missing, one is
 //!   formatted only on the operator's command.
 //! * No disk that hangs is waited for longer than `DISK_TIMEOUT` in one step.
@@ -27,19 +28,15 @@ use uuid::Uuid;
 use wire::ids::ClusterId;
 
 use super::list::{self, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
-use super::only_copy::refuse_missing_part;
-use crate::config::{Config, DATANODE_NAME, Group};
-use crate::files::{read_json, write_json};
+use super::note::refuse_unmounted;
+use super::only_copy::{self, refuse_missing_part};
+use crate::config::{Config, DATANODE_NAME, Group, STORE_NAMES};
+use crate::files::read_json;
 use crate::identity::{ClusterIdentity, Credentials, cluster_of_data};
 use crate::{data_dir, foreign_data, role_config};
 
 /// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The name of the note, beside a cluster node's configuration, that its disks have been used.
-const LIVED_NAME: &str = "disks.lived";
-/// The text for a person who finds the note.
-const LIVED_TEXT: &str = "This node keeps data on its disks, and must not start without them.";
 
 /// Runs blocking work on a disk that may hang.
 pub(super) async fn on_disk<T: Send + 'static>(
@@ -54,6 +51,8 @@ pub(super) struct Findings {
     pub(super) path: PathBuf,
     /// The path without links.
     real_path: PathBuf,
+    /// The device of its file system, if it exists.
+    device: Option<u64>,
     list: Option<ListFile>,
     /// The store that its files belong to.
     cluster: Option<ClusterId>,
@@ -125,6 +124,7 @@ impl Findings {
         Ok(Self {
             path: path.to_owned(),
             real_path: fs::current().canonicalize(path).unwrap_or_else(|_| path.to_owned()),
+            device: fs::current().metadata(path).ok().map(|found| found.device),
             key: key.filter(|_| of_key.is_some() && of_key == cluster),
             has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
             has_datanode: fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME)),
@@ -169,6 +169,9 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         list::refuse_old_layout(&config.data_dir)?;
         let replicas: Vec<_> = config.groups().map(|group| (group, 1)).collect();
         check_levels(&config.data_dir, &replicas)?;
+        if STORE_NAMES.iter().all(|name| only_copy::is_empty(&config.data_dir.join(name))) {
+            refuse_unmounted(config, &[]).await?;
+        }
         data_dir::prepare(config)?;
         if !config.is_cluster() {
             refuse_missing_part(config, &config.data_dir)?;
@@ -201,6 +204,11 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let has_data = found.iter().any(|findings| !findings.is_empty());
     if !has_data && !is_complete {
         bail!("no store is founded while a directory cannot be read: {}", reasons(&left_out));
+    }
+    if !has_data {
+        let unasked = found.iter().filter(|at| !at.is_replacement);
+        let devices: Vec<_> = unasked.filter_map(|at| Some((&*at.path, at.device?))).collect();
+        refuse_unmounted(config, &devices).await?;
     }
     let is_unmounted = |at: &mut Findings| at.is_empty() && !at.is_replacement && !is_complete;
     for findings in found.extract_if(.., is_unmounted) {
@@ -258,10 +266,6 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     drop(locks);
     let mut survey = Survey { list, disks: Vec::new(), left_out, to_found, continuation };
     survey.adopt_all(config, found).await;
-    let note = config.marker_dir().join(LIVED_NAME);
-    if config.is_cluster() && !fs::exists(&note) {
-        write_json(&note, &LIVED_TEXT)?;
-    }
     Ok(survey)
 }
 
@@ -296,16 +300,6 @@ fn refuse_wrong_roles(config: &Config, found: &[Findings]) -> anyhow::Result<()>
         bail!(
             "{} holds objects, so it belongs to disks and not to metadata_dirs. Nothing was changed",
             at.path.display()
-        );
-    }
-
-    let note = config.marker_dir().join(LIVED_NAME);
-    let is_unmounted = |at: &Findings| at.is_empty() && !at.is_replacement;
-    if config.is_cluster() && found.iter().all(is_unmounted) && fs::exists(&note) {
-        bail!(
-            "all disks of this node are empty, but it has kept data on them ({}). Mount them. If \
-             they are lost, make a new node with `ferrozone cluster add-node`. Nothing was changed",
-            note.display()
         );
     }
     Ok(())
@@ -346,8 +340,13 @@ impl Survey {
     async fn adopt_all(&mut self, config: &Config, found: Vec<Findings>) {
         // A new disk is named in the others' lists only when it has its own. Otherwise it would look
         // unmounted after a crash. Disks with data come first for the same reason.
-        let (empty, with_data): (Vec<_>, Vec<_>) = found.into_iter().partition(Findings::is_empty);
-        for disks in [with_data, empty] {
+        let (mut empty, mut first): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(Findings::is_empty);
+        // So does one disk of a new store, or a crash could leave nothing but empty directories.
+        if first.is_empty() && !empty.is_empty() {
+            first.push(empty.remove(0));
+        }
+        for disks in [first, empty] {
             let adopt = |findings: Findings| {
                 let list = self.list.clone();
                 (findings.path.clone(), move || AdoptedDisk::adopt(findings, &list))

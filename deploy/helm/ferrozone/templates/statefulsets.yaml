@@ -117,6 +117,9 @@ spec:
             # For `kubectl exec POD -- ferrozone admin ...`.
             - name: FERROZONE_CONFIG
               value: {{ $file | quote }}
+            # A pod starts only when all its volumes are mounted, and they may share a device.
+            - name: FERROZONE_ONE_DEVICE
+              value: "true"
             - name: FERROZONE_ROOT_USER_FILE
               value: /secrets/root/AWS_ACCESS_KEY_ID
             - name: FERROZONE_ROOT_PASSWORD_FILE

@@ -70,10 +70,6 @@ enum ClusterCommand {
     AddNode(AddNodeArgs),
     /// Give nodes new certificates and keys.
     RenewCertificates(RenewArgs),
-    /// Restore the metadata of a server or a cluster from a backup, on one node.
-    Restore(crate::backup::RestoreArgs),
-    /// Restore a stopped server whose metadata log is damaged, up to the damage.
-    Salvage(crate::salvage::SalvageArgs),
 }
 
 #[derive(Debug, Args)]
@@ -242,8 +238,6 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
         ClusterCommand::Init(args) => init(args)?,
         ClusterCommand::AddNode(args) => add_node(args)?,
         ClusterCommand::RenewCertificates(args) => renew_certificates(args)?,
-        ClusterCommand::Restore(args) => crate::backup::restore(args)?,
-        ClusterCommand::Salvage(args) => crate::salvage::run(args)?,
     };
     print!("{text}");
     Ok(())
@@ -785,8 +779,6 @@ mod tests {
             ClusterCommand::Init(args) => init(args),
             ClusterCommand::AddNode(args) => add_node(args),
             ClusterCommand::RenewCertificates(args) => renew_certificates(args),
-            ClusterCommand::Restore(args) => crate::backup::restore(args),
-            ClusterCommand::Salvage(args) => crate::salvage::run(args),
         }
     }
 

@@ -31,9 +31,11 @@ use s3_client::S3Client;
 use wire::cluster_key::ClusterKey;
 use wire::om::Secret;
 
-use crate::data_dir::DATA_DIR_DEFAULT;
 use crate::output::usage;
 use crate::show::printable;
+
+/// Where `ferrozone server` puts its data unless it is told.
+const DATA_DIR_DEFAULT: &str = "./ferrozone-data";
 
 /// Connections to S3 of one command. Twice the number of concurrent copies, because a large file
 /// sends several parts at once.
@@ -80,6 +82,11 @@ pub(crate) struct ConnectionArgs {
 }
 
 impl ConnectionArgs {
+    /// Names a server by its configuration, or by one of its directories.
+    pub(crate) fn of_files(config: Option<PathBuf>, data_dir: Option<PathBuf>) -> Self {
+        Self { data_dir, config, ..Self::default() }
+    }
+
     /// Finds the server.
     pub(crate) fn server(&self) -> anyhow::Result<Server> {
         self.find(&Names::of_environment(), Path::new(DATA_DIR_DEFAULT))
@@ -667,5 +674,27 @@ mod tests {
         assert_eq!(name("other", Some(&config)), "other");
         assert_eq!(name("0.0.0.0", Some(&config)), "g1");
         assert_eq!(name("::1", None), "::1");
+    }
+
+    #[test]
+    fn every_command_takes_the_directory_alike() {
+        use clap::CommandFactory;
+        let takes = |words: &str| crate::Arguments::try_parse_from(words.split(' ')).is_ok();
+        for words in [
+            "ferrozone server --data-dir d",
+            "ferrozone env --data-dir d",
+            "ferrozone admin --data-dir d status",
+            "ferrozone admin status --data-dir d",
+            "ferrozone sh volume list --data-dir d",
+            "ferrozone ls --data-dir d",
+            "ferrozone server d",
+            "ferrozone env d",
+            "ferrozone recover d",
+        ] {
+            assert!(takes(words), "{words}");
+        }
+
+        assert!(!takes("ferrozone env d --data-dir d"));
+        crate::Arguments::command().debug_assert();
     }
 }

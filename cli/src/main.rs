@@ -6,13 +6,11 @@
 mod address;
 mod admin;
 mod atomic_file;
-mod backup;
 mod bench;
 mod bucket;
 mod certificates;
 mod cluster_init;
 mod connection;
-mod data_dir;
 mod disk;
 mod doctor;
 mod env;
@@ -21,9 +19,9 @@ mod minio;
 mod output;
 mod provision;
 mod ready;
+mod recover;
 mod restart;
 mod s3;
-mod salvage;
 mod server;
 mod sh;
 mod show;
@@ -85,6 +83,8 @@ enum Command {
     Bucket(bucket::BucketArgs),
     /// Replace a disk of a server that has several.
     Disk(disk::DiskArgs),
+    /// Bring a store back whose metadata is lost, damaged, or older than it was.
+    Recover(recover::RecoverArgs),
     /// Make the files of a cluster's nodes.
     Cluster(cluster_init::ClusterArgs),
     /// Manage a cluster: status, access keys, users, datanodes, containers, repair.
@@ -134,6 +134,7 @@ fn main() -> ExitCode {
         Command::Rb(args) => run_async(s3::rb(args)),
         Command::Bucket(args) => run_async(bucket::run(args)),
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
+        Command::Recover(args) => run_async(recover::run(args)),
         Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Admin(args) => run_async(admin::run(args)),
         Command::Provision(args) => run_async(provision::run(args)),

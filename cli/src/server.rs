@@ -186,6 +186,10 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     tokio::spawn(reload_on(hangup, node.certificates()));
 
     let provision = async |node: &Node| match &args.provision {
+        Some(_) if node.is_closed().await => {
+            tracing::warn!("the store is closed, so it is not provisioned at this start");
+            Ok(())
+        }
         Some(file) => provision::apply_at_start(file, node).await,
         None => Ok(()),
     };
@@ -261,6 +265,12 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
     if !config.has_one_directory() && !config.is_cluster() {
         text += &format!("  Disks    {}\n", node.summary().await?);
+    }
+    if config.has_role(Role::Gateway) && node.is_closed().await {
+        let arguments = config.arguments();
+        text += &format!(
+            "  Closed   after a recovery. Admit clients: ferrozone recover {arguments} --open\n"
+        );
     }
     if let Some(console) = &endpoints.console {
         text +=

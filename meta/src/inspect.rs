@@ -43,6 +43,8 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_CLOCK => {
             text::<schema::ClockRow>(table, row_key, value)
         }
+        schema::META if row_key == schema::META_DOUBT => text::<String>(table, row_key, value),
+        schema::HISTORY => Some(u64::from_le_bytes(value.try_into().ok()?).to_string()),
         schema::META => text::<u64>(table, row_key, value),
         schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),
         schema::BUCKET => text::<schema::BucketRow>(table, row_key, value),

@@ -16,7 +16,7 @@
 //!  lock_clock.rs     which time is believed
 //!  seal.rs           encrypted secrets, signing keys
 //!  inspect.rs        rows and commands as text
-//!  salvage.rs        a stopped OM with a damaged log
+//!  recovery.rs       what a recovery reports and keeps
 //! ```
 //!
 //! Invariants:
@@ -41,7 +41,7 @@ mod leader_memory;
 mod locations;
 mod lock_clock;
 mod metrics;
-mod salvage;
+mod recovery;
 mod seal;
 mod server;
 mod state;
@@ -52,6 +52,6 @@ pub use calls::iam::check_access_key;
 pub use config::OmConfig;
 pub use error::OmError;
 pub use lock_clock::SharedClock;
-pub use salvage::StoppedOm;
-pub use server::{Om, OmStatus, restore};
+pub use recovery::{continue_clock, survey};
+pub use server::{Om, OmStatus};
 pub use state::iam::rules::check_entity;

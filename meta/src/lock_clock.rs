@@ -115,6 +115,11 @@ impl ClockReading {
     }
 }
 
+/// Writes the file of a replica that has not run yet. Blocking.
+pub(crate) fn write_good_time(disk: &dyn DiskIo, good_ms: UnixMs) -> io::Result<()> {
+    ClockReading { good_ms, ..ClockReading::default() }.save(disk)
+}
+
 /// Two clocks at a moment at which the wall clock was believed.
 #[derive(Debug, Clone, Copy)]
 struct ClockOrigin {

@@ -11,21 +11,20 @@
 //! Not here: handlers (see `calls`), decisions (see `state`), background work (see `workers`).
 
 use std::any::Any;
-use std::io::Read;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use client::service::{CallError, ScmService};
 use consensus::{
-    BackupInfo, Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority,
-    ProposeError, ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
+    Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError,
+    ReadError, ReadView, SnapshotStream, StoreError, Table,
 };
 use parking_lot::RwLock;
 use platform::scan::{ScanSpeed, StepDeadline};
 use platform::task;
 use platform::watch;
 use wire::clock;
-use wire::group::MemberRole;
+use wire::group::{GroupInfo, MemberRole};
 use wire::host::HostPort;
 use wire::ids::BucketId;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
@@ -99,7 +98,7 @@ struct EncodedCommand {
     journal: Option<BucketId>,
 }
 
-pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
+fn group_config(config: &OmConfig) -> GroupConfig {
     let mut group_config = GroupConfig {
         log_segment_bytes: config.log_segment_bytes,
         cache_bytes: config.cache_bytes,
@@ -109,14 +108,6 @@ pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
     };
     config.replica.configure(&mut group_config);
     group_config
-}
-
-/// Creates an OM directory from a backup. Blocking.
-///
-/// # Errors
-/// The error says what the operator can do.
-pub fn restore(config: &OmConfig, file: &mut dyn Read) -> Result<BackupInfo, RestoreError> {
-    consensus::restore::<OmState>(&group_config(config), file)
 }
 
 impl Om {
@@ -165,6 +156,20 @@ impl Om {
 
     pub(crate) fn group(&self) -> &Group<OmState> {
         &self.group
+    }
+
+    /// Returns the group as this replica sees it, even if it is no member.
+    pub fn group_info(&self) -> GroupInfo {
+        self.group.info()
+    }
+
+    /// Returns the name to which the session token of an access key is bound. It changes with each
+    /// recovery, because the revocation of a token's source may have been lost.
+    pub(crate) fn token_name(&self, access_key: &str) -> String {
+        match self.group.status().position.era.floor {
+            0 => access_key.to_owned(),
+            floor => format!("{floor}\0{access_key}"),
+        }
     }
 
     /// Follows which replica leads.

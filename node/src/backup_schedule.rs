@@ -6,8 +6,7 @@
 //! Invariants:
 //! * A file gets its name only after it was synced, read back and verified.
 //! * Older backups are deleted only after that, and only those of this node and cluster.
-//! * Nothing is written or deleted while a restore or a loss of metadata is unconfirmed, because the
-//!   operator may still need one of the backups.
+//! * None is deleted while the metadata is unconfirmed, because the operator may still need it.
 //!
 //! Not here: the file's format (`backup_file`), warnings (the admin API reads the worker's status).
 
@@ -89,8 +88,13 @@ impl BackupDir {
     }
 
     /// Verifies and names the written file. Then deletes all but the `keep` newest backups.
-    fn commit(&self, part: &dyn BlockFile, time_ms: UnixMs, keep: usize) -> anyhow::Result<()> {
-        sync_and_verify(part)?;
+    fn commit(
+        &self,
+        part: &Arc<dyn BlockFile>,
+        time_ms: UnixMs,
+        keep: usize,
+    ) -> anyhow::Result<()> {
+        sync_and_verify(part, &Group::ALL)?;
         let file = self.file(time_ms);
         fs::current()
             .rename(&self.part(), &file)
@@ -146,13 +150,12 @@ impl BackupSchedule {
             return Ok(Progress { backlog: Some(0), ..Progress::done(0) });
         }
         let hold = call_om(&*backups.om_client, GetReconciliation {}).await?.hold;
-        if matches!(hold, Some(OrphanHold::Restore | OrphanHold::Salvage))
-            || call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await?
-        {
-            return Ok(Progress { backlog: Some(due), ..Progress::done(0) });
-        }
+        let is_unconfirmed = hold.is_some_and(|hold| hold != OrphanHold::DamagedRows)
+            || call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await?;
 
-        let written = self.back_up(backups, now_ms).await;
+        let written = self
+            .back_up(backups, now_ms, if is_unconfirmed { usize::MAX } else { self.keep })
+            .await;
         if written.is_err() {
             // The file may have filled the disk. If it stays, the next attempt removes it.
             let part = self.dir.part();
@@ -165,7 +168,12 @@ impl BackupSchedule {
         Ok(Progress { backlog: Some(0), ..Progress::done(1) })
     }
 
-    async fn back_up(&self, backups: &LocalBackups, now_ms: UnixMs) -> anyhow::Result<()> {
+    async fn back_up(
+        &self,
+        backups: &LocalBackups,
+        now_ms: UnixMs,
+        keep: usize,
+    ) -> anyhow::Result<()> {
         let part = self.dir.part();
         let created = task::spawn_blocking(move || {
             // The backup holds encrypted secrets and the names of all users and keys.
@@ -179,8 +187,8 @@ impl BackupSchedule {
         append_backup(&file, backups, Group::Scm, ScanSpeed::Background).await?;
         append(&file, trailer(om_bytes)).await?;
 
-        let (dir, keep) = (self.dir.clone(), self.keep);
-        task::spawn_blocking(move || dir.commit(&*file, now_ms, keep)).await?
+        let dir = self.dir.clone();
+        task::spawn_blocking(move || dir.commit(&file, now_ms, keep)).await?
     }
 }
 
@@ -249,7 +257,7 @@ mod tests {
 
         std::fs::write(dir.part(), [b"damaged".as_slice(), &trailer(3)].concat()).unwrap();
         assert!(
-            dir.commit(&*block_file(std::fs::File::open(dir.part()).unwrap()), 5000, 1).is_err()
+            dir.commit(&block_file(std::fs::File::open(dir.part()).unwrap()), 5000, 1).is_err()
         );
         assert_eq!(dir.list().unwrap(), [2000, 1000]);
     }

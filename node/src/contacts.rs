@@ -2,18 +2,20 @@
 //!
 //! The configuration names only the first members of the cluster. Later ones are known to Raft, so
 //! a node that starts when the first ones are gone would not find the cluster. Therefore every node
-//! regularly asks for the members and saves their addresses beside its data.
+//! regularly asks for the members and saves their addresses.
 //!
 //! Invariants:
 //! * The file is a hint. A node that it names must still answer with the cluster's key, and lead or
 //!   name the leader.
 //! * A member that left stays in the file until another one answers. At most [`CONTACTS_MAX`] are
 //!   remembered.
+//! * A meta node also remembers some datanodes. Their stamps tell it at its start that the metadata
+//!   has gone on without it.
 //!
 //! Not here: who leads (the crate `client`).
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +24,12 @@ use client::service::{OmService, ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use wire::group::GroupInfo;
 use wire::host::HostPort;
-use wire::operator::{GetGroup, GetLifecyclePaused};
+use wire::operator::{GetGroup, GetLifecyclePaused, ListDatanodes, LivenessInfo};
 use wire::status::Failure;
 use wire::worker::ListPausedWorkers;
 
 use crate::config::{Config, Group};
-use crate::files::{read_json, write_json};
+use crate::files::{is_in_read_only_directory, read_json, write_json};
 
 /// Time between two requests for the members. They change by hand, a few times a year.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,24 +38,37 @@ const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
 /// Maximum number of remembered addresses: five replicas of each of the two groups.
 const CONTACTS_MAX: usize = 10;
 
-/// Returns the file with the remembered addresses.
-pub(crate) fn file(config: &Config) -> PathBuf {
-    // Any one of several disks may hang.
-    let dir =
-        if config.has_one_directory() { config.data_dir.clone() } else { config.marker_dir() };
-    dir.join("contacts.json")
+/// The name of the file with the remembered addresses.
+const FILE_NAME: &str = "contacts.json";
+/// The name of the file beside it with the addresses of datanodes.
+const DATANODES_NAME: &str = "datanodes.json";
+
+/// Returns that file. It lies outside the data if it can, so that a node that was wiped finds the
+/// cluster, and founds no other.
+fn file(config: &Config) -> PathBuf {
+    let outside = config.marker_dir().join(FILE_NAME);
+    let is_unusable = config.has_one_directory() && is_in_read_only_directory(&outside);
+    if is_unusable { config.data_dir.join(FILE_NAME) } else { outside }
 }
 
 /// Reads the remembered addresses. If the file cannot be read there are none, and the configured
 /// ones still work.
-pub(crate) fn read(file: &Path) -> Vec<HostPort> {
-    match read_json::<Vec<HostPort>>(file) {
-        Ok(contacts) => contacts.unwrap_or_default().into_iter().take(CONTACTS_MAX).collect(),
-        Err(error) => {
+pub(crate) fn read(config: &Config) -> Vec<HostPort> {
+    // 0.3.0 has kept it with the data.
+    let older = || config.has_one_directory().then(|| read_json(&config.data_dir.join(FILE_NAME)));
+    match read_json::<Vec<HostPort>>(&file(config)).transpose().or_else(|| older()?.transpose()) {
+        Some(Ok(contacts)) => contacts.into_iter().take(CONTACTS_MAX).collect(),
+        Some(Err(error)) => {
             tracing::warn!(%error, "contacts are not remembered");
             Vec::new()
         }
+        None => Vec::new(),
     }
+}
+
+/// Reads the remembered addresses of datanodes.
+pub(crate) fn read_datanodes(config: &Config) -> BTreeSet<HostPort> {
+    read_json(&file(config).with_file_name(DATANODES_NAME)).ok().flatten().unwrap_or_default()
 }
 
 /// Returns a group as its leader sees it. The first call only finds the leader, to which the client
@@ -82,13 +97,18 @@ pub(crate) struct Contacts {
     configured: Vec<HostPort>,
     file: PathBuf,
     written: BTreeSet<HostPort>,
+    /// The datanodes that are remembered. `None` unless this is a meta node.
+    datanodes: Option<BTreeSet<HostPort>>,
     backoff: WarningBackoff,
 }
 
 impl Contacts {
-    pub(crate) fn new(om: Arc<OmClient>, configured: Vec<HostPort>, file: PathBuf) -> Self {
-        let written = read(&file).into_iter().collect();
-        Self { om, configured, file, written, backoff: WarningBackoff::default() }
+    pub(crate) fn new(om: Arc<OmClient>, config: &Config) -> Self {
+        let (configured, file) =
+            (config.meta.iter().map(|meta| meta.address.clone()).collect(), file(config));
+        let written = read_json(&file).ok().flatten().unwrap_or_default();
+        let datanodes = config.groups().next().map(|_| read_datanodes(config));
+        Self { om, configured, file, written, datanodes, backoff: WarningBackoff::default() }
     }
 }
 
@@ -101,7 +121,7 @@ impl Worker for Contacts {
     }
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
-        let Self { om, configured, file, written, backoff } = self;
+        let Self { om, configured, file, written, datanodes, backoff } = self;
         let of_om = call_om(&**om, GetGroup {}).await;
         let of_scm = call_scm(&**scm, GetGroup {}).await;
 
@@ -134,6 +154,18 @@ impl Worker for Contacts {
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "contacts are not remembered")
                 }
+            }
+        }
+
+        if let Some(written) = datanodes.as_mut().filter(|_| is_whole) {
+            let mut all = call_scm(&**scm, ListDatanodes {}).await?;
+            all.retain(|info| info.liveness != LivenessInfo::Dead);
+            let found = all.into_iter().filter_map(|info| info.datanode.address);
+            let found = BTreeSet::from_iter(found).into_iter().take(CONTACTS_MAX).collect();
+            // A directory that cannot be written was reported above.
+            if found != *written && write_json(&file.with_file_name(DATANODES_NAME), &found).is_ok()
+            {
+                *written = found;
             }
         }
         of_scm.map(|_| Progress::done(1))
@@ -210,12 +242,13 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_no_contact() {
         let dir = tempfile::tempdir().unwrap();
-        let file = file(&Config { data_dir: dir.path().to_owned(), ..Config::default() });
-        assert!(read(&file).is_empty());
+        let config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
+        let file = file(&config);
+        assert!(read(&config).is_empty());
         std::fs::write(&file, "{").unwrap();
-        assert!(read(&file).is_empty());
+        assert!(read(&config).is_empty());
         let contacts = vec!["a:1".parse::<HostPort>().unwrap(), "b:2".parse().unwrap()];
         write_json(&file, &contacts).unwrap();
-        assert_eq!(read(&file), contacts);
+        assert_eq!(read(&config), contacts);
     }
 }

@@ -10,9 +10,10 @@
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`: checks of directories before a start;
-//! * `roles`, `network`, `role_config`, `contacts`, [`offline`]: the settings of these roles, and
+//! * `roles`, `network`, `role_config`, `contacts`: the settings of these roles, and
 //!   their links to other nodes;
-//! * [`disk_set`]: the node's directories, and the replicas and datanodes that run on them;
+//! * [`disk_set`]: the node's directories, the replicas and datanodes that run on them, and
+//!   their recovery;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * [`hooks`]: where the simulator looks into a node;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
@@ -42,7 +43,6 @@ pub mod identity;
 mod listeners;
 mod network;
 mod node;
-pub mod offline;
 mod quorum_check;
 mod role_config;
 mod roles;

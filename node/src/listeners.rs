@@ -30,16 +30,22 @@ pub struct Certificates {
 
 impl Certificates {
     pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
-        let Config { s3, admin, console, internal, .. } = config;
+        let Config { s3, admin, console, .. } = config;
         Ok(Self {
             s3: open_tls(&s3.certificate, &s3.key, None)?,
             admin: open_tls(&admin.certificate, &admin.key, None)?,
             console: open_tls(&console.certificate, &console.key, None)?,
-            internal: match internal.tls {
-                true => open_tls(&internal.certificate, &internal.key, internal.ca.clone())?,
-                false => None,
-            },
+            internal: Self::internal_of(config)?,
         })
+    }
+
+    /// Opens only the certificates for other nodes.
+    pub(crate) fn internal_of(config: &Config) -> anyhow::Result<Option<Arc<Tls>>> {
+        let internal = &config.internal;
+        match internal.tls {
+            true => open_tls(&internal.certificate, &internal.key, internal.ca.clone()),
+            false => Ok(None),
+        }
     }
 
     /// Starts the workers that read the certificates again when their files change.

@@ -9,10 +9,13 @@ use client::failover::{Connector, OmClient, Routing, ScmClient};
 use client::http::tls::Tls;
 use client::http::{
     DatanodeLookup, DatanodeStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
-    datanodes_router, gateway_router, om_relay_router, om_router, scm_relay_router, scm_router,
+    datanodes_router, gateway_router, node_router, om_relay_router, om_router, scm_relay_router,
+    scm_router,
 };
 use client::relay::Relay;
-use client::service::{DatanodeService, Datanodes, GatewayService, OmService, ScmService};
+use client::service::{
+    DatanodeService, Datanodes, GatewayService, NodeService, OmService, ScmService,
+};
 use consensus::PeerEndpoint;
 use peers::{HttpPeers, peer_router};
 use wire::block::DatanodeAddress;
@@ -63,6 +66,7 @@ impl Network {
         &self,
         served: ServedRoles,
         gateway: Option<Arc<dyn GatewayService>>,
+        node: Arc<dyn NodeService>,
         key: ClusterKey,
     ) -> axum::Router {
         let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
@@ -72,7 +76,7 @@ impl Network {
             replicas.iter().map(|it| it.level()).fold(FeatureLevel::FIRST_RELEASE, Ord::max)
         });
 
-        let mut router = axum::Router::new();
+        let mut router = node_router(node, verifier.clone());
         if self.peers.is_some() && !served.peers.is_empty() {
             router = router.merge(peer_router(served.peers, verifier.clone()));
         }
@@ -100,7 +104,7 @@ impl Network {
     /// Returns where replicas of a group may be: the configured nodes, this one, and the remembered
     /// ones.
     fn addresses(&self, config: &Config, has_replica: bool) -> Vec<HostPort> {
-        let contacts = contacts::read(&contacts::file(config));
+        let contacts = contacts::read(config);
         let own = self.advertised.iter().filter(|_| has_replica);
         let mut addresses: Vec<HostPort> = Vec::new();
         for address in config.meta.iter().map(|meta| &meta.address).chain(own).chain(&contacts) {

@@ -89,11 +89,11 @@ impl Node {
 
     async fn open(mut config: Config) -> anyhow::Result<Self> {
         config.check_files().context(SetupError)?;
-        let survey = disk_set::survey(&mut config).await.context(SetupError)?;
+        let mut survey = disk_set::survey(&mut config).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
 
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
-        disk_set::keep_note(&config, cluster.id, &survey).await;
+        survey.read_holdings(&config, cluster.id).await.context(SetupError)?;
         let (root, root_origin) = Credentials::establish(&config.credentials_file(), |name| {
             config.credential_variable(name)
         })
@@ -249,6 +249,13 @@ impl Node {
     /// Returns what may fail and how much space is usable, as `status` says it.
     pub async fn summary(&self) -> anyhow::Result<String> {
         Ok(self.admin_context()?.summary().await)
+    }
+
+    /// Returns whether the store is closed after a recovery.
+    pub async fn is_closed(&self) -> bool {
+        let status =
+            client::service::call_om(&*self.roles.om, wire::reconcile::GetReconciliation {});
+        status.await.is_ok_and(|status| status.is_closed)
     }
 
     /// Returns the URLs at which the node listens.

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use consensus::{ReplicaConfig, ReplicaMarkers};
+use consensus::ReplicaConfig;
 use datanode::DatanodeConfig;
 use meta::OmConfig;
 use platform::fs;
@@ -18,7 +18,6 @@ use wire::upgrade::FeatureLevel;
 
 use crate::config::{Config, Group, Replicas};
 use crate::error::SetupError;
-use crate::files::is_in_read_only_directory;
 use crate::identity::ClusterIdentity;
 
 /// Maximum size of a segment of SCM's log.
@@ -26,67 +25,20 @@ const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
 /// Minimum number of blocks that fit a container, even a very small one (in tests).
 const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
 
-/// Returns a text that changes with an upgrade. Builds between two releases have the same version,
-/// so it includes the length and the time of the program's file.
-fn program_identity() -> String {
-    let file = fs::current().metadata("/proc/self/exe".as_ref());
-    let (length, time) = file.map_or((0, 0), |file| (file.length, file.modified_s));
-    format!("{} {length} {time}", env!("CARGO_PKG_VERSION"))
+/// Returns the size up to which the segments of a group's log grow.
+pub(crate) fn segment_bytes(config: &Config, group: Group) -> u64 {
+    // SCM logs little, and a small log leaves room on small disks.
+    config.om.log_segment.0.min(if group == Group::Scm { SCM_LOG_SEGMENT_BYTES } else { u64::MAX })
 }
 
 /// Returns the settings of a replica without peers.
 pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
     ReplicaConfig {
-        program: Some(program_identity()),
         first_level: FeatureLevel::NEWEST,
         scrub_interval: Some(config.om.state_scrub_interval.0),
         reserve_bytes: config.is_temporary.then_some(0),
         ..ReplicaConfig::default()
     }
-}
-
-/// Opens the notes of the replicas that this node of a cluster has had.
-pub(crate) fn markers(config: &Config) -> anyhow::Result<ReplicaMarkers> {
-    let mut dir = config.marker_dir();
-    if has_no_place_for_markers(config) {
-        copy_markers(&dir, &config.data_dir).context(SetupError)?;
-        dir.clone_from(&config.data_dir);
-    }
-
-    // Not `open_own_dir`, because the directory also holds configuration that other users may have to
-    // read.
-    let opened = fs::current().open_dir(&dir).with_context(|| {
-        format!(
-            "open {} for writing. This node records there that it has run. Make the directory \
-             writable, or set cluster.marker_dir to one that is not lost with the data",
-            dir.display()
-        )
-    });
-    Ok(ReplicaMarkers::new(opened.context(SetupError)?))
-}
-
-/// Returns whether the markers must lie in the data directory, because the node's own directory is
-/// read-only. A node with several disks has no such fallback, since any of them may be missing.
-pub(crate) fn has_no_place_for_markers(config: &Config) -> bool {
-    config.cluster.marker_dir.is_none()
-        && config.has_one_directory()
-        && is_in_read_only_directory(&config.cluster_file())
-}
-
-/// Copies the markers that were written before their directory became read-only.
-fn copy_markers(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let copy = || -> std::io::Result<()> {
-        let files = fs::current();
-        for name in files.list(&Path::new(".").join(from))? {
-            let name = PathBuf::from(name);
-            if name.extension() == Some("lived".as_ref()) && !fs::exists(&to.join(&name)) {
-                let marker = files.read(&from.join(&name))?;
-                files.create(&to.join(&name))?.write_at(0, &[&marker])?;
-            }
-        }
-        Ok(())
-    };
-    copy().with_context(|| format!("copy *.lived from {} to {}", from.display(), to.display()))
 }
 
 /// Returns the settings of the replica that the configuration names, without its network.
@@ -96,7 +48,7 @@ pub(crate) fn replica_config(config: &Config, group: Group) -> anyhow::Result<Re
         member: Some(membership.member),
         voters: membership.voters,
         join: membership.is_joining,
-        marker: Some(markers(config)?),
+        founds_with_all: true,
         ..with_peers(config)
     })
 }
@@ -112,8 +64,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity, dir: PathBu
         container_bytes_max: config.scm.container_size.0,
         open_containers: config.scm.open_containers,
         heartbeat_interval_ms: config.datanode.heartbeat_interval.as_ms(),
-        // SCM logs little, and a small log leaves room on small disks.
-        log_segment_bytes: config.om.log_segment.0.min(SCM_LOG_SEGMENT_BYTES),
+        log_segment_bytes: segment_bytes(config, Group::Scm),
         stale_silence_ms: config.scm.stale_after.as_ms(),
         dead_silence_ms: config.scm.dead_after.as_ms(),
         repair_delay_ms: config.scm.repair_delay.as_ms(),

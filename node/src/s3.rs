@@ -141,6 +141,9 @@ async fn create_buckets(
                 "bucket {name} of the configuration belongs to another account, which would \
                  receive what you upload to it. Configure another name"
             ),
+            Err(CallError::Rejected(Rejection::Closed)) => {
+                tracing::info!(bucket = %name, "the store is closed, so no bucket is created now");
+            }
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
                 tracing::warn!(
                     bucket = %name,

@@ -20,7 +20,7 @@ use wire::clock;
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 use crate::backup::LocalBackups;
-use crate::backup_file::sync_and_verify_group;
+use crate::backup_file::sync_and_verify;
 use crate::backup_schedule::{append_backup, time_text};
 use crate::config::{Config, Group};
 
@@ -139,7 +139,7 @@ impl Upgrade {
         };
         let file = task::spawn_blocking(create).await??;
         append_backup(&file, &self.backups, group, ScanSpeed::Full).await?;
-        task::spawn_blocking(move || sync_and_verify_group(group.name(), &*file)).await?
+        task::spawn_blocking(move || sync_and_verify(&file, &[group]).map(drop)).await?
     }
 
     async fn is_old(&self, group: Group) -> anyhow::Result<bool> {

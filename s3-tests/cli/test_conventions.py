@@ -22,7 +22,7 @@ from harness.waiting import wait_until
 pytestmark = pytest.mark.skipif(servers.is_cluster(), reason="it uses no cluster")
 
 # They call no server.
-OFFLINE = {"server", "ready", "disk", "cluster", "completions", "man", "help"}
+OFFLINE = {"server", "recover", "ready", "disk", "cluster", "completions", "man", "help"}
 # They are about the files of a server, so URLs alone do not name one.
 LOCAL = {"env", "doctor"}
 COMMON = ["--data-dir", "--config", "--endpoint", "--admin", "--cluster-file", "--ca", "--json"]

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from harness.admin import is_healthy
 from harness.clients import client_of
 from harness.cluster import Cluster
 from harness.waiting import wait_until
@@ -27,24 +28,13 @@ def make_read_only(cluster):
     subprocess.run(["mount", "--bind", "--read-only", nodes, nodes], check=True)
 
 
-def refusal_after_wipe(cluster, node):
-    """Starts a stopped node with an empty data directory. Returns its last words."""
-    shutil.rmtree(cluster.data / node.name)
-    before = len(cluster.log())
-    cluster.launch_node(node)
-    assert node.process.wait(DEADLINE_S) == 78
-    return cluster.log()[before:]
-
-
-def test_nodes_start_and_the_leader_tells_of_a_wiped_one(cluster, run):
+def test_nodes_start_and_a_wiped_one_gets_a_new_replica(cluster, run):
     make_read_only(cluster)
     cluster.start()
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="photos")
     s3.put_object(Bucket="photos", Key="key", Body=b"data")
-    assert cluster.log().count("Set cluster.marker_dir") == 3
 
-    # The leader must stay, and must have heard from the node that is wiped.
     def follower():
         lines = run("admin", "om", "members", *cluster.operated_by()).decode().splitlines()
         names = [line.split()[1] for line in lines if line.split()[-2:] == ["follows", "-"]]
@@ -53,16 +43,9 @@ def test_nodes_start_and_the_leader_tells_of_a_wiped_one(cluster, run):
     node = wait_until("a follower that has caught up", follower, DEADLINE_S)
     node.process.kill()
     node.process.wait()
-    assert "has forgotten its votes" in refusal_after_wipe(cluster, node)
-    assert s3.get_object(Bucket="photos", Key="key")["Body"].read() == b"data"
-
-
-def test_markers_from_before_still_count(cluster):
-    node = cluster.nodes[0]
+    shutil.rmtree(cluster.data / node.name)
     cluster.launch_node(node)
-    wait_until("the node's start", node.is_ready, DEADLINE_S)
-    node.process.kill()
-    node.process.wait()
-
-    make_read_only(cluster)
-    assert "says that replica 1 has lived" in refusal_after_wipe(cluster, node)
+    wait_until("its new replica", lambda: list(cluster.data.glob(f"{node.name}/om.*")), DEADLINE_S)
+    wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
+    assert not (cluster.data / node.name / "om/identity").exists()
+    assert s3.get_object(Bucket="photos", Key="key")["Body"].read() == b"data"

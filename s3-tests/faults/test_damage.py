@@ -3,12 +3,12 @@ it.
 """
 
 import hashlib
-import subprocess
+import shutil
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, keys_of, pattern, refusal
 from harness.damage import find_on_disk, flip, read_outcome
-from harness.server import SMALL_SIZES, binary
+from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
 
@@ -55,8 +55,8 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     with_keys(server, "well", "hurt")
     server.stop()
 
-    # With its copy, the server would rebuild the state file.
-    (server.data / "om" / "state.copy").unlink()
+    # With its backup, the server would rebuild the state file.
+    shutil.rmtree(server.data / "backup-om")
 
     # The ETag is stored only in the key's row.
     etag = hashlib.md5(pattern(100_000, seed=1)).digest()
@@ -113,21 +113,7 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     server.stop()
     for service in ("om", "scm"):
         (server.data / service).rename(server.directory / f"old-{service}")
-    restored = subprocess.run(
-        [
-            binary(),
-            "cluster",
-            "restore",
-            "--data-dir",
-            str(server.data),
-            "--om",
-            str(om),
-            "--scm",
-            str(scm),
-        ],
-        capture_output=True,
-        text=True,
-    )
+    restored = server.recover("--only", om, "--only", scm, "--yes", "--open")
     assert restored.returncode == 0, restored.stderr
 
     server.start()
@@ -147,6 +133,6 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
         body_of(s3, "box", name) == pattern(100_000, seed=12 + at)
         for at, name in enumerate(names[12:])
     )
-    admin(server, "confirm-restore")
+    assert server.recover("--confirm").returncode == 0
     wait_until("all is well once they are deleted", lambda: is_healthy(server))
     server.stop()

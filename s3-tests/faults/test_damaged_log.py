@@ -3,13 +3,12 @@ named.
 """
 
 import shutil
-import subprocess
 
 import pytest
 
 from harness.clients import body_of, client_of, keys_of, pattern
 from harness.damage import flip, last_written
-from harness.server import SMALL_SIZES, binary
+from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
 KEYS = 30
@@ -20,7 +19,10 @@ def name_of(number):
 
 
 def filled(make_server):
+    # The first start ends with a checkpoint, for the backup.
     server = make_server(SMALL_SIZES).start()
+    server.stop()
+    server.start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
     for number in range(KEYS):
@@ -58,39 +60,38 @@ def test_a_flipped_byte_after_an_orderly_stop_costs_nothing(make_server, group):
     server.stop()
 
 
-def salvage(server, *more):
-    words = [binary(), "cluster", "salvage", str(server.data), *more]
-    return subprocess.run(
-        words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60
-    )
+def without_backups(server):
+    for backup in server.data.glob("backup-*"):
+        shutil.rmtree(backup)
 
 
 def is_refused(server):
     if server.try_start():
         return False
     assert server.process.returncode == 78, server.log()[-2000:]
-    assert "ferrozone cluster salvage" in server.log(), "the refusal names the remedy"
+    assert "ferrozone recover" in server.log(), "the refusal names the remedy"
     return True
 
 
 def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server):
     server = filled(make_server)
     server.kill()
+    without_backups(server)
     hurt = 17
     log = newest_log(server, "om")
     flip(log, log.read_bytes().index(name_of(hurt).encode()))
     assert is_refused(server)
 
-    asked = salvage(server)
+    asked = server.recover()
     assert asked.returncode != 0 and "--yes" in asked.stderr, asked
     for number in range(hurt + 1, KEYS):
         assert f"write of s3://box/{name_of(number)}\n" in asked.stdout, asked.stdout
     assert f"s3://box/{name_of(hurt - 1)}\n" not in asked.stdout
     assert is_refused(server), "nothing is changed without leave"
 
-    done = salvage(server, "--yes")
+    done = server.recover("--yes", "--open")
     assert done.returncode == 0, done
-    assert list((server.data / "om").glob("damaged.*")), "the damaged file is kept"
+    assert list((server.data / "om").glob("replaced-*/log.*")), "the damaged file is kept"
     server.start()
     s3 = client_of(server)
     assert keys_of(s3, "box") == [name_of(number) for number in range(hurt)]
@@ -103,10 +104,25 @@ def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server
     server.start()
     check_keys(client_of(server), range(KEYS))
 
-    assert "nothing to salvage" not in salvage(server).stdout, "a server that runs is left alone"
+    assert "is in use" in server.recover().stderr, "a server that runs is left alone"
     server.stop()
-    assert "nothing to salvage" in salvage(server).stdout
+    assert "nothing to recover" in server.recover().stdout
     server.check_log([r"no whole block: kept", r"the log was damaged"])
+
+
+def test_the_backup_makes_up_for_a_damaged_log(make_server):
+    server = filled(make_server)
+    is_saved = lambda file: name_of(KEYS - 1).encode() in file.read_bytes()
+    wait_until("the backup", lambda: any(map(is_saved, server.data.glob("backup-om/entries.*"))))
+    server.kill()
+    log = newest_log(server, "om")
+    flip(log, log.read_bytes().index(name_of(17).encode()))
+
+    if is_refused(server):
+        assert server.recover("--yes").returncode == 0
+        server.start()
+    check_keys(client_of(server), range(KEYS))
+    server.stop()
 
 
 def test_keys_outlive_the_log_of_containers(make_server):
@@ -115,10 +131,11 @@ def test_keys_outlive_the_log_of_containers(make_server):
     """
     server = filled(make_server)
     server.kill()
+    without_backups(server)
     log = newest_log(server, "scm")
-    flip(log, log.read_bytes().index(b"GrantLease"))
+    flip(log, log.read_bytes().rindex(b"GrantLease"))
     assert is_refused(server)
-    done = salvage(server, "--yes")
+    done = server.recover("--yes", "--open")
     assert done.returncode == 0, done
     server.start()
     s3 = client_of(server)
@@ -145,11 +162,12 @@ def test_keys_outlive_the_log_of_containers_that_were_closed(make_server, tmp_pa
 
     shutil.rmtree(server.data / "scm")
     (tmp_path / "scm").rename(server.data / "scm")
+    without_backups(server)
     log = newest_log(server, "scm")
-    flip(log, log.read_bytes().index(b"GrantLease"))
+    flip(log, log.read_bytes().rindex(b"GrantLease"))
     assert is_refused(server)
 
-    done = salvage(server, "--yes")
+    done = server.recover("--yes", "--open")
     assert done.returncode == 0, done
     server.start()
     check_keys(client_of(server), range(KEYS))

@@ -132,7 +132,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
     outcomes = collections.Counter()
     for case in range(CASES):
         server = make_server(SMALL_SIZES)
-        shutil.copytree(original.data, server.data, ignore=shutil.ignore_patterns("state.copy"))
+        shutil.copytree(original.data, server.data, ignore=shutil.ignore_patterns("backup-*"))
         what = f"case {case} of {name}: " + damage(
             server.data / name, random.Random(f"{name} {case}")
         )
@@ -169,7 +169,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
             assert name != INDEX, (
                 f"{what}: {outcome}, but an index can be made again\n{log[-3000:]}"
             )
-            assert "is damaged" in log and "docs/backup.md" in log, (
+            assert "is damaged" in log and "docs/recovery.md" in log, (
                 f"{what}: {outcome} without advice\n{log[-3000:]}"
             )
             if outcome == "some keys fail":

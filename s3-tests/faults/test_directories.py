@@ -60,7 +60,7 @@ def test_one_disk_keeps_its_metadata_on_another(make_disk_server, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_metadata_of_one_disk_moves_is_salvaged_restored_and_grows(make_disk_server, tmp_path):
+def test_the_metadata_of_one_disk_moves_is_recovered_restored_and_grows(make_disk_server, tmp_path):
     server, ssd, disk = with_metadata_dir(make_disk_server, tmp_path)
     plain = make_disk_server([disk]).start()
     bodies = fill(plain, ServerSideEncryption="AES256")
@@ -74,7 +74,7 @@ def test_the_metadata_of_one_disk_moves_is_salvaged_restored_and_grows(make_disk
     wait_for_the_move()
     bodies |= fill(server)
 
-    # After a checkpoint, the only voter is salvaged as that of any other server with one disk.
+    # After a checkpoint, the only voter is recovered as that of any other server with one disk.
     server.stop()
     server.start()
     for key in ("hurt", "later"):
@@ -82,9 +82,8 @@ def test_the_metadata_of_one_disk_moves_is_salvaged_restored_and_grows(make_disk
     server.kill()
     (log,) = [file for file in ssd.glob("om.*/log.*") if b"hurt" in file.read_bytes()]
     log.write_bytes(log.read_bytes().replace(b"hurt", b"HURT"))
-    assert "ferrozone cluster salvage" in server.refusal()
-    assert str(ssd) in ferrozone("cluster", "salvage", disk, "--yes").stderr
-    assert ferrozone("cluster", "salvage", ssd, "--yes").returncode == 0
+    assert "ferrozone recover" in server.refusal()
+    assert server.recover("--yes", "--open").returncode == 0
     check(server.start(), bodies)
 
     # The data disk and a backup are enough.
@@ -93,12 +92,12 @@ def test_the_metadata_of_one_disk_moves_is_salvaged_restored_and_grows(make_disk
     shutil.rmtree(ssd)
     ssd.mkdir()
     assert ferrozone("disk", "replace", ssd).returncode == 0
-    assert "restore a backup" in server.refusal()
-    restored = ferrozone("cluster", "restore", tmp_path / "backup", "--data-dir", disk, "--replace")
+    assert "ferrozone recover" in server.refusal()
+    restored = server.recover("--only", tmp_path / "backup", f"--lost={ssd}", "--yes", "--open")
     assert restored.returncode == 0, restored.stderr
     check(server.start(), bodies)
     wait_for_the_move()
-    admin(server, "confirm-restore")
+    assert server.recover("--confirm").returncode == 0
     server.stop()
 
     server.disks += [tmp_path / "second", tmp_path / "third"]

@@ -312,9 +312,10 @@ def refuses_to_start(server, what):
     ), log[-2000:]
 
 
-def test_a_damaged_state_with_a_damaged_copy_is_refused_at_start(make_server):
+def test_a_damaged_state_with_a_damaged_backup_is_refused_at_start(make_server):
     server = stopped_with_data(make_server)
-    damage(server.data / "om" / "state.copy", 0, 64)
+    for snapshot in server.data.glob("backup-om/snapshot.*"):
+        damage(snapshot, 0, 64)
     damage(server.data / "om" / "state.redb", 0, 4096)
     refuses_to_start(server, "state")
 

@@ -335,16 +335,12 @@ def test_a_restore_retires_the_metadata_on_all_disks(make_disk_server, tmp_path)
     admin(server, "backup", str(tmp_path / "backup"))
     later = fill(server, 1)
 
-    words = ["cluster", "restore", tmp_path / "backup", "--data-dir", server.disks[1]]
-    assert "stop the server first" in ferrozone(*words, "--replace").stderr
     server.stop()
-    assert "add --replace" in ferrozone(*words).stderr
-    assert ferrozone(*words, "--replace").returncode == 0
+    assert server.recover("--only", tmp_path / "backup", "--yes").returncode == 0
 
     # The others must not go on with the old metadata.
-    away = server.disks[1].rename(tmp_path / "away")
-    assert "has the store's metadata" in server.refusal()
-    away.rename(server.disks[1])
+    with unmounted([disk for disk in server.disks if list(disk.glob("om.*"))]):
+        assert "has the store's metadata" in server.refusal()
 
     check(server.start(), bodies)
     listed = client_of(server).list_objects_v2(Bucket="box")["Contents"]

@@ -373,13 +373,12 @@ def test_a_restore_adopts_the_shards(make_disk_server, tmp_path, backup_has_cont
     code_all(server, "rs-3-3")
     server.stop()
 
-    words = ["cluster", "restore", tmp_path / "backup", "--data-dir", server.disks[1], "--replace"]
-    assert ferrozone(*words).returncode == 0
+    assert server.recover("--only", tmp_path / "backup", "--yes", "--open").returncode == 0
     s3 = client_of(server.start())
     is_read = lambda: all(read_outcome(s3, key) == body for key, body in bodies.items())
     wait_until("the shards' adoption", is_read, DEADLINE_S)
 
-    admin(server, "confirm-restore")
+    assert server.recover("--confirm").returncode == 0
     wait_for_code(server, "rs-3-3")
     is_reconciled = lambda: stored_bytes(server) < 2.3 * sum(map(len, bodies.values()))
     admin(server, "reconcile", "start")
@@ -393,7 +392,6 @@ def test_a_restore_without_a_disk_discards_only_the_empty_origin(make_disk_serve
     bodies = put(server, SIZES[:7])
     close_all(server)
     replicas = ask(server, "where", "s3://box/key0")["blocks"][0]["replicas"]
-    home = pathlib.Path(replicas[0]["disk"])
     away = next(disk for disk in server.disks if str(disk) not in str(replicas))
     admin(server, "backup", str(tmp_path / "backup"))
     code_all(server)
@@ -401,12 +399,11 @@ def test_a_restore_without_a_disk_discards_only_the_empty_origin(make_disk_serve
     server.stop()
 
     with unmounted([away]):
-        home = next(disk for disk in server.disks if disk in [home, *home.parents])
-        words = ["cluster", "restore", tmp_path / "backup", "--data-dir", home, "--replace"]
-        assert ferrozone(*words).returncode == 0
+        words = ["--only", tmp_path / "backup", "--lost", away, "--yes", "--open"]
+        assert server.recover(*words).returncode == 0
         s3 = client_of(server.start())
         wait_until("the shards' adoption", lambda: read_outcome(s3, "key0"), DEADLINE_S)
-        admin(server, "confirm-restore")
+        assert server.recover("--confirm").returncode == 0
         is_discarded = lambda: "discarded a container on standby" in server.log()
         wait_until("the origin's end", is_discarded, DEADLINE_S)
         check_with_ranges(server, bodies)

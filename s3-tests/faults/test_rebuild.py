@@ -1,4 +1,4 @@
-"""A single server rebuilds a damaged state file from its copy and its log. No test here starts a
+"""A single server rebuilds a damaged state file from its backup and its log. No test here starts a
 server again that has ended, so neither an operator nor a supervisor helps.
 
 The following command prints what the 200 random damages have hit and what followed:
@@ -13,8 +13,8 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
-import subprocess
 import urllib.request
 
 import pytest
@@ -147,18 +147,17 @@ def test_a_damaged_row_does_not_make_the_replay_refuse_commits(make_server, tabl
 
 
 @pytest.mark.slow
-def test_without_a_copy_a_damaged_row_stops_the_replay_and_salvage_names_the_losses(make_server):
+def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_warns(make_server):
     server = make_server(SMALL_SIZES)
     store = killed_before_a_checkpoint(server)
     damage_rows(server, "loan")
-    (server.data / "om" / "state.copy").unlink()
+    shutil.rmtree(server.data / "backup-om")
 
     assert not server.try_start(), "acknowledged keys would answer 404"
-    assert server.process.returncode == UNUSABLE and "cluster salvage" in server.log()
-    words = [binary(), "cluster", "salvage", str(server.data), "--yes"]
-    said = subprocess.run(words, capture_output=True, text=True, check=True).stdout
+    assert server.process.returncode == UNUSABLE and "ferrozone recover" in server.log()
+    said = server.recover("--yes", "--open").stdout
     lost = re.findall(r"write of s3://box/(\S+)", said)
-    assert len(lost) >= 5, said
+    assert "Some rows may be damaged" in said and len(lost) >= 5, said
 
     server.start()
     store.bodies = {key: body for key, body in store.bodies.items() if key not in lost}
@@ -209,19 +208,19 @@ def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tm
         server = make_server(SMALL_SIZES, directory=disk / "server")
         store = Store(server)
         store.write(60)
-        assert not unprotected() and list(server.data.glob("om/old.*"))
+        assert not unprotected() and list(server.data.glob("backup-om/snapshot.*"))
 
-        # Writes are refused below 64 MiB, and the copies go before that.
+        # Writes are refused below 64 MiB, and the backups go before that.
         stat = os.statvfs(disk)
         with open(disk / "filler", "wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, stat.f_bavail * stat.f_frsize - 64 * MIB - PAGE)
         wait_until("a warning for OM and for SCM", lambda: len(unprotected()) == 2)
         assert all("too little free space" in problem["what"] for problem in unprotected())
-        assert not [*server.data.glob("*/state.copy"), *server.data.glob("*/old.*")]
+        assert not list(server.data.glob("backup-*/*.*"))
         store.check()
 
         (disk / "filler").unlink()
-        wait_until("new copies", lambda: not unprotected())
+        wait_until("new backups", lambda: not unprotected())
         store.write(5)
         server.kill()
         (server.data / "om" / "state.redb").unlink()
@@ -231,27 +230,25 @@ def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tm
 
 
 @pytest.mark.slow
-def test_status_names_a_replica_with_peers_whose_scrub_finds_damage(tmp_path):
+def test_a_replica_with_peers_whose_scrub_finds_damage_is_replaced(tmp_path):
     scrubbing = merged(SMALL_SIZES, {"om": {"state_scrub_interval": "6s"}})
     cluster = Cluster(tmp_path, scrubbing, roles=["meta"] * 3 + ["datanode", "gateway"])
     try:
         cluster.start()
-        node = cluster.nodes[1]
-        state = cluster.data / node.name / "scm" / "state.redb"
-
-        def rows():
-            with contextlib.suppress(IndexError, ValueError):
-                return [page for page in live_pages(state) if page.table == "datanode"]
+        home = cluster.data / cluster.nodes[1].name
+        state = home / "scm" / "state.redb"
 
         # The replica has this page in its cache, so only a scrub reads it again.
-        def is_reported():
-            for page in rows() or []:
-                overwrite(state, page.offset + page.length - 4, b"rot!")
-            expected = f"scm on node {node.name}: the state file"
-            return any(problem["what"].startswith(expected) for problem in problems(cluster))
+        def is_replaced():
+            with contextlib.suppress(IndexError, ValueError, FileNotFoundError):
+                for page in live_pages(state):
+                    if page.table == "datanode":
+                        overwrite(state, page.offset + page.length - 4, b"rot!")
+            return list(home.glob("scm.*")) and not state.exists()
 
-        wait_until("the warning", is_reported, 90)
-        assert cluster.is_alive() and not list(cluster.data.glob("*/*/state.copy"))
+        wait_until("the new replica", is_replaced, 90)
+        wait_until("all is well", lambda: is_healthy(cluster), 90)
+        assert cluster.is_alive()
     finally:
         cluster.end()
 
@@ -264,11 +261,13 @@ def range_in_use(directory, target, draw):
         path = directory / "state.redb"
         pages = [(page.offset, page.length) for page in live_pages(path)]
         return path, (0, STATE_HEADER) if draw.random() < 0.08 else draw.choice(pages)
-    if target == "copy":
-        return directory / "state.copy", (0, (directory / "state.copy").stat().st_size)
+    if target in ("snapshot", "entries"):
+        files = directory.parent.glob(f"backup-{directory.name}/{target}.*.*")
+        files = [(path, (0, path.stat().st_size)) for path in sorted(files) if path.stat().st_size]
+        return draw.choice(files) if files else None
 
     checkpoint = checkpoint_index(directory)
-    paths = sorted(directory.glob("old.*" if target == "old log" else "log.*"))
+    paths = sorted(directory.glob("log.*"))
     ends = [(path, records_before(path, checkpoint)) for path in paths]
     if not (ends := [(path, end) for path, end in ends if end > PAGE]):
         return None
@@ -291,9 +290,9 @@ def damage_range(path, begin, length, draw):
 def what_followed(log):
     for words, outcome in (
         ("The process starts again and rebuilds", "rebuilt after a restart by itself"),
-        ("was rebuilt from its copy", "rebuilt at the start"),
+        ("was rebuilt from its backup", "rebuilt at the start"),
         ("the log was damaged, and nothing is lost", "new log"),
-        ("the copy of the state or its log was damaged", "new copy"),
+        ("the backup in ", "new backup"),
     ):
         if words in log:
             return outcome
@@ -324,7 +323,7 @@ def test_every_acknowledged_key_reads_after_each_random_damage(make_server, dama
         found = None
         while not found:
             group = draw.choice(["om", "om", "scm"])
-            target = draw.choice(["state"] * 4 + ["copy", "live log", "old log", "old log"])
+            target = draw.choice(["state"] * 4 + ["snapshot", "live log", "entries", "entries"])
             found = range_in_use(server.data / group, target, draw)
         path, (begin, length) = found
         what = f"damage {outcomes.total()} {moment}: {damage_range(path, begin, length, draw)}"

@@ -71,15 +71,19 @@ def ferrozone(*words):
     return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=90)
 
 
-def restore(server, *words):
-    return ferrozone("cluster", "restore", "--data-dir", server.data, *words)
-
-
 def restart_from(server, backup):
+    """Returns what the command has printed."""
     server.stop()
-    restored = restore(server, backup, "--replace")
+    restored = server.recover("--only", backup, "--yes", "--open")
     assert restored.returncode == 0, restored.stderr
     server.start()
+    return restored.stdout
+
+
+def confirm(server):
+    done = server.recover("--confirm")
+    assert done.returncode == 0, done
+    return done.stdout
 
 
 @contextlib.contextmanager
@@ -124,18 +128,18 @@ def test_a_single_server_is_backed_up_and_restored_by_one_command_each(make_serv
         wait_until("the deletion", lambda brief=brief: not stored(server.data, brief))
     late = put(s3, numbered("late", 3))
 
-    # Neither a running server nor a damaged backup nor a missing --replace changes anything.
-    assert "stop the server" in restore(server, backup, "--replace").stderr
+    # Neither a running server nor a damaged backup nor a missing --only changes anything.
+    assert "Stop the server" in server.recover("--only", backup, "--yes").stderr
     server.stop()
     for offset in (backup.stat().st_size // 2, backup.stat().st_size - 20):
         flip(backup, offset)
-        assert "nothing was changed" in restore(server, backup, "--replace").stderr
+        assert "nothing was changed" in server.recover("--only", backup, "--yes").stderr
         flip(backup, offset)
-    assert "add --replace" in restore(server, backup).stderr
+    assert "name it with --only" in server.recover("--from", backup, "--yes").stdout
     assert not list(server.data.rglob("replaced-*"))
 
-    restored = restore(server, backup, "--replace")
-    assert restored.returncode == 0 and "confirm-restore" in restored.stdout, restored.stderr
+    restored = server.recover("--only", backup, "--yes", "--open")
+    assert restored.returncode == 0 and "--confirm" in restored.stdout, restored.stderr
     assert len(list(server.data.glob("*/replaced-*/state.redb"))) == 2
     server.start()
     s3 = client_of(server)
@@ -148,14 +152,14 @@ def test_a_single_server_is_backed_up_and_restored_by_one_command_each(make_serv
     deleted = {"old000": old.pop("old000")}
     found = reconcile(server)
     assert (found["hold"], found["orphans_freed"]) == ("restore", 0)
-    assert "confirm-restore" in problem_about(server, "restore is not confirmed")["action"]
+    assert "--confirm" in problem_about(server, "that is not confirmed")["action"]
     assert stored(server.data, late | deleted) == set(late | deleted)
 
-    assert "Confirmed" in admin(server, "confirm-restore")
+    assert "Confirmed" in confirm(server)
     wait_until("the space of these blocks", lambda: not stored(server.data, late | deleted))
     wait_until("all is well", lambda: is_healthy(server))
     check_bodies(server, old | new)
-    assert "No restore" in admin(server, "confirm-restore")
+    assert "Nothing was waiting" in confirm(server)
 
 
 @pytest.mark.slow
@@ -173,9 +177,23 @@ def test_a_wrong_restore_is_undone_by_restoring_a_newer_backup(make_server):
 
     restart_from(server, server.directory / "newer")
     bodies |= put(client_of(server), ["last"])
-    admin(server, "confirm-restore")
+    confirm(server)
     wait_until("the space of the other history", lambda: not stored(server.data, mistaken))
     check_bodies(server, bodies)
+
+
+@pytest.mark.slow
+def test_going_back_to_a_backup_is_undone_by_the_command_that_it_prints(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = with_bucket(server)
+    admin(server, "backup", str(server.directory / "backup"))
+    bodies = put(s3, numbered("key", 3))
+    said = restart_from(server, server.directory / "backup")
+    server.stop()
+
+    (line,) = [line for line in said.splitlines() if line.startswith("To undo this: ferrozone")]
+    assert ferrozone(*line.split()[4:], "--yes").returncode == 0
+    check_bodies(server.start(), bodies)
 
 
 @pytest.mark.slow
@@ -200,7 +218,7 @@ def test_a_container_that_was_retired_after_the_backup_is_retired_again(make_ser
 
     restart_from(server, server.directory / "backup")
     wait_until("the lost key", lambda: problem_about(server, "box/gone"))
-    admin(server, "confirm-restore")
+    confirm(server)
     last = reconcile(server)["last_pass"]
 
     # A start begins no pass, and does not forget what the last one found.
@@ -247,9 +265,9 @@ def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_serv
 
     server.stop()
     kept = backups()
-    for service in ("om", "scm"):
-        shutil.rmtree(server.data / service)
-    restored = restore(server, kept[-1])
+    for name in ("om", "scm", "backup-om", "backup-scm"):
+        shutil.rmtree(server.data / name)
+    restored = server.recover("--from", kept[-1], "--yes", "--open")
     assert restored.returncode == 0, restored.stderr
     server.start()
     check_bodies(server, bodies)
@@ -257,7 +275,7 @@ def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_serv
     # The backups stay as they are while the operator may still need them.
     wait_until("the warning", lambda: problem_about(server, "is overdue"))
     assert backups() == kept
-    admin(server, "confirm-restore")
+    confirm(server)
     wait_until("the next backup", lambda: backups() != kept and is_healthy(server))
 
 
@@ -326,7 +344,7 @@ def test_a_put_that_commits_after_the_list_was_made_keeps_its_block(make_server)
 
 
 @pytest.mark.slow
-def test_an_om_that_begins_anew_frees_nothing_without_a_confirmation(make_server):
+def test_an_om_never_begins_anew_beside_its_data(make_server):
     server = make_server(SMALL_SIZES).start()
     bodies = put(with_bucket(server), numbered("key", 3))
     server.stop()
@@ -334,13 +352,9 @@ def test_an_om_that_begins_anew_frees_nothing_without_a_confirmation(make_server
     (server.data / "om").mkdir()
     subprocess.run([binary(), "disk", "replace", server.data / "om"], check=True)
 
-    put(with_bucket(server.start()), ["new"])
-    server.stop()
-    found = reconcile(server.start())
-    assert any("confirm-restore" in problem["action"] for problem in problems(server))
-    assert (found["hold"], found["last_pass"]["held"]) == ("salvage", 3)
-    admin(server, "confirm-restore")
-    wait_until("the space of the old blocks", lambda: not stored(server.data, bodies))
+    assert not server.try_start() and "ferrozone recover" in server.log()
+    assert server.recover("--yes").returncode == 0
+    check_bodies(server.start(), bodies)
 
 
 @pytest.fixture
@@ -378,18 +392,21 @@ def start(cluster, node):
     wait_until(f"the start of {node.name}", node.is_ready, DEADLINE_S)
 
 
+def recover_meta(cluster, *words):
+    (meta,) = cluster.of_role("meta")
+    done = ferrozone(
+        "recover", "--config", cluster.config_file(meta), cluster.data / meta.name, *words
+    )
+    assert done.returncode == 0, done
+
+
 def restore_cluster(cluster, backup):
-    """Replaces the meta node by a new one at its address. The other nodes keep running."""
+    """Gives the meta node an empty disk and a backup. The other nodes keep running."""
     (meta,) = cluster.of_role("meta")
     kill(meta)
-    meta.name = "restored"
-    words = ["--host", meta.internal, "--name", meta.name, "--roles", "om,scm,admin"]
-    added = ferrozone("cluster", "add-node", "--from", cluster.directory / "cluster", *words)
-    assert added.returncode == 0, added.stderr
-
-    words = ["--config", cluster.config_file(meta), "--data-dir", cluster.data / meta.name]
-    restored = ferrozone("cluster", "restore", backup, *words)
-    assert restored.returncode == 0, restored.stderr
+    shutil.rmtree(cluster.data / meta.name)
+    (cluster.data / meta.name).mkdir()
+    recover_meta(cluster, "--only", backup, "--yes", "--open")
     start(cluster, meta)
 
 
@@ -480,7 +497,7 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     new = put(s3, ["new"])
     assert stored(cluster.data, late | deleted) == set(late | deleted)
 
-    admin(cluster, "confirm-restore")
+    recover_meta(cluster, "--confirm")
     wait_until("the space", lambda: not stored(cluster.data, late | deleted), DEADLINE_S)
     wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
     check_bodies(cluster, old | new)
@@ -505,7 +522,7 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     kill(target)
     restore_cluster(cluster, backup)
     wait_until("its death", lambda: problem_about(cluster, f"{target.name} is dead"), DEADLINE_S)
-    admin(cluster, "confirm-restore")
+    recover_meta(cluster, "--confirm")
     start(cluster, target)
 
     wait_until("the adoption", lambda: holders(cluster, "key") == [target], DEADLINE_S)

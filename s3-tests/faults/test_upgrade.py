@@ -98,7 +98,7 @@ def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, re
     server.stop()
 
     om, scm = sorted(server.data.glob("before-upgrade/*"))
-    restore(binary(), om, scm, "--data-dir", server.data, "--replace")
+    assert server.recover("--only", om, "--only", scm, "--yes").returncode == 0
     keys = client_of(server.start()).list_objects_v2(Bucket="kept")["Contents"]
     assert [key["Key"] for key in keys] == ["copy", "parts", "secret"]
 
@@ -144,12 +144,6 @@ def old_server(make_server, release):
     with tarfile.open(DIRECTORIES / f"{release}.tar.xz") as archive:
         archive.extractall(server.directory)
     return server
-
-
-def restore(program, om, scm, *words):
-    words = [program, "cluster", "restore", "--om", om, "--scm", scm, *words]
-    done = subprocess.run(words, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
 
 
 class MixedCluster:
@@ -304,7 +298,8 @@ def test_a_cluster_of_the_last_unpublished_version_is_upgraded(mixed, make_serve
     server = old_server(make_server, "0.3.0").start()
     server.stop()
     om, scm = sorted(server.data.glob("before-upgrade/*"))
-    restore(UNPUBLISHED, om, scm, "--data-dir", server.data, "--replace")
+    words = ["cluster", "restore", "--om", om, "--scm", scm, "--data-dir", server.data, "--replace"]
+    subprocess.run([UNPUBLISHED, *words], check=True)
 
 
 @pytest.mark.slow

@@ -187,6 +187,13 @@ class Server:
         wait_until("the server to be ready or to end", self._ready_or_dead)
         return self.process.poll() is None
 
+    def recover(self, *words):
+        """Runs `ferrozone recover` with the server's directories and configuration."""
+        command = [binary(), "recover", "--config", self.config_path, *self.directories(), *words]
+        return subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120
+        )
+
     def _ready_or_dead(self):
         if self.process.poll() is not None:
             return True

@@ -27,9 +27,9 @@ pub enum ProblemCode {
     TwoVoters,
     /// One node has so many voters that their group stops with it.
     VotersShareNode,
-    /// A sole voter has no copy of its state file.
+    /// A sole voter has no backup of its state file.
     StateUnprotected,
-    /// The check or the copy of a replica's state file has failed.
+    /// The check of a replica's state file has failed.
     StateCheckFailed,
     /// A replica needs a snapshot, and the last one did not arrive.
     SnapshotFailing,
@@ -91,11 +91,15 @@ pub enum ProblemCode {
     DeletionLate,
     /// A pass of the lifecycle rules is taking more than a day.
     LifecycleLate,
-    /// Metadata was salvaged or began anew, and that is not confirmed.
+    /// Metadata began anew or is in doubt, and that is not confirmed.
     MetadataLost,
-    /// Metadata was restored, and that is not confirmed.
+    /// A disk knows of changes that the metadata lacks, so the store has stopped.
+    MetadataRolledBack,
+    /// Metadata was recovered, and clients are not admitted yet.
+    StoreClosed,
+    /// Metadata was recovered, and that is not confirmed.
     RestoreUnconfirmed,
-    /// The scheduled backups of a node fail.
+    /// The scheduled backups of a node fail, or an automatic backup cannot be used.
     BackupFailing,
     /// A scheduled backup is overdue.
     BackupOverdue,

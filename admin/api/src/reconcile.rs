@@ -2,7 +2,8 @@
 
 use http::Method;
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, ReconciliationStatus, RestoreConfirmed, StartReconciliation,
+    ConfirmRestore, GetReconciliation, OpenStore, ReconciliationStatus, RestoreConfirmed,
+    StartReconciliation,
 };
 
 use crate::Endpoint;
@@ -19,5 +20,10 @@ impl Endpoint for StartReconciliation {
 
 impl Endpoint for ConfirmRestore {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/restore/confirm");
+    type Response = RestoreConfirmed;
+}
+
+impl Endpoint for OpenStore {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/restore/open");
     type Response = RestoreConfirmed;
 }

@@ -119,9 +119,13 @@ pub struct Tolerance {
     pub is_reduced: bool,
     /// The widest kind of domain of which any one may fail.
     pub survives: Option<FailureDomain>,
-    /// How many disks may fail at once, whichever they are.
+    /// How many disks may fail at once without a stop, whichever they are.
     pub disks: u32,
-    /// The same for nodes.
+    /// How many may fail at once without a loss of objects. The store may need `ferrozone recover`
+    /// then.
+    #[serde(default)]
+    pub disks_without_loss: u32,
+    /// How many nodes may fail at once without a stop.
     pub nodes: u32,
     /// How many voters OM and SCM may each lose, whatever becomes of the data.
     pub voters: u32,

@@ -80,6 +80,10 @@ impl ApiError {
         let conflict = |reason| Self::Conflict(reason, rejection.to_string());
         match rejection {
             Rejection::Invalid(message) => Self::BadRequest(message.clone()),
+            Rejection::Closed => Self::Failed {
+                service: "om",
+                failure: Failure::new(Status::Retry, rejection.to_string()),
+            },
             Rejection::Iam(kind, message) => match kind {
                 IamErrorKind::ValidationError => Self::BadRequest(message.clone()),
                 IamErrorKind::NoSuchEntity => Self::Missing(Reason::NoSuchEntity, message.clone()),

@@ -156,6 +156,7 @@ mod tests {
             members: members.collect(),
             vote: 1,
             protection: wire::group::ProtectionInfo::default(),
+            recovery: wire::group::RecoveryInfo::default(),
         }
     }
 

@@ -466,7 +466,9 @@ async fn compare_key(
     let expected = auth::sign_v2(&auth::SecretKey::new(request.secret_key.0), &text);
     let sign = om::SignV2 { access_key: request.access_key, string_to_sign: text, token: None };
     let signed = match call_om(&*context.om, sign).await {
-        Err(CallError::Rejected(_)) => return Ok(KeyComparison::Unknown),
+        Err(CallError::Rejected(why)) if why != om::Rejection::Closed => {
+            return Ok(KeyComparison::Unknown);
+        }
         signed => signed.map_err(ApiError::om)?,
     };
 

@@ -59,21 +59,21 @@ fn unprotected(group: &GroupInfo) -> Option<Problem> {
     let (reason, action) = match group.protection.state {
         ProtectionState::On | ProtectionState::HasPeers => return None,
         ProtectionState::Copying => (
-            "its copy is not finished yet",
-            "the copy is made by itself; see its progress with ferrozone admin workers",
+            "its backup is not finished yet",
+            "the backup is made by itself; see its progress with ferrozone admin workers",
         ),
         ProtectionState::NoSpace => (
-            "its disk has too little free space for a copy",
-            "free space on that disk, and a copy is made by itself. Until then, damage to that \
-             file may need a backup (docs/backup.md)",
+            "its disk has too little free space for a backup",
+            "free space on that disk, and a backup is made by itself. Until then, damage to that \
+             file may lose metadata (docs/recovery.md)",
         ),
         ProtectionState::Damaged => (
-            "the file is already damaged, so no copy can be made",
-            "see ferrozone admin damage. A copy is made when the damaged rows are deleted. If \
+            "the file is already damaged, so no backup can be made",
+            "see ferrozone admin damage. A backup is made when the damaged rows are deleted. If \
              they cannot be deleted, see docs/limitations.md on metadata and backups",
         ),
         ProtectionState::Failed => (
-            "the copy could not be made",
+            "its backup could not be made",
             "the server's log says why. It tries again every ten minutes",
         ),
     };
@@ -87,8 +87,7 @@ fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
     let name = if group.group == "om" { OM_STATE_WORKER } else { SCM_STATE_WORKER };
     let action = match group.protection.state {
         ProtectionState::HasPeers => {
-            "the other replicas have the same metadata. Replace this one before it fails: \
-             ferrozone cluster add-node, then ferrozone admin replace-node"
+            "look after that disk. A damaged replica is replaced from the others by itself"
         }
         _ => "look after that disk, and make a backup (docs/backup.md)",
     };

@@ -1,19 +1,20 @@
-//! Routes for reconciliation and for the confirmation of a restore, and the warnings about restores
-//! and scheduled backups.
+//! Routes for reconciliation and for opening and confirming a recovery, and the warnings about
+//! recoveries and backups.
 
-use admin_api::{Problem, ProblemCode};
+use admin_api::{Problem, ProblemCode, Reason};
 use futures_util::join;
 use wire::clock::{self, UnixMs};
+use wire::group::{GroupInfo, ProtectionState};
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, GetRestoreUnconfirmed, OrphanHold, RestoreConfirmed,
-    StartReconciliation,
+    ConfirmRestore, GetReconciliation, GetRestoreUnconfirmed, OpenStore, OrphanHold,
+    RestoreConfirmed, StartReconciliation,
 };
 use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 
 use crate::api::AdminContext;
-use crate::error::ApiResult;
+use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::wording::warning;
+use crate::wording::{critical, warning};
 
 /// Milliseconds without a finished turn after which scheduled backups are overdue. A worker that is
 /// well finishes one every minute, unless it is making a backup.
@@ -23,13 +24,25 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new(AdminContext::om::<GetReconciliation>),
         Route::new(AdminContext::om::<StartReconciliation>),
+        Route::new(open),
         Route::new(confirm),
     ]
+}
+
+async fn open(context: &AdminContext, request: OpenStore) -> ApiResult<RestoreConfirmed> {
+    Ok(RestoreConfirmed { was_awaited: context.om(request).await? })
 }
 
 /// Confirms SCM first, because it must accept the deletions that OM then hands over. If OM fails,
 /// the status keeps warning, and a repeat completes the confirmation.
 async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<RestoreConfirmed> {
+    let status = context.om(GetReconciliation {}).await?;
+    if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
+        let message = "the metadata was not compared with the datanodes yet: ferrozone admin \
+                       reconcile start --wait";
+        return Err(ApiError::Conflict(Reason::Refused, message.to_owned()));
+    }
+
     let by_scm = context.scm(request.clone()).await?;
     let by_om = context.om(request).await?;
     Ok(RestoreConfirmed { was_awaited: by_scm || by_om })
@@ -44,27 +57,33 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
     );
 
     let mut problems = Vec::new();
-    let hold = om?.hold;
-    if hold == Some(OrphanHold::Salvage) {
-        problems.push(warning(
-            ProblemCode::MetadataLost,
-            "metadata was lost: it was salvaged, or it began anew beside older data. Until that is \
-             confirmed, data that no key owns is kept, and no scheduled backups are made",
-            "if you have the lost metadata or a backup of it, restore that. Otherwise run \
-             ferrozone admin confirm-restore, which deletes the data that no key owns",
+    let om = om?;
+    if om.is_closed {
+        problems.push(critical(
+            ProblemCode::StoreClosed,
+            "the store is closed after a recovery. Only the root user can read, and change access \
+             and locks",
+            "repeat the revocations of access keys and the object locks that were lost. Then admit \
+             clients: ferrozone recover DIR... --open",
         ));
     }
-    if hold == Some(OrphanHold::Restore) || scm? {
+    let began_anew = "the metadata began anew beside older data".to_owned();
+    if let Some(doubt) = om.doubt.or((om.hold == Some(OrphanHold::Salvage)).then_some(began_anew)) {
+        problems.push(warning(
+            ProblemCode::MetadataLost,
+            format!("{doubt}. Until the present metadata is confirmed, data that it does not know is kept"),
+            "if you have better metadata, stop the store and run ferrozone recover DIR... --only \
+             PATH. Otherwise run ferrozone recover DIR... --confirm (docs/recovery.md)",
+        ));
+    }
+    if om.hold == Some(OrphanHold::Restore) || scm? {
         problems.push(warning(
             ProblemCode::RestoreUnconfirmed,
-            "the metadata was restored from a backup, and the restore is not confirmed. Until it \
-             is, no space is freed, no replica is copied or dropped, and neither lifecycle rules \
-             nor scheduled backups run",
-            "start all datanodes, also those that were added after the backup, because containers \
-             may count as missing until then. Check that this was the newest backup, and see which \
-             keys are lost: ferrozone admin reconcile start --wait, then ferrozone admin damage. \
-             Then run ferrozone admin confirm-restore, which deletes the data of all objects that \
-             were written after the backup",
+            "the metadata was recovered, and that is not confirmed. Until it is, no space is freed, \
+             nothing is repaired, and neither lifecycle rules nor replication run",
+            "start all datanodes, because containers may count as missing until then. See which \
+             keys are lost: ferrozone admin damage. Then run ferrozone recover DIR... --confirm, \
+             which deletes the data of the writes that were lost",
         ));
     }
 
@@ -74,6 +93,39 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
         problems.extend(backups.filter_map(|worker| backup_problem(node, worker, now_ms)));
     }
     Ok(problems)
+}
+
+/// Returns the problems with the stamps and the automatic backups of a group. Those of a sole voter's
+/// own backup are reported as its protection.
+pub(crate) fn group_problems(group: &GroupInfo) -> Vec<Problem> {
+    let (name, recovery) = (&group.group, &group.recovery);
+    let mut problems = Vec::new();
+    if !recovery.conflicts.is_empty() {
+        problems.push(critical(
+            ProblemCode::MetadataRolledBack,
+            format!(
+                "{name} lacks changes that {} knows of, so it has stopped",
+                recovery.conflicts.join(", ")
+            ),
+            "start all meta nodes with their newest disks. Take out a disk that comes from a copy \
+             of this store. If the newest metadata is lost, stop a meta node and run there: \
+             ferrozone recover --config FILE (docs/recovery.md)",
+        ));
+    }
+
+    for backup in recovery.backups.iter().filter(|it| it.state != group.protection.state) {
+        let why = match backup.state {
+            ProtectionState::NoSpace => "its disk is nearly full",
+            ProtectionState::Failed => "its last snapshot has failed",
+            _ => continue,
+        };
+        problems.push(warning(
+            ProblemCode::BackupFailing,
+            format!("the automatic backup of {name} on {} cannot be used: {why}", backup.disk),
+            "free space on that disk, and look at the log of its node",
+        ));
+    }
+    problems
 }
 
 fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<Problem> {
@@ -91,9 +143,8 @@ fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<P
         warning(
             ProblemCode::BackupOverdue,
             format!("a scheduled backup of node {node} is overdue"),
-            "they wait while they are paused, while a restore is unconfirmed and while backup.dir \
-             hangs: ferrozone admin workers list. To make a backup now: ferrozone admin backup \
-             FILE",
+            "they wait while they are paused and while backup.dir hangs: ferrozone admin workers \
+             list. To make a backup now: ferrozone admin backup FILE",
         )
     })
 }

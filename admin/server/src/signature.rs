@@ -309,6 +309,9 @@ async fn find_member(
     };
     let found = match call_om(om, request).await {
         Ok(found) => found,
+        Err(closed @ CallError::Rejected(wire::om::Rejection::Closed)) => {
+            return Err(ApiError::om(closed));
+        }
         Err(CallError::Rejected(_)) => return Ok(None),
         // The caller is a stranger so far, and learns no details.
         Err(CallError::Failed(failure)) => {

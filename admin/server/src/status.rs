@@ -203,7 +203,7 @@ fn unresponsive_services(calls: &[(&str, Option<&String>)]) -> Vec<Problem> {
 fn silent(service: &str, error: &str) -> Problem {
     let what = format!("{service} does not answer: {error}");
     let action = "start the meta nodes and look at their logs: a majority of them must run and \
-                  reach one another";
+                  reach one another. If that majority is lost: ferrozone recover (docs/recovery.md)";
     critical(ProblemCode::ServiceSilent, what, action)
 }
 
@@ -263,6 +263,7 @@ pub(crate) fn diagnose(
     for group in status.om_group.iter().chain(&status.scm_group) {
         check_group(group, tolerance::is_lone_server(&status), &mut problems);
         problems.extend(tolerance::voter_problem(&status, group));
+        problems.extend(restore::group_problems(group));
         problems.extend(full_voters(group, &space_advice));
     }
 
@@ -1014,6 +1015,7 @@ pub(crate) mod tests {
             ],
             vote: 0,
             protection: wire::group::ProtectionInfo::default(),
+            recovery: wire::group::RecoveryInfo::default(),
         };
 
         let mut problems = Vec::new();

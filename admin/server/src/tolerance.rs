@@ -41,10 +41,10 @@ pub(crate) fn conclude(status: &mut ClusterStatus) {
     }
 }
 
-/// Says what may fail and how much space is usable. For a server with several disks, it also says
-/// what the metadata survives.
+/// Says what may fail and how much space is usable. With several disks, it also says how many
+/// may fail without a loss.
 fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
-    let Tolerance { sentence, disks, voters, .. } = status.tolerance.as_ref()?;
+    let Tolerance { sentence, disks, disks_without_loss, .. } = status.tolerance.as_ref()?;
     let (free, capacity) = (size(usable.free_bytes), size(usable.capacity_bytes));
     let mut text = format!("{sentence}; {free} of {capacity} usable space is free.");
 
@@ -57,12 +57,10 @@ fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
         text += &format!(" That assumes {}.", assumptions.join(", and "));
     }
 
-    if is_lone_server(status) && !shares_device(status) {
-        text += match (voters, disks) {
-            (0, _) | (_, 2..) => "",
-            (1, _) => " The metadata survives the loss of one disk at a time.",
-            _ => " The metadata survives the loss of any two disks.",
-        };
+    if *disks_without_loss > 0 {
+        text += &format!(
+            " Disks that may fail at once: {disks} without a stop, {disks_without_loss} without a loss."
+        );
     }
     text.extend(status.disks.failures().map(|failures| format!(" {failures}.")));
     Some(text)
@@ -107,7 +105,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
     let sentence = if replicas == 1 {
         "No disk may fail, because objects have one replica".to_owned()
     } else if groups.iter().any(|group| voters(group).count() == 1) {
-        "The metadata's disk must not fail, because it has the only copy".to_owned()
+        "The metadata's disk must not fail, because it has the only voter".to_owned()
     } else if !has_all_replicas || !has_all_voters {
         is_reduced = true;
         format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
@@ -133,11 +131,33 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
         is_reduced,
         survives,
         disks,
+        disks_without_loss: match replicas > 1 && has_all_replicas && !shares_device(status) {
+            true => disks.max(losses_survived(status, groups)),
+            false => 0,
+        },
         nodes,
         voters: spare_voters,
         usable_bytes: usable.capacity_bytes,
         usable_free_bytes: usable.free_bytes,
     })
+}
+
+/// Returns how many disks may be lost, so that all data with several replicas and a voter or a backup
+/// of each group are left.
+fn losses_survived(status: &ClusterStatus, groups: [&GroupInfo; 2]) -> u32 {
+    let copies = |group: &GroupInfo| {
+        let is_beside_voter = |disk: &str| voters(group).any(|voter| voter.member.node == disk);
+        let backups = group.recovery.backups.iter();
+        voters(group).filter(|voter| keeps_up(voter)).count()
+            + backups.filter(|it| it.is_current && !is_beside_voter(&it.disk)).count()
+    };
+    let disks = domain_sizes(status, FailureDomain::Disk).len();
+    let most = copies(groups[0]).min(copies(groups[1])).min(disks).min(3).saturating_sub(1) as u32;
+
+    let Some(coding) = &status.coding else { return most.min(1) };
+    let redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
+    let of_new = coding.code.map(|code| code.parity().into());
+    redundant.map(|it| it.data_disk_losses).chain(of_new).fold(most, u32::min)
 }
 
 /// Whether all data with several replicas survives the loss of two disks or nodes, and new data
@@ -399,6 +419,7 @@ pub(crate) mod tests {
             members: voters.chars().zip(1..).map(voter).collect(),
             vote: 0,
             protection: Default::default(),
+            recovery: Default::default(),
         };
 
         let mut om = overview(1, None);
@@ -499,13 +520,18 @@ pub(crate) mod tests {
 
     #[test]
     fn the_metadata_survives_what_its_weaker_group_does() {
-        let (one, two) = ("the loss of one disk at a time.", "the loss of any two disks.");
-        assert!(summary(&cluster(FailureDomain::Disk, "aa", "aa")).ends_with("is free."));
-        assert!(summary(&cluster(FailureDomain::Disk, "aaaaa", "aaa")).ends_with(one));
-        assert!(summary(&cluster(FailureDomain::Disk, "aaaaa", "aaaa")).ends_with(one));
+        let (one, two) =
+            ("1 without a stop, 2 without a loss.", "2 without a stop, 2 without a loss.");
+        assert!(summary(&cluster(FailureDomain::Disk, "aa", "aa")).ends_with(" 1 without a loss."));
+        let five =
+            |voters| storing(cluster(FailureDomain::Disk, "aaaaa", voters), Replication::Three);
+        assert!(summary(&five("aaa")).ends_with(one));
+        assert!(summary(&five("aaaa")).ends_with(one));
 
-        let mut status = cluster(FailureDomain::Disk, "aaaaa", "aaaaa");
-        for (voter, ending) in [two, one, "is free."].into_iter().enumerate() {
+        let mut status = five("aaaaa");
+        for (voter, ending) in
+            [two, one, "0 without a stop, 2 without a loss."].into_iter().enumerate()
+        {
             assert!(summary(&status).ends_with(ending), "{}", summary(&status));
             status.scm_group.as_mut().unwrap().members[voter].is_active = Some(false);
         }
@@ -646,6 +672,6 @@ pub(crate) mod tests {
             assert_eq!(usable_gib(&status), expected);
         }
         let assumed = "rs-4-2 on 12.0 GiB of raw space, and the measured 2.00 bytes for each byte.";
-        assert!(summary(&status).ends_with(assumed), "{}", summary(&status));
+        assert!(summary(&status).contains(assumed), "{}", summary(&status));
     }
 }

@@ -132,6 +132,7 @@ fn group(name: &str) -> GroupInfo {
         members: vec![member(1, true), member(2, true), member(3, false)],
         vote: 1,
         protection: wire::group::ProtectionInfo::default(),
+        recovery: wire::group::RecoveryInfo::default(),
     }
 }
 
@@ -228,6 +229,7 @@ impl OmService for FakeServices {
             Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
             Q::GetReconciliation(_) => OmReply::GetReconciliation(Default::default()),
             Q::StartReconciliation(_) => OmReply::StartReconciliation(()),
+            Q::OpenStore(_) => OmReply::OpenStore(true),
             Q::ConfirmRestore(_) => OmReply::ConfirmRestore(true),
             Q::GetLifecycle(_) => OmReply::GetLifecycle(LifecycleStatus {
                 removed: LifecycleCounts::default(),
@@ -732,6 +734,7 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "",
         "om StartReconciliation",
     ),
+    ("POST", "/api/v1/restore/open", "/api/v1/restore/open", "", "om OpenStore"),
     ("POST", "/api/v1/restore/confirm", "/api/v1/restore/confirm", "", "om ConfirmRestore"),
     ("GET", "/api/v1/scm", "/api/v1/scm", "", "scm GetScmOverview"),
     (

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the file exists whole or not at all.
 //!
-//! Not here: the file's format (`node::backup_file`), scheduled backups (`node`), the restore
-//! (`crate::backup`).
+//! Not here: the file's format (`node::backup_file`), scheduled backups (`node`), the recovery
+//! (`crate::recover`).
 
 use std::path::Path;
 
@@ -35,7 +35,7 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     download(&context.api, Service::Scm, &mut out).await?;
     out.write(&trailer(om_bytes))?;
 
-    let [om, _] = sync_and_verify(&*block_file(out.as_file().try_clone()?))?;
+    let om = sync_and_verify(&block_file(out.as_file().try_clone()?), &node::config::Group::ALL)?;
     let bytes = out.as_file().metadata().context("look at the backup")?.len();
     out.commit()?;
 
@@ -48,7 +48,7 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
 
     let mut text = format!(
         "{} of metadata are in {}, and verified. Keep the cluster's key (cluster.json) too, \
-         because a restore needs it.",
+         because a recovery needs it.",
         size(bytes),
         file.display()
     );

@@ -5,7 +5,7 @@
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
-//!   the built-in key service. `workers`: background jobs. `reconcile`: orphans and restores.
+//!   the built-in key service. `workers`: background jobs. `reconcile`: orphans.
 //!   `upgrade`: versions and the feature level. `coding`: the erasure code. `target`: where events
 //!   and replicas go.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
@@ -35,7 +35,7 @@ pub(crate) mod iam;
 mod lifecycle;
 mod locate;
 mod membership;
-mod reconcile;
+pub(crate) mod reconcile;
 mod repair;
 mod scrub;
 mod status;
@@ -171,14 +171,11 @@ enum AdminCommand {
     EncryptionKey(encryption_key::EncryptionKeyCommand),
     /// Show the keys that are lost, unreachable or at risk, and damaged rows of metadata.
     Damage,
-    /// Save the metadata of OM and SCM in one file and verify it, for `ferrozone cluster restore`.
+    /// Save the metadata of OM and SCM in one file and verify it, for `ferrozone recover`.
     Backup {
         /// File to create. It must not exist.
         file: PathBuf,
     },
-    /// Confirm that the restored or salvaged metadata is the one to keep. The data of objects that
-    /// it does not know is then deleted.
-    ConfirmRestore,
     /// Compare the metadata with the datanodes: find missing blocks, and free those of no key.
     #[command(subcommand)]
     Reconcile(reconcile::ReconcileCommand),
@@ -240,7 +237,6 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::EncryptionKey(command) => encryption_key::run(&context, command).await?,
         AdminCommand::Damage => damage::run(&context).await?,
         AdminCommand::Backup { file } => backup::save_both(&context, &file).await?,
-        AdminCommand::ConfirmRestore => reconcile::confirm_restore(&context).await?,
         AdminCommand::Reconcile(command) => reconcile::run(&context, command).await?,
         AdminCommand::DeleteDamaged { object } => damage::delete(&context, object).await?,
         AdminCommand::Get { path } => {

@@ -1,4 +1,4 @@
-//! `ferrozone admin reconcile | confirm-restore`: compares the metadata with the datanodes.
+//! `ferrozone admin reconcile`: compares the metadata with the datanodes.
 
 use std::time::Duration;
 
@@ -6,9 +6,7 @@ use admin_api::Refusal;
 use clap::Subcommand;
 use tokio::time::sleep;
 use wire::clock::{self, UnixMs};
-use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation,
-};
+use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
 
 use super::CliContext;
 use crate::show::{ago, count, fields};
@@ -17,7 +15,7 @@ use crate::show::{ago, count, fields};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum ReconcileCommand {
+pub(crate) enum ReconcileCommand {
     /// Begin a pass now. Otherwise one runs each week.
     Start {
         /// Wait until the pass has ended, and show what it found.
@@ -28,11 +26,20 @@ pub(super) enum ReconcileCommand {
     Status,
 }
 
-pub(super) async fn run(context: &CliContext, command: ReconcileCommand) -> anyhow::Result<()> {
+pub(crate) async fn run(context: &CliContext, command: ReconcileCommand) -> anyhow::Result<()> {
     let ReconcileCommand::Start { wait } = command else {
         return context.show(GetReconciliation {}, |status| text(status, clock::now_ms())).await;
     };
 
+    if start(context, wait).await? > 0 {
+        let message = "not all datanodes have answered: ferrozone admin datanode list";
+        return Err(Refusal::new("unavailable", message).into());
+    }
+    Ok(())
+}
+
+/// Begins a pass. If it waits for its end, it returns how many replicas have not answered.
+pub(crate) async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u64> {
     context.api.call(StartReconciliation {}).await?;
     loop {
         let status = context.api.call(GetReconciliation {}).await?;
@@ -42,29 +49,16 @@ pub(super) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
             return Err(Refusal::conflict(message).into());
         }
         if !wait {
-            return context.done(&(), "A pass has begun: ferrozone admin reconcile status");
+            return context
+                .done(&(), "A pass has begun: ferrozone admin reconcile status")
+                .map(|()| 0);
         }
         if !status.is_running {
             context.print(&status, &text(&status, clock::now_ms()))?;
-            if status.last_pass.is_some_and(|pass| pass.unanswered > 0) {
-                let message = "not all datanodes have answered: ferrozone admin datanode list";
-                return Err(Refusal::new("unavailable", message).into());
-            }
-            return Ok(());
+            return Ok(status.last_pass.map_or(0, |pass| pass.unanswered));
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-pub(super) async fn confirm_restore(context: &CliContext) -> anyhow::Result<()> {
-    let confirmed = context.api.call(ConfirmRestore {}).await?;
-    let text = if confirmed.was_awaited {
-        "Confirmed. Blocks that no key owns are now freed, and deleted after om.delete_grace: \
-         ferrozone admin reconcile status"
-    } else {
-        "No restore or salvage was waiting for a confirmation."
-    };
-    context.done(&confirmed, text)
 }
 
 fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
@@ -97,9 +91,8 @@ fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
 
     if let Some(hold) = status.hold {
         let why = match hold {
-            OrphanHold::Restore => "the restore is confirmed: ferrozone admin confirm-restore",
-            OrphanHold::Salvage => {
-                "the loss of metadata is confirmed: ferrozone admin confirm-restore"
+            OrphanHold::Restore | OrphanHold::Salvage | OrphanHold::Doubt => {
+                "the metadata is confirmed: ferrozone recover DIR... --confirm"
             }
             OrphanHold::DamagedRows => "the metadata has no damaged rows: ferrozone admin damage",
         };

@@ -243,6 +243,7 @@ pub(super) mod tests {
             ],
             vote: 2,
             protection: ProtectionInfo::default(),
+            recovery: wire::group::RecoveryInfo::default(),
         }
     }
 

@@ -81,11 +81,6 @@ fn lost_meta_node_is_replaced_by_two_commands() {
 
     cluster.kill(&lost);
     std::fs::remove_dir_all(cluster.file(&lost, "data")).unwrap();
-    // It has voted before, so it refuses to start without its data.
-    let server = cluster.start(&lost).unwrap();
-    let code = wait_until("the refusal", || server.exit_code());
-    assert_eq!(code, 78, "{}", server.read_log());
-    cluster.kill(&lost);
 
     let add = format!(
         "cluster add-node --from cluster --host {lost} --name new --roles \
@@ -124,7 +119,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     // first.
     wait_until("contacts", || {
         let text =
-            std::fs::read_to_string(cluster.file("new", "data/contacts.json")).unwrap_or_default();
+            std::fs::read_to_string(cluster.file("new", "contacts.json")).unwrap_or_default();
         text.contains(&second).then_some(())
     });
 
@@ -260,7 +255,7 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     );
     let output = refused(&mut cluster, "copy");
     assert!(
-        output.contains("raft id 1 answers at") && output.contains("Stop one of the two"),
+        output.contains("a node answers at") && output.contains("Stop one of the two"),
         "{output}"
     );
 

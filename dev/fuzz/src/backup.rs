@@ -2,20 +2,19 @@
 //!
 //! The sections of an input are damage, the manifest, the snapshot's head, and then a key and a
 //! value for each row. Framing, checksums and the state hash are filled in.
-//!
-//! Property: the result does not depend on where the stream is split.
-
-use std::io::Read;
 
 use anyhow::Result;
-use consensus::{Entry, GroupConfig, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{
+    Entry, GroupConfig, GroupSurvey, Restoration, StateMachine, StoreError, Table, WriteBatch,
+};
 use crc_fast::crc32_iscsi;
 use uuid::Uuid;
 use wire::message_pack::encode;
+use wire::recovery::Era;
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::input::{SEPARATOR, damage, disk, piece_size, replace, sections, split};
+use crate::input::{SEPARATOR, damage, disk, file, replace, sections, split};
 
 const GROUP: &str = "fuzz";
 const TABLE: &str = "rows";
@@ -23,6 +22,7 @@ const TABLE: &str = "rows";
 const HASH_PLACEHOLDER: (u64, u64) = (u64::MAX, u64::MAX);
 
 /// A service with one table and no commands.
+#[derive(Default)]
 struct OneTable;
 
 impl StateMachine for OneTable {
@@ -66,18 +66,14 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         [&frame(b"FZBACKUP", 1, manifest)[..], &length(&head), &head, &stream].concat();
     damage(&mut backup, edits);
 
-    let restore = |file: &mut dyn Read| {
-        let config = GroupConfig {
-            log_segment_bytes: 16 << 10,
-            reserve_bytes: 64 << 10,
-            ..GroupConfig::new(GROUP, disk(), Uuid::nil())
-        };
-        consensus::restore::<OneTable>(&config, file)
+    let mut survey = GroupSurvey::new::<OneTable>(GROUP, Uuid::nil());
+    survey.add_file("backup", file(&*disk(), "backup", &backup), 0..backup.len() as u64)?;
+    let config = GroupConfig {
+        log_segment_bytes: 16 << 10,
+        reserve_bytes: 64 << 10,
+        ..GroupConfig::new(GROUP, disk(), Uuid::nil())
     };
-    let (front, back) = backup.split_at(backup.len().saturating_sub(piece_size(input)));
-    let whole = restore(&mut backup.as_slice());
-    assert_eq!(whole.as_ref().ok(), restore(&mut front.chain(back)).as_ref().ok());
-    whole?;
+    survey.plans()[0].build(&config, Era { id: 1, floor: 1000 }, &[], Restoration::default())?;
     Ok(())
 }
 

@@ -210,7 +210,7 @@ async fn read(run: &Run, request: OpRequest) -> OpResponse {
 
 /// Checks that each group has its voters on different disks, and that all of them have the same
 /// members, applied index and state hash.
-async fn converged(run: Rc<Run>) -> Result<(), String> {
+pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
     let (registry, wanted) = (run.cluster.registry(), run.cluster.shape.voters());
     for group in GROUPS {
         let name = group.name();
@@ -495,7 +495,7 @@ struct TermAndVote {
 }
 
 /// Watches that no term goes back, no vote changes within its term, and no term has two leaders
-/// (R2, R3).
+/// (R2, R3). No leader may say that the metadata went back in time, unless it did.
 pub(crate) async fn watch_terms(run: Rc<Run>) {
     // By Raft id, because a node that comes back with empty disks is another member.
     let mut last_seen: BTreeMap<(&str, u64), TermAndVote> = BTreeMap::new();
@@ -520,6 +520,12 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
 
                 if info.leader != Some(info.raft_id) {
                     continue;
+                }
+                if !info.recovery.conflicts.is_empty() && !run.cluster.may_need_recovery.get() {
+                    run.violation(format!(
+                        "a false alarm of {group}: {:?}",
+                        info.recovery.conflicts
+                    ));
                 }
                 let leader = *leaders.entry((group, info.term)).or_insert(info.raft_id);
                 if leader != info.raft_id {

@@ -7,14 +7,16 @@
 //! Not here: when nodes end (`faults`), what goes wrong with their disks (`disks`).
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use admin_api::{ClientKey, Endpoint, Refusal};
 use node::Node;
 use node::config::{Config, MetaNode, Replicas, Role, Size, Span};
+use node::disk_set::{Recovery, RecoveryOptions};
 use node::files::write_json;
 use node::hooks::SharedHooks;
 use node::identity::{ClusterIdentity, Credentials};
@@ -84,6 +86,10 @@ pub(crate) struct Cluster {
     pub(crate) log: Arc<CallLog>,
     /// The machine of the operator and the clients.
     pub(crate) outside: Machine,
+    /// Whether the run has lost metadata or set it back. Otherwise no node may ask for a recovery.
+    pub(crate) may_need_recovery: Cell<bool>,
+    /// The nodes that have asked for one instead of starting.
+    pub(crate) refusals: RefCell<BTreeSet<NodeIndex>>,
     trace: Rc<Trace>,
     rng: RefCell<ChaCha8Rng>,
     processes: RefCell<BTreeMap<NodeIndex, Rc<Process>>>,
@@ -110,6 +116,10 @@ fn blames_disk(error: &anyhow::Error) -> bool {
     DISK_TROUBLE.iter().any(|words| text.contains(words))
 }
 
+fn asks_for_recovery(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains("ferrozone recover")
+}
+
 impl Cluster {
     /// Sets the machines up, with empty disks. No node runs yet.
     pub(crate) fn new(seed: u64, shape: Shape, trace: Rc<Trace>) -> Rc<Self> {
@@ -134,6 +144,8 @@ impl Cluster {
             network,
             disks,
             log: Arc::default(),
+            may_need_recovery: Cell::new(false),
+            refusals: RefCell::default(),
             trace,
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
@@ -280,6 +292,11 @@ impl Cluster {
         let mut kind = CrashKind::Killed;
         match outcome {
             Ok(Ok(())) => return self.end(node, kind),
+            Ok(Err(error)) if self.may_need_recovery.get() && asks_for_recovery(&error) => {
+                self.trace.line(format!("node {node} refuses its start: {error:#}"));
+                self.refusals.borrow_mut().insert(node);
+                return self.end(node, kind);
+            }
             Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error) => {
                 self.trace.line(format!("node {node} has failed: {error:#}"));
             }
@@ -317,6 +334,43 @@ impl Cluster {
         node.shutdown().await
     }
 
+    /// Does what `ferrozone recover --yes --open` does on a stopped node. It is killed as soon as
+    /// `has_crashed` says so.
+    pub(crate) async fn recover(
+        &self,
+        node: NodeIndex,
+        has_crashed: impl Fn() -> bool,
+    ) -> anyhow::Result<()> {
+        let machine = self.disks.mounts.machine(node, &self.network);
+        self.network.power_on(node);
+        let command = async {
+            let mut recovery =
+                Recovery::survey(self.config(node), RecoveryOptions::default()).await?;
+            if recovery.needs_fetch() {
+                recovery = recovery.fetch().await?;
+            }
+            if recovery.is_needed() {
+                self.trace.line(recovery.report());
+                self.trace.line(recovery.run(true, false).await?);
+            }
+            Ok(())
+        };
+        let mut command = std::pin::pin!(machine.run(command));
+        let until_crash = std::future::poll_fn(|context| match has_crashed() {
+            true => Poll::Ready(Ok(())),
+            false => command.as_mut().poll(context),
+        });
+        let outcome = tokio::select! {
+            biased;
+            why = machine.ended() => Err(anyhow::anyhow!("it has ended itself: {why}")),
+            outcome = until_crash => outcome,
+        };
+        machine.kill("the simulator");
+        self.network.end_process(node, false);
+        self.disks.end_process(node, None);
+        outcome
+    }
+
     // Configurations.
 
     /// Returns the identity of the replicas on a meta node of a cluster.
@@ -348,6 +402,7 @@ impl Cluster {
         if dirs.len() + config.metadata_dirs.len() > 1 {
             config.disks = dirs;
         }
+        config.state_dir = Some("/d0/state".into());
         config.s3.address = address_of(node, S3_PORT);
         config.admin.address = address_of(node, ADMIN_PORT);
 

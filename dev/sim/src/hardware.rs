@@ -119,12 +119,17 @@ impl FileSystem for Host {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.drive(from)? != self.drive(to)? {
+            return Err(ErrorKind::CrossesDevices.into());
+        }
         if self.metadata(from)?.is_dir {
             return self.directory(from)?.move_to(Some(&self.directory(to)?));
         }
-        assert_eq!(from.parent(), to.parent(), "nodes rename files only within a directory");
-        let (dir, name) = self.split(from)?;
-        dir.rename(name, self.split(to)?.1)
+        let ((dir, name), (place, new_name)) = (self.split(from)?, self.split(to)?);
+        match from.parent() == to.parent() {
+            true => dir.rename(name, new_name),
+            false => dir.move_file(name, &place, new_name),
+        }
     }
 
     fn remove_file(&self, file: &Path) -> io::Result<()> {

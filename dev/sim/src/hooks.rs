@@ -56,6 +56,8 @@ pub(crate) struct CallLog {
     pub(crate) stale_commands: StaleCommands,
     /// The disks that have acknowledged each block.
     pub(crate) receipts: Mutex<BTreeMap<BlockId, BTreeSet<DiskSlot>>>,
+    /// The blocks that a gateway has last tried to commit under each key.
+    pub(crate) blocks_of_keys: Mutex<BTreeMap<String, Vec<BlockId>>>,
     /// How long a gateway loses in its next request for a key: after its look-up, or before its
     /// commit.
     pub(crate) holds: Mutex<BTreeMap<(NodeIndex, String), Duration>>,
@@ -177,6 +179,8 @@ impl OmService for GatewayTap {
         match &request {
             OmRequest::CommitKey(commit) => {
                 committed.clone_from(&commit.blocks);
+                let blocks = commit.blocks.iter().map(|entry| entry.block).collect();
+                log.blocks_of_keys.lock().insert(commit.key.as_str().to_owned(), blocks);
                 self.hold(&commit.key).await;
             }
             OmRequest::CommitPart(commit) => committed.clone_from(&commit.blocks),

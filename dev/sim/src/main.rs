@@ -8,7 +8,7 @@
 //!   sim ... --store disks    makes a choice in place of the seed; see also --coding and --faults
 //!   sim --seed N --bug X     with a planted bug (in a build with debug assertions)
 //!   sim --planted [BUG...]   checks that planted bugs are caught
-//!   sim --scenarios          runs all named scenarios; --seed 1 --scenario NAME runs one
+//!   sim --scenarios          runs all cases of all scenarios; --seed 1 --scenario NAME runs one
 //! ```
 //!
 //! Each machine runs the real `Node`, with its gateway, HTTP, Raft and redb. Clients sign S3 and
@@ -18,7 +18,7 @@
 //! | file | what |
 //! | --- | --- |
 //! | `plan`, `shape` | what a seed draws before its run |
-//! | `run`, `scenarios` | the course of a run with random faults, or with one named fault |
+//! | `run`, `scenarios`, `accidents` | the course of a run with random faults, or with one named fault |
 //! | `cluster` | the nodes: their configurations, starts and ends |
 //! | `hardware`, `disks`, `network` | the file systems, disks and connections of their machines |
 //! | `workload` | clients, and the target of events |
@@ -30,6 +30,7 @@
 //!
 //! Not here: the kernel's side, such as real file systems and TLS (s3-tests/faults).
 
+mod accidents;
 mod audit;
 mod batch;
 mod cluster;
@@ -62,7 +63,7 @@ use clap::{ArgGroup, Parser, ValueEnum};
 
 use crate::batch::{in_parallel, run_seed, tally};
 use crate::coding_log::CodingCounts;
-use crate::plan::{Choices, Plan};
+use crate::plan::{Choices, Plan, name_of};
 use crate::scenarios::Scenario;
 
 /// What the summary of a run counts of erasure coding.
@@ -92,7 +93,7 @@ struct Args {
     list_bugs: bool,
     #[command(flatten)]
     choices: Choices,
-    /// With --seed: runs a named scenario in place of random faults.
+    /// Runs a named scenario in place of random faults. The seed chooses its case.
     #[arg(long)]
     scenario: Option<Scenario>,
     /// Switches a planted bug on.
@@ -185,6 +186,7 @@ fn describe(counts: [u64; 3]) -> String {
 fn run_many(seeds: Range<u64>, args: &Args) -> Result<bool> {
     let mut arguments = args.choices.arguments();
     arguments.extend(args.bug.iter().map(|bug| format!("--bug={bug}")));
+    arguments.extend(args.scenario.map(|scenario| format!("--scenario={}", name_of(&scenario))));
     println!("seeds {seeds:?} with {}", arguments.join(" "));
 
     let (seeds, begun_ns): (Vec<u64>, _) = (seeds.collect(), wire::clock::steady_ns());
@@ -220,9 +222,13 @@ fn run_many(seeds: Range<u64>, args: &Args) -> Result<bool> {
 }
 
 fn run_scenarios(jobs: usize) -> Result<bool> {
-    let passed = in_parallel(jobs, Scenario::value_variants(), |scenario| {
-        let name = scenario.to_possible_value().context("it has a name")?.get_name().to_owned();
-        let outcome = run_seed(1, &[format!("--scenario={name}")])?;
+    let cases_of = |scenario: &Scenario| {
+        (1..=scenario.cases()).map(|seed| (*scenario, seed)).collect::<Vec<_>>()
+    };
+    let cases: Vec<_> = Scenario::value_variants().iter().flat_map(cases_of).collect();
+    let passed = in_parallel(jobs, &cases, |(scenario, seed)| {
+        let name = name_of(scenario);
+        let outcome = run_seed(*seed, &[format!("--scenario={name}")])?;
         let (has_passed, verdict) = match (scenario.expected_failure(), outcome.violation()) {
             (None, _) if outcome.has_passed => (true, "passed".to_owned()),
             (Some(_), _) if outcome.has_passed => {
@@ -233,7 +239,7 @@ fn run_scenarios(jobs: usize) -> Result<bool> {
             }
             _ => (false, format!("FAILED\n{}", outcome.output)),
         };
-        println!("scenario {name}: {verdict}");
+        println!("scenario {name}, seed {seed}: {verdict}");
         Ok(has_passed)
     })?;
     Ok(tally(&passed))

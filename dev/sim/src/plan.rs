@@ -27,16 +27,18 @@ pub(crate) struct Choices {
     faults: Vec<FaultKind>,
 }
 
+/// Returns how the command line spells a value.
+pub(crate) fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
 impl Choices {
     /// Returns the arguments that make these choices.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        fn name(value: &impl ValueEnum) -> String {
-            value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
-        }
         let mut words = vec![format!("--seconds={}", self.seconds)];
-        words.extend(self.store.map(|store| format!("--store={}", name(&store))));
+        words.extend(self.store.map(|store| format!("--store={}", name_of(&store))));
         words.extend(self.coding.then(|| "--coding".to_owned()));
-        words.extend(self.faults.iter().map(|kind| format!("--faults={}", name(kind))));
+        words.extend(self.faults.iter().map(|kind| format!("--faults={}", name_of(kind))));
         words
     }
 }

@@ -16,6 +16,7 @@ use platform::simulated::DiskFaults;
 use tokio::time::{Instant, sleep};
 use wire::scm::ContainerState;
 
+use crate::accidents::{self, CRASH_STEP, subsets};
 use crate::audit::{self, within};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
@@ -23,7 +24,7 @@ use crate::faults::{FaultSwarm, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
 use crate::seed;
-use crate::shape::{SSD, Shape, StoreKind};
+use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, try_perform};
 
 /// Length of a long upload in bytes. It is more than a gateway keeps of it.
@@ -42,6 +43,22 @@ pub(crate) enum Scenario {
     CopyOntoHungDisk,
     /// The disk of a datanode is put back to an earlier image.
     EarlierImage,
+    /// Two of three disks are destroyed.
+    TwoOfThreeLost,
+    /// Two of four disks are destroyed.
+    TwoOfFourLost,
+    /// Three of ten disks are destroyed.
+    ThreeOfTenLost,
+    /// The one or three directories for metadata are destroyed.
+    MetadataDirsLost,
+    /// Some of four disks go back in time. In half of the cases the others miss a start.
+    RolledBack,
+    /// The power fails during a recovery.
+    RecoveryCrashes,
+    /// One, two or all of three meta nodes lose their disks.
+    MetaNodesLost,
+    /// Voters return that were declared lost.
+    VotersReturn,
 }
 
 impl Scenario {
@@ -51,8 +68,30 @@ impl Scenario {
             Self::DisksPause => Some("a pause of the disks"),
             Self::SlowDisk => Some("beside a slow disk"),
             Self::CopyOntoHungDisk => Some("a copy onto a failed disk"),
-            Self::CopyOntoFailedDisk | Self::EarlierImage => None,
+            _ => None,
         }
+    }
+
+    /// Returns the sets of disks that it strikes, one in each case.
+    fn subsets(self) -> Vec<Vec<DiskSlot>> {
+        match self {
+            Self::TwoOfThreeLost => subsets(3, &[2]),
+            Self::TwoOfFourLost => subsets(4, &[2]),
+            Self::ThreeOfTenLost => subsets(10, &[3]),
+            Self::RolledBack => subsets(4, &[1, 2, 3]),
+            _ => vec![Vec::new()],
+        }
+    }
+
+    /// Returns the number of its cases. That many seeds in a row run them all.
+    pub(crate) fn cases(self) -> u64 {
+        let variants = match self {
+            Self::RolledBack | Self::MetadataDirsLost => 2,
+            Self::MetaNodesLost => 3,
+            Self::RecoveryCrashes => CRASH_STEP,
+            _ => 1,
+        };
+        variants * self.subsets().len() as u64
     }
 
     /// Runs it.
@@ -60,10 +99,30 @@ impl Scenario {
         let (kind, disks, bytes_per_second) = match self {
             Self::DisksPause => (StoreKind::Disks, 4, 20_000_000),
             Self::SlowDisk => (StoreKind::Disks, 3, 5_000_000),
+            Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
+            Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
+            Self::TwoOfFourLost
+            | Self::MetadataDirsLost
+            | Self::RolledBack
+            | Self::RecoveryCrashes => (StoreKind::Disks, 4, 100_000_000),
             _ => (StoreKind::Roles, 5, 100_000_000),
         };
+        let (case, subsets) = (seed % self.cases(), self.subsets());
+        let (subset, variant) =
+            (&subsets[case as usize % subsets.len()], case / subsets.len() as u64);
+        let is_accident = self as u8 >= Self::TwoOfThreeLost as u8;
+
         let mut rng = seed::stream(seed, "scenario");
         let mut shape = Shape::with_disks(&mut rng, kind, disks);
+        if is_accident && kind == StoreKind::Disks {
+            let metadata_dirs =
+                if self == Self::MetadataDirsLost { 1 + 2 * variant as u32 } else { 0 };
+            shape.nodes.insert(1, NodeShape { metadata_dirs, ..shape.nodes[&1] });
+        } else if is_accident {
+            let meta = shape.nodes[&1];
+            shape.nodes.retain(|node, _| *node > 10);
+            shape.nodes.extend([1, 2, 3].map(|node| (node, meta)));
+        }
         let settings = &mut shape.settings;
         settings.disk_speed = DiskSpeed { bytes_per_second, ..SSD };
         (settings.container_bytes_max, settings.body_memory_bytes) = (256 << 20, 96 << 20);
@@ -78,6 +137,7 @@ impl Scenario {
             run.found().await;
             within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
             audit::serves(run).await;
+            run.cluster.may_need_recovery.set(is_accident);
             match self {
                 Self::DisksPause => disks_pause(run).await,
                 Self::SlowDisk => slow_disk(run).await,
@@ -88,8 +148,20 @@ impl Scenario {
                 }
                 Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
                 Self::EarlierImage => earlier_image(run).await,
+                Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
+                    accidents::lose_disks(run, subset).await;
+                }
+                Self::MetadataDirsLost => {
+                    accidents::lose_disks(run, &run.cluster.shape.disks_of(1)[4..]).await;
+                }
+                Self::RolledBack => accidents::roll_back(run, subset, variant == 1).await,
+                Self::RecoveryCrashes => accidents::recovery_crashes(run).await,
+                Self::MetaNodesLost => accidents::lose_meta_nodes(run, variant as u32 + 1).await,
+                Self::VotersReturn => accidents::voters_return(run).await,
             }
-            audit::reads(run).await;
+            if !is_accident {
+                audit::reads(run).await;
+            }
         })
     }
 }

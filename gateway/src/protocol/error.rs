@@ -469,6 +469,13 @@ impl From<Rejection> for S3Error {
                 StatusCode::FORBIDDEN,
                 "Access Denied because object protected by object lock.",
             ),
+            Rejection::Closed => Self::unavailable(
+                "The store is closed while its operator checks a recovery. Please try again later.",
+            ),
+            Rejection::Unconfirmed => Self::unavailable(
+                "Versions in buckets with Object Lock cannot be deleted until the operator has \
+                 confirmed a recovery.",
+            ),
             Rejection::NoObjectLock => {
                 Self::invalid_request("Bucket is missing Object Lock Configuration")
             }

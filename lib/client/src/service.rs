@@ -23,6 +23,7 @@ use wire::gateway::{GatewayCall, GatewayReply, GatewayRequest};
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::om::{OmCall, OmReply, OmRequest, Rejection};
+use wire::recovery::{NodeCall, NodeReply, NodeRequest};
 use wire::scm::{ScmCall, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
@@ -113,6 +114,24 @@ pub trait DatanodeService: Send + Sync + 'static {
 pub trait GatewayService: Send + Sync + 'static {
     /// Answers one request.
     async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError>;
+}
+
+/// A node with disks, as other nodes and a recovery call it.
+#[async_trait]
+pub trait NodeService: Send + Sync + 'static {
+    /// Answers one request.
+    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure>;
+}
+
+/// Makes a typed call to a node.
+pub async fn call_node<C: NodeCall>(
+    node: &dyn NodeService,
+    request: C,
+) -> Result<C::Reply, Failure> {
+    let reply = node.handle(request.into()).await?;
+    C::unwrap_reply(reply).ok_or_else(|| {
+        Failure::new(Status::Internal, "the node answered another question than was asked")
+    })
 }
 
 /// Makes a typed call to OM. For example, `call_om(om, GetBucket { .. })` returns a `BucketInfo`.

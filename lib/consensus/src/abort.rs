@@ -7,19 +7,26 @@
 pub(crate) use platform::abort::AbortOnPanic;
 use platform::disk::DiskIo;
 
-/// Records durably that this replica is wrong, so that it is not opened again, and aborts.
+/// Records durably that this replica is wrong, so that it is not opened again, and ends it.
 pub(crate) fn quarantine(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
     tracing::error!(
         group,
-        "{why}: this replica ends and is not opened again; remove it from its group, delete its \
-         directory, and let the node join under a new raft id"
+        "{why}: this replica ends and is not opened again. A new one replaces it"
     );
-
     if let Err(error) = crate::quarantine::mark(disk, why) {
         tracing::error!(group, %error, "that it is not to be opened again cannot be noted: do \
                                         not start it");
+        platform::abort::abort(&format!("{group}: {why}"));
     }
-    platform::abort::abort(&format!("{group}: {why}"))
+    end_replica(&format!("{group}: {why}"))
+}
+
+/// Ends a replica that will not open again. Without a bulkhead, its node restarts to replace it.
+pub(crate) fn end_replica(why: &str) -> ! {
+    match platform::bulkhead::is_inside() {
+        true => platform::abort::abort(why),
+        false => platform::abort::restart(why),
+    }
 }
 
 /// Logs the reason and aborts. No destructor runs, because a clean close after an error would write

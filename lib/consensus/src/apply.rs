@@ -8,8 +8,8 @@
 //! number is adapted so that a checkpoint takes about 20 ms, or longer if checkpoints would
 //! otherwise take a large share of the time.
 //!
-//! A sole voter with a copy of its state never gets past a damaged row, because the process ends
-//! for a rebuild (see `protection`). Without a copy, the row fails the new commands that need it
+//! A sole voter with a backup never gets past a damaged row, because the process ends
+//! for a rebuild (see `protection`). Without one, the row fails the new commands that need it
 //! and no others. Replicas with peers stop instead and are replaced, because two replicas that
 //! answer differently are worse than a missing one.
 //!
@@ -34,7 +34,6 @@ use tokio::sync::mpsc::WeakSender;
 
 use crate::abort::{AbortOnPanic, fatal};
 use crate::error::{ProposeError, StoreError};
-use crate::level;
 use crate::log::CHECKPOINT_ROWS_MAX;
 use crate::machine::{Entry, StateMachine};
 use crate::members::Membership;
@@ -44,6 +43,7 @@ use crate::shared::{DriverInput, GroupShared, Reply};
 use crate::state::snapshot::ReceivedSnapshot;
 use crate::state::{AppliedProgress, StateFile, put_progress};
 use crate::store::WriteBatch;
+use crate::{history, level};
 
 /// The maximum number of entries in one transaction. It bounds the dirty pages and how long the
 /// replies wait.
@@ -248,11 +248,12 @@ impl<M: StateMachine> Applier<M> {
             .with_health(self.state.database().health());
 
         let mut outcomes = Vec::with_capacity(entries.len());
-        let mut level = self.progress.level;
+        let (mut level, mut position) = (self.progress.level, self.progress.position);
         for entry in entries {
             // The entry that raft logs at the start of a term is not a command, nor is a change of
-            // membership or of the level.
-            if entry.data.is_empty()
+            // membership or of the level, nor the id of a leader.
+            if history::apply(&mut batch, M::HISTORY, &mut position, entry)?
+                || entry.data.is_empty()
                 || entry.get_entry_type() != EntryType::EntryNormal
                 || level::apply(&mut level, entry.index, &entry.data)?
             {
@@ -275,16 +276,13 @@ impl<M: StateMachine> Applier<M> {
 
         self.machine.finish_batch(&mut batch)?;
         let (state_hash, written) = (batch.state_hash(), batch.written());
-        let has_discarded = batch.has_discarded();
         drop(batch);
         if level != self.progress.level {
             self.state.put_level(&txn, level)?;
         }
+        self.progress.position = position;
         self.finish(txn, entries, state_hash, written)?;
         self.progress.level = level;
-        if has_discarded {
-            self.shared.protection.retry_copy();
-        }
         Ok(outcomes)
     }
 
@@ -304,7 +302,10 @@ impl<M: StateMachine> Applier<M> {
         );
 
         while self.changes.front().is_some_and(|(index, _)| *index <= last.index) {
-            let (_, membership) = self.changes.pop_front().expect("looked at above");
+            let (index, membership) = self.changes.pop_front().expect("looked at above");
+            // A rebuild cannot pass a change of membership.
+            let is_alone = membership.is_alone(self.shared.raft_id);
+            self.shared.protection.require_snapshot(if is_alone { index } else { 0 });
             self.progress.conf_state = membership.conf_state;
             self.progress.members = membership.members.into_values().collect();
             self.progress.former = membership.former;
@@ -335,6 +336,8 @@ impl<M: StateMachine> Applier<M> {
                 let failure = self.corrupt(entry, table, row_key);
                 self.reset_machine();
                 let state_hash = self.progress.state_hash;
+                let leader = history::leader_of(&entry.data);
+                history::advance(&mut self.progress.position, (entry.index, entry.term), leader);
                 let skipped =
                     self.state.begin().and_then(|txn| self.finish(txn, alone, state_hash, 0));
                 if let Err(error) = skipped {
@@ -362,6 +365,9 @@ impl<M: StateMachine> Applier<M> {
             self.block_replay(entry, table);
         }
 
+        if self.state.database().health().has_damaged_rows() {
+            self.shared.protection.require_snapshot(index);
+        }
         self.shared.metrics.corrupt_rows.increment(1);
         tracing::error!(
             group = %self.shared.name,
@@ -372,11 +378,11 @@ impl<M: StateMachine> Applier<M> {
         ProposeError::Corrupt { table, row_key }
     }
 
-    /// Ends the process, and makes its next start ask the operator to salvage the log.
+    /// Ends the process, and makes its next start ask the operator for a recovery.
     fn block_replay(&self, entry: &RaftEntry, table: &str) -> ! {
         let group = &self.shared.name;
         let reason = format!("entry {} needs a damaged row of table {table}", entry.index);
-        tracing::error!(group, "the replay stopped: {reason}, and the state file has no copy");
+        tracing::error!(group, "the replay stopped: {reason}, and the state file has no backup");
 
         let note = Note { numbers: [entry.index, entry.term], reason };
         if let Err(error) = note.write(&*self.shared.disk, REPLAY_BLOCKED) {
@@ -400,7 +406,7 @@ impl<M: StateMachine> Applier<M> {
         {
             let mut status = shared.status.lock();
             status.applied_index = applied_index;
-            status.level = self.progress.level;
+            (status.level, status.position) = (self.progress.level, self.progress.position);
             status.state_hash = state_hash;
         }
         shared.applied_index.store(applied_index, Ordering::Release);
@@ -456,7 +462,7 @@ impl<M: StateMachine> Applier<M> {
         {
             let mut status = self.shared.status.lock();
             (status.applied_index, status.checkpoint_index) = (applied_index, applied_index);
-            status.level = self.progress.level;
+            (status.level, status.position) = (self.progress.level, self.progress.position);
             status.state_hash = state_hash;
         }
         self.shared.applied_index.store(applied_index, Ordering::Release);

@@ -1,4 +1,4 @@
-//! Backups: a snapshot of a group in a file, and a directory made from one.
+//! Backups: a snapshot of a group in a file. An *automatic* backup also has the entries since.
 //!
 //! ```text
 //!  "FZBACKUP" | version u32 | length u32 | manifest | crc32c of all before it u32
@@ -9,44 +9,38 @@
 //! (`docs/formats/state.md`). So a backup is checked like any replica's rows: each by its checksum,
 //! all by number and hash.
 //!
-//! A backup is restored when a group is lost. It becomes the directory of one voter, under a raft
-//! id that the group never had (a group of one process keeps its id). All members that the backup
-//! names become former members, so that packets of one that still runs are refused. More voters
-//! join as usual.
+//! Code map: the leader chooses disks (`placement`), and each keeps its `files` current (`follower`).
 //!
-//! The group forgets what it did after the backup, but its callers may remember it. So neither
-//! indexes nor the service's counts of changes ([`StateMachine::restored`]) may repeat.
-//!
-//! Invariants:
-//! * A restore makes a complete directory or none.
-//! * No raft id or incarnation of the backup's members is used again.
-//!
-//! Not here: which backups of two groups go together (their services' part).
+//! Not here: using a backup (see `recovery`, `group::rebuild`).
 
-use std::io::Read;
-use std::path::PathBuf;
+pub(crate) mod files;
+mod follower;
+pub(crate) mod placement;
+
+use std::io::{self, Read};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
+use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::scan::ScanSpeed;
-use raft::eraftpb::ConfState;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::group::Member;
+use wire::clock::UnixMs;
 use wire::message_pack;
+use wire::recovery::LogCursor;
 
-use crate::config::GroupConfig;
 use crate::error::{RestoreError, SnapshotError};
-use crate::group::open::{create_log, open_reserve, state_config};
-use crate::machine::StateMachine;
 use crate::peer::SnapshotStream;
-use crate::replica::ReplicaDir;
 use crate::shared::GroupShared;
 use crate::state::snapshot::{
-    ReceiverSlot, SNAPSHOT_HEAD_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SnapshotHead, SnapshotReceiver,
-    SnapshotSource, StreamChecker,
+    SNAPSHOT_HEAD_BYTES_MAX, SnapshotHead, SnapshotSource, StreamChecker,
 };
+use crate::store::NamedRowVisitor;
+
+pub use files::{backup_end, backup_files};
+pub use follower::{BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupService};
 
 /// The version of the file.
 const BACKUP_FORMAT: u32 = 1;
@@ -56,10 +50,8 @@ const MAGIC: &[u8; 8] = b"FZBACKUP";
 /// Magic, version and length of the manifest.
 const PREFIX_SIZE: usize = 16;
 
-/// Maximum number of entries that a group logs per millisecond, on average. Services name things by
-/// the index of an entry, such as sessions. So a restored group continues above all indexes that
-/// the lost one may have reached.
-const ENTRIES_PER_MS: u64 = 32;
+/// Bytes that are read at once.
+const READ_BYTES: u64 = 1 << 20;
 
 /// The maximum bytes of a manifest, which holds a name and numbers.
 const MANIFEST_BYTES_MAX: usize = 4096;
@@ -80,12 +72,6 @@ pub struct BackupInfo {
     pub taken_ms: u64,
     /// The cluster.
     pub cluster_id: Uuid,
-    /// It holds all commands up to this entry.
-    pub applied_index: u64,
-    /// The hash over its rows.
-    pub state_hash: u128,
-    /// The members of the group.
-    pub members: Vec<Member>,
 }
 
 /// Returns the bytes of a backup of a checkpoint. Damage that it meets begins a scrub, which
@@ -105,98 +91,97 @@ pub(crate) fn stream(
     Box::pin(stream::iter([Ok(preface)]).chain(rows))
 }
 
-/// Reads a backup of `group` to its end and checks all that a restore would. Blocking.
+/// Reads the backup of `group` in a range of a file from the medium, and checks every row. Blocking.
 ///
 /// # Errors
 /// Says what is wrong with the backup.
-pub fn verify_backup(group: &str, file: &mut dyn Read) -> Result<BackupInfo, RestoreError> {
-    let (manifest, head) = read_preface(file)?;
-    if manifest.group != group {
-        return Err(RestoreError::Group { found: manifest.group, expected: group.to_owned() });
-    }
-    let mut checker = StreamChecker::default();
-    read_pieces(file, |piece| checker.push(&head, piece, &mut |_| Ok(())))?;
-    checker.check_end()?;
-    Ok(info_of(manifest, &head))
-}
-
-/// Makes the directory of a sole voter from a backup. `config` names the group, its fresh
-/// directory, and a raft id and an incarnation that the group never had. Blocking.
-///
-/// # Errors
-/// Says what the operator can do. The directory is then as fresh as before.
-pub fn restore<M: StateMachine>(
-    config: &GroupConfig,
-    file: &mut dyn Read,
+pub fn verify_backup(
+    group: &str,
+    file: Arc<dyn BlockFile>,
+    bytes: Range<u64>,
 ) -> Result<BackupInfo, RestoreError> {
-    config.check()?;
-    let (manifest, mut head) = read_preface(file)?;
-    if manifest.group != config.name {
-        return Err(RestoreError::Group { found: manifest.group, expected: config.name.clone() });
+    let mut reader = SnapshotReader::open(file, bytes)?;
+    if reader.group != group {
+        return Err(RestoreError::Group { found: reader.group, expected: group.to_owned() });
     }
-    let info = info_of(manifest, &head);
-
-    let me = config.me();
-    // A group of one process has no peers, which could mistake its new life for the old one.
-    let was_alone = head.conf_state.voters == [me.raft_id] && head.members.len() <= 1
-        || !head.members.is_empty() && head.members.iter().all(|old| old.address == me.address);
-    let is_alone = config.member.is_none() && config.voters.is_empty() && !config.join && was_alone;
-    let is_reused = head.former.contains(&me.raft_id)
-        || head
-            .members
-            .iter()
-            .any(|old| old.raft_id == me.raft_id || old.incarnation == me.incarnation);
-    if is_reused && !is_alone {
-        return Err(RestoreError::IdReused { raft_id: me.raft_id });
-    }
-
-    // The new replica is the only voter, and its indexes continue above those of the lost group.
-    head.conf_state = ConfState { voters: vec![me.raft_id], ..ConfState::default() };
-    head.former.extend(head.members.iter().map(|old| old.raft_id));
-    head.former.retain(|raft_id| *raft_id != me.raft_id);
-    head.members = vec![me];
-    head.applied_index =
-        head.applied_index.max(wire::clock::now_ms().saturating_mul(ENTRIES_PER_MS));
-
-    let replica = ReplicaDir::lock(&config.disk)?;
-    if replica.exists()? {
-        return Err(RestoreError::NotEmpty { dir: PathBuf::from(config.disk.name()) });
-    }
-    replica.create(config.identity(), || write_replica_files::<M>(config, head, file))?;
-    Ok(info)
+    reader.check(u64::MAX, &mut |_, _, _| {})?;
+    let SnapshotReader { group, taken_ms, head, .. } = reader;
+    Ok(BackupInfo { group, taken_ms, cluster_id: head.cluster_id })
 }
 
-/// Writes the files of a restored replica. Its log is empty. The first start resets it, because the
-/// state has the mark.
-fn write_replica_files<M: StateMachine>(
-    config: &GroupConfig,
-    head: SnapshotHead,
-    file: &mut dyn Read,
-) -> Result<(), RestoreError> {
-    let reserve = open_reserve(config)?;
-    let state = state_config::<M>(config, &reserve);
-    let mut receiver = SnapshotReceiver::begin(state, &ReceiverSlot::default(), head, 0)?;
+/// Reads a range of a file past the page cache.
+struct RangeReader<'a>(&'a dyn BlockFile, &'a mut Range<u64>);
 
-    read_pieces(file, |piece| receiver.push(piece))?;
-
-    let (state, mut progress) = receiver.finish()?.install()?;
-    let amended = state.amend(&mut progress, |batch| M::restored(batch, wire::clock::now_ms()));
-    amended.map_err(SnapshotError::from)?;
-    drop(state);
-    create_log(config)?;
-    Ok(())
+impl Read for RangeReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self(file, rest) = self;
+        let wanted = rest.end.saturating_sub(rest.start).min(buffer.len() as u64);
+        let bytes = file.read_uncached(rest.start, wanted as usize)?;
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+        rest.start += bytes.len() as u64;
+        Ok(bytes.len())
+    }
 }
 
-fn read_pieces(
-    file: &mut dyn Read,
-    mut take: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
-) -> Result<(), RestoreError> {
-    let mut piece = vec![0; SNAPSHOT_PIECE_BYTES];
-    loop {
-        match file.read(&mut piece)? {
-            0 => return Ok(()),
-            count => take(&piece[..count])?,
+/// Reads the backup of one group from the medium. Blocking.
+pub(crate) struct SnapshotReader {
+    file: Arc<dyn BlockFile>,
+    /// The bytes of the stream that were not read yet.
+    pub(crate) rows: Range<u64>,
+    pub(crate) group: String,
+    pub(crate) taken_ms: UnixMs,
+    pub(crate) head: SnapshotHead,
+    checker: StreamChecker,
+}
+
+impl SnapshotReader {
+    /// Reads what precedes the rows.
+    pub(crate) fn open(
+        file: Arc<dyn BlockFile>,
+        mut rows: Range<u64>,
+    ) -> Result<Self, RestoreError> {
+        let (Manifest { group, taken_ms }, head) =
+            read_preface(&mut RangeReader(&*file, &mut rows))?;
+        Ok(Self { file, rows, group, taken_ms, head, checker: StreamChecker::default() })
+    }
+
+    fn in_dir(disk: &dyn DiskIo, name: &str) -> Result<Self, RestoreError> {
+        let file = disk.open(name, OpenMode::Existing)?;
+        let bytes = 0..file.length()?;
+        Self::open(file, bytes)
+    }
+
+    fn cursor(&self) -> LogCursor {
+        self.head.cursor()
+    }
+
+    /// Returns the next bytes of the stream, unchecked.
+    pub(crate) fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let mut piece =
+            vec![0; READ_BYTES.min(self.rows.end.saturating_sub(self.rows.start)) as usize];
+        let count = RangeReader(&*self.file, &mut self.rows).read(&mut piece)?;
+        piece.truncate(count);
+        Ok((count > 0).then_some(piece))
+    }
+
+    /// Checks about `bytes` of the stream, and visits each row with its table, key and value.
+    /// Returns whether any are left.
+    pub(crate) fn check(
+        &mut self,
+        bytes: u64,
+        visit: NamedRowVisitor<'_>,
+    ) -> Result<bool, RestoreError> {
+        for _ in 0..bytes.div_ceil(READ_BYTES) {
+            let Some(piece) = self.next_piece()? else {
+                self.checker.check_end()?;
+                return Ok(false);
+            };
+            self.checker.push(&self.head, &piece, &mut |_, (table, row_key, value)| {
+                visit(table, row_key, value);
+                Ok(())
+            })?;
         }
+        Ok(true)
     }
 }
 
@@ -253,17 +238,6 @@ fn read_exactly(file: &mut dyn Read, length: usize) -> Result<Vec<u8>, RestoreEr
             Err(RestoreError::NoBackup)
         }
         Err(error) => Err(error.into()),
-    }
-}
-
-fn info_of(manifest: Manifest, head: &SnapshotHead) -> BackupInfo {
-    BackupInfo {
-        group: manifest.group,
-        taken_ms: manifest.taken_ms,
-        cluster_id: head.cluster_id,
-        applied_index: head.applied_index,
-        state_hash: head.state_hash,
-        members: head.members.clone(),
     }
 }
 

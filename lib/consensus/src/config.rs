@@ -14,8 +14,8 @@ use wire::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
 use crate::log::{ReplicaIdentity, SMALL_SEGMENT_BYTES};
-use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
+use crate::stamps::KnownStamps;
 
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
@@ -70,8 +70,8 @@ pub struct GroupConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// The other voter of two is lost for good, so this one removes it without its consent.
-    pub continues_alone: bool,
+    /// A new group holds its first election only when all its first voters have opened.
+    pub founds_with_all: bool,
     /// All voters stop together, so a leader that stops hands over to none of them.
     pub stops_with_peers: bool,
     /// The network to its peers. `None` if there are none.
@@ -82,21 +82,19 @@ pub struct GroupConfig {
     /// The number of entries between two comparisons of the replicas' state. The same everywhere.
     /// Default 10,000.
     pub state_hash_entries: u64,
-    /// Where a marker file records that this replica has run, so that it never starts again with an
-    /// empty directory. `None` if no marker is kept.
-    pub marker: Option<ReplicaMarkers>,
+    /// The committed positions that this replica's node knows of. `None` if it keeps no stamps.
+    pub stamps: Option<Arc<KnownStamps>>,
+    /// The automatic backup from which a replica without peers rebuilds its state, if there is one.
+    pub backup: Option<Arc<dyn DiskIo>>,
     /// Maximum bytes of log that are kept for a peer that is behind. By default 256 MiB or a tenth
     /// of the state, whichever is more.
     pub log_keep_bytes: Option<u64>,
-    /// Identifies this program. A sole voter makes a new copy of its state when that changes,
-    /// because another program may apply old entries differently. Default: the crate's version.
-    pub program: String,
     /// The feature level that a new group logs before its first command. Default: the baseline,
     /// which needs no entry.
     pub first_level: FeatureLevel,
     /// The time from one scrub of the replica's files to the next. Default 7 days.
     pub scrub_interval: Duration,
-    /// The registry in which the worker runs that copies and scrubs the state.
+    /// The registry in which the worker runs that scrubs the state.
     pub workers: Arc<Workers>,
     /// The name of that worker.
     pub worker_name: &'static str,
@@ -118,6 +116,8 @@ impl std::fmt::Debug for GroupConfig {
 impl GroupConfig {
     /// The default of `log_segment_bytes`.
     pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
+    /// The default of `disk_free_min_bytes`.
+    pub const DISK_FREE_MIN_BYTES: u64 = 64 << 20;
     /// The default of `scrub_interval`.
     pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -135,20 +135,20 @@ impl GroupConfig {
             command_bytes_max: COMMAND_BYTES_MAX,
             checkpoint_interval: Duration::from_secs(5),
             checkpoint_rows: 16_384,
-            disk_free_min_bytes: 64 << 20,
+            disk_free_min_bytes: Self::DISK_FREE_MIN_BYTES,
             reserve_bytes: 32 << 20,
             incarnation: Uuid::nil(),
             member: None,
             voters: Vec::new(),
             join: false,
-            continues_alone: false,
+            founds_with_all: false,
             stops_with_peers: false,
             transport: None,
             tick: Duration::from_millis(100),
             state_hash_entries: 10_000,
-            marker: None,
+            stamps: None,
+            backup: None,
             log_keep_bytes: None,
-            program: env!("CARGO_PKG_VERSION").to_owned(),
             first_level: FeatureLevel::BASELINE,
             scrub_interval: Self::SCRUB_INTERVAL,
             workers: Arc::default(),

@@ -37,6 +37,7 @@ mod probes;
 mod retention;
 mod routes;
 mod snapshots;
+mod stamps;
 mod state_hashes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -63,9 +64,11 @@ use crate::log::entry_record_size;
 use crate::members::Membership;
 use crate::packet::{Packet, PacketHead, encode};
 use crate::peer::PeerTransport;
+use crate::quarantine::OUTVOTED;
 use crate::reads::ReadIndexQueue;
 use crate::shared::{DriverInput, GroupShared, Proposal, Reply};
 use crate::space::Admission;
+use crate::stamps::KnownStamps;
 use crate::storage::LogStore;
 
 use clocks::PeerClocks;
@@ -74,11 +77,13 @@ use membership::{LeaderTransfer, PendingConfChange};
 use retention::LogRetention;
 use routes::PeerRoutes;
 use snapshots::SnapshotTransfers;
+use stamps::StampChecks;
 use state_hashes::StateHashes;
 
 pub(crate) use admission::AdmissionControl;
 pub(crate) use install::InstallRequest;
 pub(crate) use snapshots::SnapshotEvent;
+pub(crate) use stamps::position_in_log;
 
 /// The maximum number of commands in one append. It bounds how long the first one waits.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -124,6 +129,8 @@ pub(crate) struct DriverConfig {
     pub(crate) stops_with_peers: bool,
     /// The feature level at which a new group begins.
     pub(crate) first_level: FeatureLevel,
+    pub(crate) founds_with_all: bool,
+    pub(crate) stamps: Arc<KnownStamps>,
 }
 
 /// The raft thread's state.
@@ -168,6 +175,7 @@ pub(crate) struct Driver<R> {
     /// Ticks until this replica calls an election.
     election_ticks: usize,
     marks: StateHashes,
+    stamps: StampChecks,
     /// The tick after which a stop no longer waits for another leader.
     stop_deadline: Option<u64>,
     rolls_seen: u64,
@@ -216,6 +224,7 @@ impl<R: Send + 'static> Driver<R> {
             seen,
             election_ticks,
             marks: StateHashes::default(),
+            stamps: StampChecks::default(),
             stop_deadline: None,
             rolls_seen: 0,
             checkpoint_seen: 0,
@@ -242,7 +251,7 @@ impl<R: Send + 'static> Driver<R> {
         // replica leads then.
         self.compare_clocks();
 
-        if alone && self.has_space_for_election() {
+        if alone && self.has_space_for_election() && self.may_campaign() {
             // There is no other voter to disturb, so it need not wait for an election timeout. Raft
             // refuses while a change of membership waits to be applied. The timeout then tries
             // again.
@@ -252,6 +261,7 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         self.observe_raft_state();
+        self.check_stamps();
         self.make_progress();
     }
 
@@ -277,6 +287,7 @@ impl<R: Send + 'static> Driver<R> {
             }
             DriverInput::Propose(proposal) => self.waiting.push_back(proposal),
             DriverInput::Read(reply) => self.reads.add(reply, self.now + READ_TIMEOUT_TICKS),
+            DriverInput::ReadLog(after, reply) => drop(reply.send(self.read_log(after))),
             // Raft must get no message between a Ready and its end. Lost messages are sent again.
             DriverInput::Packet(_) if self.installing.is_some() => {}
             DriverInput::Packet(packet) if !is_closing => self.receive(*packet),
@@ -309,7 +320,10 @@ impl<R: Send + 'static> Driver<R> {
         let raft = &self.node.raft;
         let is_candidate_next =
             !self.is_leader() && raft.election_elapsed + 1 >= self.election_ticks;
-        if !is_candidate_next || self.has_space_for_election() {
+        if is_candidate_next && !self.may_campaign() {
+            // It forgets its leader, or it would refuse to vote for another one.
+            self.node.raft.become_follower(self.node.raft.term, 0);
+        } else if !is_candidate_next || self.has_space_for_election() {
             self.node.tick();
         }
         if self.node.raft.state != StateRole::Leader && self.node.raft.election_elapsed == 0 {
@@ -317,6 +331,7 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         self.observe_raft_state();
+        self.check_stamps();
         self.reads.expire(self.now);
         self.orphans.retain(|_, (_, expires)| self.now < *expires);
         self.tick_membership();
@@ -343,6 +358,10 @@ impl<R: Send + 'static> Driver<R> {
         loop {
             if std::mem::take(&mut self.may_be_new) && self.is_leader() {
                 self.propose_first_level();
+            }
+            if self.stamps.needs_id {
+                let level = self.shared.status.lock().level;
+                self.propose_leader_id(level);
             }
             // A batch is admitted only when the log holds everything before it, so nothing may wait
             // in raft then.
@@ -404,6 +423,10 @@ impl<R: Send + 'static> Driver<R> {
         self.shared.status.lock().leader = leader;
         self.shared.note_leader(term, leader, if leads { term } else { 0 });
 
+        if before.0 != term || role == StateRole::Follower {
+            self.stamps.accepted.clear();
+        }
+        self.stamps.needs_id &= leads;
         if led && (!leads || before.0 != term) {
             // The entries that the log kept for followers may be recycled now.
             self.checkpoint_seen = 0;
@@ -420,6 +443,7 @@ impl<R: Send + 'static> Driver<R> {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
             self.retention.term_base = self.node.store().log().first_index() - 1;
+            self.stamps.needs_id = self.shared.history.is_some();
             self.may_be_new = self.config.first_level > FeatureLevel::BASELINE;
             tracing::info!(group = %self.shared.name, term, "leading");
         } else if !leads {
@@ -433,13 +457,17 @@ impl<R: Send + 'static> Driver<R> {
     // Peers.
 
     fn receive(&mut self, packet: Packet) {
-        let Packet { head, messages } = packet;
+        let Packet { head, mut messages } = packet;
         let from = head.from.raft_id;
         if self.membership.admits(from, head.from.incarnation).is_err() {
             self.shared.metrics.packets_refused.increment(1);
             return;
         }
 
+        self.drop_unaccepted(&head, &mut messages);
+        if let Some(stamps) = &head.stamps {
+            self.accept_stamps(from, head.run_id, stamps);
+        }
         self.routes.note_contact(from, self.now);
         self.clocks.note(from, head.sent_ms, wire::clock::now_ms(), self.now);
         self.routes.note_peer(head.from);
@@ -492,7 +520,10 @@ impl<R: Send + 'static> Driver<R> {
                 self.shared.metrics.messages_unroutable.increment(messages.len() as u64);
                 continue;
             };
-            let head = self.head_to(member);
+            // The winner of an election then need not ask for the stamps.
+            let is_vote = |it: &Message| it.get_msg_type() == MessageType::MsgRequestVoteResponse;
+            let stamps = messages.iter().any(is_vote).then(|| self.stamps_to_show());
+            let head = PacketHead { stamps, ..self.head_to(member) };
             for packet in encode(&head, &messages) {
                 transport.send(&self.shared.name, member, packet);
             }
@@ -515,6 +546,8 @@ impl<R: Send + 'static> Driver<R> {
             probe_response: 0,
             snapshot_steps: self.shared.snapshot_steps.load(Ordering::Relaxed),
             needed_after: self.is_leader().then_some(self.retention.needed_after),
+            stamps: None,
+            accepted_run_id: self.stamps.accepted.get(&member.raft_id).copied().unwrap_or(0),
         }
     }
 
@@ -530,7 +563,7 @@ impl<R: Send + 'static> Driver<R> {
             note_mismatch(&self.shared, index, peer);
         }
         if let Some(index) = found.outvoted_at {
-            let why = format!("its rows after entry {index} differ from those of most voters");
+            let why = format!("its rows after entry {index} {OUTVOTED}");
             self.shared.quarantine(&why);
         }
     }
@@ -584,8 +617,12 @@ impl<R: Send + 'static> Driver<R> {
             entries.len() as u64 == log.last_index() && !entries.iter().any(is_command)
         });
         let entry = crate::level::encode(self.config.first_level).to_vec();
-        if is_new && let Err(error) = self.node.propose(Vec::new(), entry) {
-            tracing::warn!(group = %self.shared.name, %error, "a new group keeps the oldest feature level");
+        match is_new.then(|| self.node.propose(Vec::new(), entry)) {
+            Some(Err(error)) => {
+                tracing::warn!(group = %self.shared.name, %error, "a new group keeps the oldest level");
+            }
+            Some(Ok(())) if self.stamps.needs_id => self.propose_leader_id(self.config.first_level),
+            _ => {}
         }
     }
 
@@ -838,11 +875,6 @@ impl<R: Send + 'static> Driver<R> {
         }
         self.complete_change();
 
-        // This is read after the checkpoint, so a copy that begins later holds that checkpoint.
-        let protection = &self.shared.protection;
-        self.node.mut_store().keep_after(protection.keep_log_after());
-        protection.note_old_log(self.node.store().log().old_bytes());
-
         if checkpoint != self.checkpoint_seen {
             self.checkpoint_seen = checkpoint;
             let index = self.recyclable(checkpoint);
@@ -860,6 +892,7 @@ impl<R: Send + 'static> Driver<R> {
         status.commit_index = self.node.raft.raft_log.committed;
         status.log_first_index = log.first_index();
         status.log_last_index = log.last_index();
+        status.log_last_term = log.term(log.last_index()).unwrap_or(0);
     }
 
     /// Finishes all inputs, waits for apply's last checkpoint, and closes the log with a record of

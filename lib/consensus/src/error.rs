@@ -3,7 +3,7 @@
 //!
 //! A rejection of a command is not here: it is part of the state machine's reply.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use platform::pages::DamagedPage;
 use wire::status::{Failure, Status};
@@ -15,7 +15,7 @@ use crate::state::STATE;
 /// Reading or writing rows failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The row's checksum does not fit its bytes. A sole voter without a copy of its state fails
+    /// The row's checksum does not fit its bytes. A sole voter without a backup fails
     /// what needs this row and goes on; a replica with peers stops and is replaced.
     #[error("row {} of table {table} is corrupt", hex_of(row_key))]
     Corrupt {
@@ -76,10 +76,8 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
 pub enum LogError {
     /// Bytes that were known to be durable are damaged, missing or contradict one another.
     #[error(
-        "the log in {} is damaged: {what}; entries that were acknowledged are unreadable, so \
-         nothing is served: restore the directory from a backup, or remove this replica and let \
-         it rejoin under a new raft id (`ferrozone cluster add-node`, then `ferrozone admin \
-         replace-node`)",
+        "the log in {} is damaged: {what}. Entries that were acknowledged may be unreadable. \
+         {ADVICE}",
         dir.display()
     )]
     Damaged {
@@ -154,31 +152,10 @@ pub enum OpenError {
         /// Cluster and replica that were to be opened.
         expected: String,
     },
-    /// The directory is fresh, but its replica has run before.
-    #[error(
-        "{} is empty, but {} says that replica {raft_id} has lived: what it voted and \
-         acknowledged is lost with the directory, so it must not begin anew. Restore the \
-         directory; or remove replica {raft_id} from its group (`ferrozone admin om \
-         remove-peer`, or `scm remove-peer`) and let this node join under a new raft id \
-         (`ferrozone cluster add-node`). Only if the whole cluster begins anew, on all of its \
-         nodes, delete the note",
-        dir.display(),
-        note.display()
-    )]
-    Wiped {
-        /// The group's directory.
-        dir: PathBuf,
-        /// The note beside the configuration.
-        note: PathBuf,
-        /// The replica whose directory it was.
-        raft_id: u64,
-    },
     /// The replica was found to be wrong, and this was noted.
     #[error(
         "{} holds replica {raft_id}, which was found to be wrong: {why}. It would answer from \
-         wrong rows, so it is not opened again. Remove it from its group (`ferrozone admin om \
-         remove-peer`, or `scm remove-peer`), delete the directory, and let this node join under \
-         a new raft id (`ferrozone cluster add-node`)",
+         wrong rows, so it is not opened again. {ADVICE}",
         dir.display()
     )]
     Quarantined {
@@ -188,22 +165,6 @@ pub enum OpenError {
         raft_id: u64,
         /// What was found.
         why: String,
-    },
-    /// The marker file that says that a replica has run cannot be read or written. Without it a
-    /// wiped replica could not be told from a new one.
-    #[error(
-        "cannot {action} {}, the note that this node's replica has lived: make its directory \
-         writable, or name another one that is not lost with the data (cluster.marker_dir)",
-        path.display()
-    )]
-    MarkerFile {
-        /// What was tried.
-        action: &'static str,
-        /// The note.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
     },
     /// A file was written by another version of the program.
     #[error(
@@ -256,12 +217,10 @@ pub enum OpenError {
         /// What was found last.
         what: String,
     },
-    /// The replay needs a damaged row, and there is no copy to rebuild the state from.
+    /// The replay needs a damaged row, and there is no backup to rebuild the state from.
     #[error(
-        "the state file in {} is damaged and has no copy: {what}. Some of the last changes before \
-         the server stopped cannot be applied, so it does not start by itself. `ferrozone cluster \
-         salvage` with this server's data directory (or `--config`) says which, and brings back \
-         everything before them. That loses less than a backup (docs/backup.md)",
+        "the state file in {} is damaged and has no usable backup: {what}. Some of the last changes \
+         before the server stopped cannot be applied. {ADVICE}",
         dir.display()
     )]
     ReplayBlocked {
@@ -271,26 +230,12 @@ pub enum OpenError {
         what: String,
     },
     /// A file is damaged or contradicts another one.
-    #[error("{} is damaged: {what}. {}", path.display(), advice(dir))]
+    #[error("{} is damaged: {what}. {ADVICE}", path.display())]
     Damaged {
         /// The group's directory.
         dir: PathBuf,
         /// The file.
         path: PathBuf,
-        /// What was found.
-        what: String,
-    },
-    /// The log of a replica without peers is damaged after the last entry that the state holds.
-    #[error(
-        "the log in {} is damaged: {what}. Some of the last changes before the server stopped \
-         may be lost, so it does not start by itself. `ferrozone cluster salvage` with this \
-         server's data directory (or `--config`) says which, and brings back everything before \
-         the damage",
-        dir.display()
-    )]
-    NeedsSalvage {
-        /// The group's directory.
-        dir: PathBuf,
         /// What was found.
         what: String,
     },
@@ -328,29 +273,24 @@ pub enum OpenError {
     },
 }
 
-const REPLACE: &str = "If other nodes have its metadata, replace this node, which loses nothing: \
-                       it rejoins under a new raft id (`ferrozone admin replace-node`, \
-                       docs/operations.md)";
-
 /// What to do about damaged rows in a state that is in use.
-pub(crate) fn advice_for_rows() -> String {
-    format!(
-        "{REPLACE}. If it is alone, `ferrozone admin damage` names the keys that cannot be read, \
-         and `ferrozone admin delete-damaged` deletes one. A backup (docs/backup.md) is the last \
-         resort, because restoring it loses everything written since"
-    )
-}
+pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone admin \
+    damage` names the keys that cannot be read, and `ferrozone admin delete-damaged` deletes one";
 
-/// What to do about a state that cannot be opened.
-pub(crate) fn advice(dir: &Path) -> String {
-    format!(
-        "{REPLACE}. If it is alone, restore its metadata from a backup (docs/backup.md), and \
-         keep {} until that is done",
-        dir.display()
-    )
-}
+/// What to do about a replica that cannot be opened.
+pub(crate) const ADVICE: &str = "If most other voters work, it is replaced. Otherwise `ferrozone \
+    recover` says what it can bring back (docs/recovery.md)";
 
 impl OpenError {
+    /// Returns whether the replica's own files are at fault, so that a new replica would help.
+    pub fn is_damage(&self) -> bool {
+        use OpenError::{Damaged, Log, Quarantined, Recover};
+        matches!(
+            self,
+            Damaged { .. } | Quarantined { .. } | Recover { .. } | Log(LogError::Damaged { .. })
+        )
+    }
+
     /// Turns a failure of the state file during the recovery into an error that says what to do.
     pub(crate) fn of_recovery(dir: PathBuf, source: StoreError) -> Self {
         if source.is_full() {
@@ -446,7 +386,7 @@ pub enum SnapshotError {
     },
     /// The rows do not give the hash that is stored with them. This database is wrong and must not
     /// spread.
-    #[error("the rows of this replica do not fit their hash: let it rejoin under a new raft id")]
+    #[error("the rows of this replica do not fit their hash")]
     HashMismatch,
     /// A row cannot be read or written.
     #[error(transparent)]
@@ -469,7 +409,7 @@ impl SnapshotError {
     }
 }
 
-/// A backup cannot be restored into a directory. The directory is as fresh as before.
+/// A backup cannot be read, or a recovery has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Its first bytes are not those of a backup.
@@ -483,20 +423,11 @@ pub enum RestoreError {
         /// The group that was to be restored.
         expected: String,
     },
-    /// Its group had a member with this raft id or incarnation, which may still run.
-    #[error(
-        "raft id {raft_id} or its incarnation was a member's when the backup was taken: restore \
-         under new ones (`ferrozone cluster add-node` draws them)"
-    )]
-    IdReused {
-        /// The id.
-        raft_id: u64,
-    },
-    /// There is a replica already.
-    #[error("{} holds a replica: restore into a fresh directory", dir.display())]
-    NotEmpty {
-        /// The group's directory.
-        dir: PathBuf,
+    /// An entry of a log cannot be read.
+    #[error("entry {index} or a later one is missing or damaged")]
+    EntryMissing {
+        /// The index.
+        index: u64,
     },
     /// The rows are not those that were written.
     #[error(transparent)]
@@ -504,10 +435,13 @@ pub enum RestoreError {
     /// The directory cannot be made.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The file cannot be read.
-    #[error("cannot read the backup")]
+    /// A file cannot be read or written.
+    #[error("a file has failed")]
     Read(#[from] std::io::Error),
 }
+
+const CONFLICT: &str =
+    "the metadata is older than a disk knows it was, so it has stopped: ferrozone admin status";
 
 /// A command was not applied, or it is not known whether it was.
 #[derive(Debug, thiserror::Error)]
@@ -552,6 +486,9 @@ pub enum ProposeError {
     /// This program does not support the feature level; nothing was logged.
     #[error("the leader's program does not support feature level {0}")]
     UnknownLevel(FeatureLevel),
+    /// A disk knows of entries that the group lacks; nothing was logged.
+    #[error("{CONFLICT}")]
+    Conflict,
 }
 
 /// A linearizable read failed.
@@ -569,6 +506,9 @@ pub enum ReadError {
     /// No quorum confirmed in time that this replica still leads. Try again.
     #[error("no quorum confirmed leadership in time")]
     TimedOut,
+    /// A disk knows of entries that the group lacks.
+    #[error("{CONFLICT}")]
+    Conflict,
     /// The state file failed.
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -4,12 +4,11 @@
 //! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`,
 //! `apply`).
 
-mod copying;
 mod keeper;
 pub(crate) mod open;
 mod prepare;
 mod rebuild;
-mod survivor;
+mod serve;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +22,8 @@ use platform::watch;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
-use wire::group::{GroupInfo, Member, MemberRole, MembershipChange};
+use wire::group::{GroupInfo, Member, MemberRole, MembershipChange, RecoveryInfo};
+use wire::recovery::Position;
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
@@ -81,6 +81,10 @@ pub struct GroupStatus {
     pub log_first_index: u64,
     /// The last entry in the log.
     pub log_last_index: u64,
+    /// Its term.
+    pub log_last_term: u64,
+    /// The last applied entry whose leader has logged its id.
+    pub position: Position,
     /// The feature level at `applied_index`.
     pub level: FeatureLevel,
     /// The hash over all rows at `applied_index`.
@@ -247,6 +251,9 @@ impl<M: StateMachine> Group<M> {
             return Err(ProposeError::TooLarge { size, size_max });
         }
 
+        if !handle.shared.conflicts().is_empty() {
+            return Err(ProposeError::Conflict);
+        }
         let Some(permit) = ProposalPermit::take(&handle.shared, handle.proposals_max) else {
             handle.shared.metrics.proposals_overloaded.increment(1);
             return Err(ProposeError::Overloaded);
@@ -286,8 +293,16 @@ impl<M: StateMachine> Group<M> {
     /// peers, a quorum confirms that this replica still leads.
     ///
     /// # Errors
-    /// If this replica does not lead or has stopped, or if no quorum answers in time.
+    /// If this replica does not lead or has stopped, if no quorum answers in time, or if a disk knows
+    /// of entries that the group lacks.
     pub async fn read(&self) -> Result<Arc<ReadView>, ReadError> {
+        self.confirm_leadership().await?;
+        let shared = &self.handle.shared;
+        if shared.conflicts().is_empty() { shared.newest_view() } else { Err(ReadError::Conflict) }
+    }
+
+    /// Returns once this replica has applied every command that was acknowledged before the call.
+    async fn confirm_leadership(&self) -> Result<(), ReadError> {
         let shared = &self.handle.shared;
         if *shared.phase.borrow() == GroupPhase::Stopped {
             return Err(ReadError::Stopped);
@@ -296,13 +311,12 @@ impl<M: StateMachine> Group<M> {
         // No other replica can have taken leadership from a sole voter, and what was acknowledged
         // is applied here.
         if shared.alone.load(Ordering::Acquire) && shared.leading.load(Ordering::Acquire) {
-            return shared.newest_view();
+            return Ok(());
         }
 
         let (reply, outcome) = oneshot::channel();
         self.handle.inbox.send(DriverInput::Read(reply)).await.map_err(|_| ReadError::Stopped)?;
-        outcome.await.unwrap_or(Err(ReadError::Stopped))?;
-        shared.newest_view()
+        outcome.await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Returns the newest applied rows, for workers and metrics. With peers they are not
@@ -382,7 +396,15 @@ impl<M: StateMachine> Group<M> {
     pub fn info(&self) -> GroupInfo {
         let status = self.status();
         let shared = &self.handle.shared;
+        let recovery = RecoveryInfo {
+            era_floor: status.position.era.floor,
+            log_last_term: status.log_last_term,
+            conflicts: [shared.conflicts(), shared.lacking_stamps.lock().clone()].concat(),
+            is_damaged: shared.protection.is_damaged(),
+            backups: if status.is_leader { shared.backups.lock().statuses() } else { Vec::new() },
+        };
         GroupInfo {
+            recovery,
             group: self.handle.shared.name.clone(),
             raft_id: self.handle.raft_id,
             term: status.term,
@@ -447,6 +469,9 @@ impl<M: StateMachine> Group<M> {
         &self,
         input: impl FnOnce(ChangeReply) -> DriverInput<M::Reply>,
     ) -> Result<(), ChangeError> {
+        if !self.handle.shared.conflicts().is_empty() {
+            return Err(ChangeError::Refused(ProposeError::Conflict.to_string()));
+        }
         let (reply, outcome) = oneshot::channel();
         let refused = || ChangeError::Refused("the group has stopped".to_owned());
         self.handle.inbox.send(input(reply)).await.map_err(|_| refused())?;
@@ -503,7 +528,9 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
     async fn receive_snapshot(&self, call: Bytes, body: SnapshotStream) -> Result<(), Failure> {
         let handle = &self.handle;
         let incoming = IncomingSnapshot::begin(&handle.incoming, &handle.shared, &call, |head| {
-            handle.admit(head)
+            handle.admit(head)?;
+            let is_accepted = head.accepted_run_id == handle.shared.run_id;
+            is_accepted.then_some(()).ok_or("its sender has not accepted this node's stamps")
         });
         let refused = |why: String| {
             handle.shared.metrics.packets_refused.increment(1);

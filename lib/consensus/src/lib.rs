@@ -16,10 +16,11 @@
 //! | `store` | rows with checksums, the state hash, a store in memory for tests |
 //! | `driver` | the raft thread: batches proposals, processes each Ready, changes membership |
 //! | `incoming` | a snapshot that is being received |
-//! | `backup` | a snapshot in a file, and a directory made from one |
+//! | `backup` | a snapshot in a file; automatic backups, which also follow the log |
+//! | `history`, `stamps` | which leader logged an entry; the entries that a node knows to be committed |
+//! | `recovery` | continues from what is left of a group, as one voter |
 //! | `reads` | reads that wait for a quorum |
 //! | `terms` | what a daemon does only while its replica leads |
-//! | `marker` | a file that records that a replica has run |
 //! | `members` | who belongs to the group |
 //! | `fencing` | which process is accepted as a peer, if two run under one raft id |
 //! | `peer`, `packet` | the network as the driver sees it, and what is sent over it |
@@ -28,9 +29,9 @@
 //! | `log` | segments and records on disk |
 //! | `state` | the redb file: progress, identity, checkpoints |
 //! | `replica` | the directory: lock, identity file, creation as a whole |
-//! | `salvage` | a damaged log: what a start repairs, what an operator decides |
-//! | `protection` | whether a sole voter can rebuild its state file from a copy and the old log |
-//! | `group::copying`, `group::keeper` | make that copy; scrub the state, the copy and the log |
+//! | `protection` | whether a sole voter can rebuild its state file from its automatic backup |
+//! | `group::serve` | the leader judges stamps, and feeds backups |
+//! | `group::keeper` | scrubs the state |
 //! | `group::prepare`, `group::rebuild` | what a start does about a damaged state file |
 //! | `notes` | files by which one start tells the next one about damage |
 //! | `quarantine` | a file that keeps a replica with wrong rows from being opened |
@@ -54,12 +55,13 @@ mod driver;
 mod error;
 mod fencing;
 mod group;
+mod history;
 mod incoming;
+mod leader_id;
 mod level;
 mod log;
 mod logger;
 mod machine;
-mod marker;
 mod members;
 mod metrics;
 mod notes;
@@ -69,31 +71,37 @@ mod protection;
 mod quarantine;
 mod reads;
 mod recorded;
+mod recovery;
 mod replica;
 mod replica_config;
-mod salvage;
 mod shared;
 mod space;
+mod stamps;
 mod state;
 mod storage;
 mod store;
 mod terms;
 
-pub use backup::{BackupInfo, restore, verify_backup};
+pub use backup::{
+    BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupInfo, BackupStep, GroupService,
+    backup_end, backup_files, verify_backup,
+};
 pub use config::{COMMAND_BYTES_MAX, GroupConfig, directory};
 pub use error::{
     ChangeError, LogError, OpenError, ProposeError, ReadError, RestoreError, SnapshotError,
     StoreError,
 };
+pub use group::open::read_log;
 pub use group::{Group, GroupStatus, Leadership, Priority};
-pub use machine::{Entry, StateMachine};
-pub use marker::ReplicaMarkers;
+pub use machine::{CommandSummary, Entry, Restoration, StateMachine};
 pub use packet::{receiver_of_batch, receiver_of_snapshot};
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
+pub use quarantine::is_outvoted;
 pub use recorded::{Describe, LogRecorder, RecordedLogs};
+pub use recovery::{ENTRIES_PER_MS, GroupSurvey, RecoveryPlan};
 pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::ReplicaConfig;
-pub use salvage::{LostEntries, OfflineReplica, read_log};
-pub use state::check_level;
+pub use stamps::KnownStamps;
+pub use state::{ReplicaSummary, STATE, check_level, summary_of};
 pub use store::{MemoryStore, ReadView, Row, RowVisitor, Rows, Table, WriteBatch};
 pub use terms::{LeaderTask, LeaderTerms};

@@ -20,6 +20,30 @@ pub struct Entry<'a> {
     pub command: &'a [u8],
 }
 
+/// How a recovered group begins its new era.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Restoration {
+    /// The time.
+    pub now_ms: UnixMs,
+    /// A number above all that earlier eras may have given. It is the time, unless that is behind.
+    pub floor: u64,
+    /// Whether clients are admitted at once.
+    pub is_open: bool,
+    /// Whether nothing was lost. The store then stays as closed and unconfirmed as it was.
+    pub is_confirmed: bool,
+}
+
+/// What the report of a recovery says about a command.
+#[derive(Debug, Default)]
+pub struct CommandSummary {
+    /// When it was logged.
+    pub time_ms: Option<UnixMs>,
+    /// The change that a client asked for, in words.
+    pub change: Option<String>,
+    /// As [`StateMachine::notable_row`], for a row that it writes.
+    pub notable: Option<String>,
+}
+
 /// The deterministic core of a replicated service.
 ///
 /// Pure: the same rows and the same commands give the same rows and the same replies on every
@@ -36,11 +60,15 @@ pub trait StateMachine: Send + 'static {
     /// at open.
     const TABLES: &'static [Table];
 
+    /// The one of them in which consensus keeps the ids of leaders. Without it, the group has no
+    /// positions, and nothing notices that it went back in time.
+    const HISTORY: Option<Table> = None;
+
     /// Applies one command. A rejection is part of the reply.
     ///
     /// # Errors
     /// A fault. A [`StoreError::Corrupt`] under a sole voter fails this command only; everything
-    /// else stops the replica. A sole voter with a copy of its state never sees a damaged row.
+    /// else stops the replica. A sole voter with a backup never sees a damaged row.
     fn apply(
         &mut self,
         batch: &mut WriteBatch<'_>,
@@ -59,15 +87,25 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Called once with the rows of a restored backup, before the replica starts. Callers may
-    /// remember rows that were newer than the backup. So counts by which they tell rows apart must
-    /// become higher than they ever were.
+    /// Called once with the rows that begin a new era, before the replica starts. Callers may
+    /// remember rows that were lost. So counts by which they tell rows apart must become higher than
+    /// they ever were.
     ///
     /// # Errors
-    /// If the rows cannot be read or written. The backup is then not restored.
-    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-        let _ = (batch, now_ms);
+    /// If the rows cannot be read or written. The group is then not recovered.
+    fn restored(batch: &mut WriteBatch<'_>, restoration: Restoration) -> Result<(), StoreError> {
+        let _ = (batch, restoration);
         Ok(())
+    }
+
+    /// Describes the data of an entry for the report of a recovery. It may be no command.
+    fn describe(_command: &[u8]) -> CommandSummary {
+        CommandSummary::default()
+    }
+
+    /// Returns a name by which the report of a recovery must mention a row, if it must.
+    fn notable_row(_table: &str, _row_key: &[u8], _value: &[u8]) -> Option<String> {
+        None
     }
 
     /// Called with the recovered rows at start, before any command is applied, and again whenever a

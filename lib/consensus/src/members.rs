@@ -139,12 +139,6 @@ impl Membership {
     }
 }
 
-/// Returns the voters and learners before the change whose entry has this context.
-pub(crate) fn roles_before(context: &[u8]) -> Option<(Vec<u64>, Vec<u64>)> {
-    let context: ChangeContext = message_pack::decode(context).ok()?;
-    Some((context.voters, context.learners))
-}
-
 /// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint
 /// change.
 fn adopt(node: &mut RawNode<LogStore>, context: &ChangeContext) {

@@ -3,14 +3,14 @@
 //! ```text
 //!  DIR/rebuild.wanted   the state was found damaged while it was in use
 //!  DIR/rebuild.done     how often the state was rebuilt, and when last
-//!  DIR/replay.blocked   an entry of the replay needs a damaged row, and there is no copy
+//!  DIR/replay.blocked   an entry of the replay needs a damaged row, and there is no backup
 //!  DIR/scrub.done       when the last complete scrub began, and when it ended if it found no damage
 //! ```
 //!
 //! Each has two numbers in its first line and a reason for people in its second. A note that a
 //! crash left empty, or that is damaged itself, reads as zeros.
 //!
-//! Not here: what is done about them (see `protection`, `group::rebuild`, `salvage`).
+//! Not here: what is done about them (see `protection`, `group::prepare`).
 
 use std::io;
 

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
 use wire::message_pack;
+use wire::recovery::Position;
 
 /// The format of packets.
 const PACKET_FORMAT: u32 = 1;
@@ -77,6 +78,12 @@ pub(crate) struct PacketHead {
     /// From a leader: the entry after which some member still needs the log.
     #[serde(default)]
     pub(crate) needed_after: Option<u64>,
+    /// The positions that the receiver must have before the sender follows it.
+    #[serde(default)]
+    pub(crate) stamps: Option<Vec<Position>>,
+    /// The run id of the receiver, once the sender has accepted its stamps. 0 before.
+    #[serde(default)]
+    pub(crate) accepted_run_id: u64,
 }
 
 /// A packet whose head was checked.
@@ -261,6 +268,8 @@ mod tests {
             probe_response: 0,
             snapshot_steps: 0,
             needed_after: None,
+            accepted_run_id: 0,
+            stamps: None,
         }
     }
 
@@ -327,7 +336,7 @@ mod tests {
         let text: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, include_str!("../tests/format/packet-1-level-5.hex").trim());
 
-        // The head of 0.3.0 lacks the last two fields.
+        // The head of 0.3.0 lacks the last four fields.
         let old = include_str!("../tests/format/packet-1.hex").trim();
         let byte = |at| u8::from_str_radix(&old[at..at + 2], 16).unwrap();
         let old: Vec<u8> = (0..old.len()).step_by(2).map(byte).collect();

@@ -1,89 +1,47 @@
 //! Whether a sole voter can rebuild its state file, and what happens when that file is damaged.
 //!
-//! A sole voter has no peer that could give it a snapshot. So it keeps a verified copy of its state
-//! and the log since that copy (`docs/design/0029-a-sole-voter-rebuilds-its-state.md`). This module
-//! holds what the threads share about them:
-//!
-//! ```text
-//!  worker        begins and finishes copies                (see `group::keeper`)
-//!  raft thread   keeps the log, gives both up if it must   (see `driver`)
-//!  any reader    reports damage, which ends the process    (see `state::health`)
-//!  next start    rebuilds the state                        (see `group::rebuild`)
-//! ```
+//! A sole voter has no peer that could give it a snapshot. So its node keeps an automatic backup
+//! (see `backup`). A reader that meets damage ends the process (see `state::health`), and the next
+//! start rebuilds the state (see `group::rebuild`).
 //!
 //! Invariants:
-//! * While there is a copy, nothing goes on after it has met damage. So the rows depend on the log
+//! * While there is a backup, nothing goes on after it has met damage. So the rows depend on the log
 //!   alone, and a rebuild gives the same rows.
-//! * A copy that was begun before damage was met never becomes the copy.
+//! * A backup never follows the log past a command that failed for a damaged row.
 
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Gauge, counter, gauge};
 use parking_lot::Mutex;
-use platform::disk::{DiskIo, OpenMode};
+use platform::disk::DiskIo;
 use wire::clock::{self, UnixMs};
 use wire::group::{ProtectionInfo, ProtectionState};
+use wire::recovery::BackupStatus;
 
-use crate::notes::{Note, REBUILD_WANTED, remove_if_present};
-
-/// The verified copy of the state.
-pub(crate) const COPY: &str = "state.copy";
-
-/// A copy that is being written.
-pub(crate) const COPY_NEW: &str = "state.copy.new";
-
-/// The value of `keep_log_after` while no log is kept.
-const KEEP_NOTHING: u64 = u64::MAX;
-
-/// Nanoseconds to wait after a copy has failed. Each attempt may read the whole state.
-const RETRY_NS: u64 = 600 * 1_000_000_000;
+use crate::notes::{Note, REBUILD_WANTED};
 
 /// A rebuild has helped if no damage is found for this many nanoseconds after it.
 const REBUILD_PROVEN_NS: u64 = 600 * 1_000_000_000;
-
-/// What identifies a copy.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CopyInfo {
-    /// The last entry that it holds.
-    pub(crate) index: u64,
-    pub(crate) taken_ms: UnixMs,
-    /// The program that made it (see [`GroupConfig::program`](crate::GroupConfig::program)).
-    pub(crate) program: String,
-}
-
-/// The sizes that decide about copies.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ProtectionLimits {
-    pub(crate) disk_free_min_bytes: u64,
-    pub(crate) segment_bytes: u64,
-}
 
 /// The protection of one replica's state file.
 #[derive(Debug)]
 pub(crate) struct Protection {
     group: String,
     disk: Arc<dyn DiskIo>,
-    limits: ProtectionLimits,
     status: Mutex<ProtectionStatus>,
-    /// The log keeps the entries after this one. It changes only while `status` is locked.
-    keep_log_after: AtomicU64,
-    /// Bytes of the old segments that the copy needs.
-    old_log_bytes: AtomicU64,
-    /// Shows 1 while there is a copy.
+    /// Shows 1 while the state can be rebuilt.
     gauge: Gauge,
 }
 
 #[derive(Debug)]
 struct ProtectionStatus {
-    copy: Option<CopyInfo>,
-    /// A copy is being made, and nothing has invalidated it.
-    is_copying: bool,
-    /// Why there is no copy, if there is none.
-    reason: ProtectionState,
-    /// No copy is begun before this steady time.
-    not_before_ns: u64,
+    state: ProtectionState,
+    /// When the backup's snapshot was begun.
+    taken_ms: Option<UnixMs>,
+    /// A rebuild needs a snapshot that holds this entry.
+    snapshot_index_min: u64,
+    /// Whether damage was met that no rebuild has repaired.
+    is_damaged: bool,
     /// The number of rebuilds in a row that are not known to have helped, and when the last ended.
     unproven_rebuilds: (u64, u64),
     /// The number of all rebuilds, and the time of the last.
@@ -92,179 +50,78 @@ struct ProtectionStatus {
 }
 
 impl Protection {
-    /// Creates the protection of a replica that starts. `copy` must be usable for a rebuild.
+    /// Creates the protection of a replica that starts.
     pub(crate) fn new(
         group: &str,
         disk: &Arc<dyn DiskIo>,
-        limits: ProtectionLimits,
-        copy: Option<CopyInfo>,
+        has_backup: bool,
         rebuilds: [u64; 2],
         unproven_rebuilds: u64,
     ) -> Self {
         let labels = [("group", group.to_owned())];
         counter!("consensus_state_rebuilds_total", &labels).absolute(rebuilds[0]);
         let gauge = gauge!("consensus_state_copy_kept", &labels);
-        gauge.set(f64::from(copy.is_some()));
+        gauge.set(f64::from(has_backup));
 
-        Protection {
-            group: group.to_owned(),
-            disk: Arc::clone(disk),
-            limits,
-            keep_log_after: AtomicU64::new(copy.as_ref().map_or(KEEP_NOTHING, |copy| copy.index)),
-            old_log_bytes: AtomicU64::new(0),
-            gauge,
-            status: Mutex::new(ProtectionStatus {
-                copy,
-                is_copying: false,
-                reason: ProtectionState::Copying,
-                not_before_ns: 0,
-                unproven_rebuilds: (unproven_rebuilds, clock::steady_ns()),
-                rebuilds,
-                scrubbed_ms: None,
-            }),
-        }
+        let status = ProtectionStatus {
+            state: if has_backup { ProtectionState::On } else { ProtectionState::Copying },
+            taken_ms: None,
+            snapshot_index_min: 0,
+            is_damaged: false,
+            unproven_rebuilds: (unproven_rebuilds, clock::steady_ns()),
+            rebuilds,
+            scrubbed_ms: None,
+        };
+        Self { group: group.to_owned(), disk: Arc::clone(disk), status: Mutex::new(status), gauge }
     }
 
     /// Returns what operators see of it.
     pub(crate) fn info(&self, is_alone: bool) -> ProtectionInfo {
         let status = self.status.lock();
         let [rebuilds, rebuilt_ms] = status.rebuilds;
-        let state = match (&status.copy, status.reason) {
-            _ if !is_alone => ProtectionState::HasPeers,
-            (Some(_), _) => ProtectionState::On,
-            (None, ProtectionState::HasPeers) => ProtectionState::Copying,
-            (None, reason) => reason,
-        };
         ProtectionInfo {
-            state,
-            copied_ms: status.copy.as_ref().map(|copy| copy.taken_ms),
+            state: if is_alone { status.state } else { ProtectionState::HasPeers },
+            copied_ms: status.taken_ms,
             scrubbed_ms: status.scrubbed_ms,
             rebuilds,
             rebuilt_ms: (rebuilds > 0).then_some(rebuilt_ms),
         }
     }
 
-    /// Returns the copy, if there is one.
-    pub(crate) fn copy(&self) -> Option<CopyInfo> {
-        self.status.lock().copy.clone()
+    /// Returns whether damage was met that no rebuild has repaired.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.status.lock().is_damaged
     }
 
-    // The log and the disk.
-
-    /// Returns the entry after which the log must be kept, if any.
-    pub(crate) fn keep_log_after(&self) -> Option<u64> {
-        Some(self.keep_log_after.load(Ordering::SeqCst)).filter(|index| *index != KEEP_NOTHING)
-    }
-
-    /// Records how many bytes of old segments the copy needs.
-    pub(crate) fn note_old_log(&self, bytes: u64) {
-        self.old_log_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns whether the free space is enough to keep the copy. There must be room for a rebuilt
-    /// state file, and no command may have to be refused for the copy's sake.
-    pub(crate) fn has_room_to_keep(&self, available: u64, state_bytes: u64) -> bool {
-        let ProtectionLimits { disk_free_min_bytes, segment_bytes } = self.limits;
-        available >= disk_free_min_bytes.saturating_add(segment_bytes + state_bytes)
-    }
-
-    /// Removes the copy and releases the old log. A copy that is being made is discarded.
-    ///
-    /// # Errors
-    /// If the copy cannot be removed. The replica must not go on then.
-    pub(crate) fn give_up(&self, reason: ProtectionState) -> io::Result<()> {
+    /// Takes over what the node says about the backup for rebuilds.
+    pub(crate) fn set_backup(&self, backup: Option<&BackupStatus>) {
         let mut status = self.status.lock();
-        if status.copy.is_some() {
-            remove_if_present(&*self.disk, COPY)?;
-            status.copy = None;
-            self.gauge.set(0.0);
-        }
-        self.stop_copying(&mut status, reason);
-        Ok(())
+        let is_new_enough = backup.is_some_and(|it| it.snapshot_index >= status.snapshot_index_min);
+        status.taken_ms = backup.and_then(|it| it.taken_ms);
+        status.state = match backup.map_or(ProtectionState::Copying, |it| it.state) {
+            ProtectionState::On if is_new_enough => ProtectionState::On,
+            _ if status.is_damaged => ProtectionState::Damaged,
+            ProtectionState::On => ProtectionState::Copying,
+            state => state,
+        };
+        status.is_damaged &= status.state != ProtectionState::On;
+        self.gauge.set(f64::from(status.state == ProtectionState::On));
     }
 
-    // Making a copy.
-
-    /// Returns whether a new copy is due. The live segment is never empty, so the log is larger
-    /// than the old segments.
-    pub(crate) fn is_copy_due(&self, program: &str, state_bytes: u64) -> bool {
-        let status = self.status.lock();
-        let is_log_long = self.old_log_bytes.load(Ordering::Relaxed)
-            >= state_bytes.max(self.limits.segment_bytes);
-        clock::steady_ns() >= status.not_before_ns
-            && status.copy.as_ref().is_none_or(|copy| copy.program != program || is_log_long)
-    }
-
-    /// Notes that a copy begins, unless the disk lacks the room. The caller must take its view
-    /// afterwards, because only from here on is the log kept.
-    pub(crate) fn begin_copy(&self, available: u64, state_bytes: u64) -> bool {
-        // One segment more than is needed, so that the new copy is not given up at once.
-        let left = available.saturating_sub(state_bytes + self.limits.segment_bytes);
+    /// Turns rebuilds off until the backup has a snapshot that holds the entry `index`.
+    pub(crate) fn require_snapshot(&self, index: u64) {
         let mut status = self.status.lock();
-        if !self.has_room_to_keep(left, state_bytes) {
-            status.reason = ProtectionState::NoSpace;
-            return false;
+        status.snapshot_index_min = status.snapshot_index_min.max(index);
+        if status.state == ProtectionState::On {
+            status.state = ProtectionState::Copying;
         }
-
-        (status.is_copying, status.reason) = (true, ProtectionState::Copying);
-        if status.copy.is_none() {
-            self.keep_log_after.store(0, Ordering::SeqCst);
-        }
-        true
+        self.gauge.set(0.0);
     }
 
-    /// Returns whether the copy that was begun is still wanted.
-    pub(crate) fn is_copying(&self) -> bool {
-        self.status.lock().is_copying
+    /// Returns whether the entries after a snapshot give the present rows again.
+    pub(crate) fn is_replayable_after(&self, snapshot_index: u64) -> bool {
+        snapshot_index >= self.status.lock().snapshot_index_min
     }
-
-    /// Puts a verified, durable copy in the place of the last one. Returns false if it is no longer
-    /// wanted.
-    pub(crate) fn finish_copy(&self, copy: CopyInfo) -> io::Result<bool> {
-        // Freeing a large file takes long. While it is open, that does not happen under the lock.
-        let _replaced = self.disk.open(COPY, OpenMode::Existing);
-        let index = copy.index;
-        {
-            let mut status = self.status.lock();
-            if !status.is_copying {
-                return Ok(false);
-            }
-            self.disk.rename(COPY_NEW, COPY)?;
-            (status.copy, status.is_copying) = (Some(copy), false);
-            self.gauge.set(1.0);
-        }
-
-        // A power cut can bring the last copy back until now, so its log is released only here.
-        self.disk.sync_names()?;
-        let status = self.status.lock();
-        if status.copy.is_some() {
-            self.keep_log_after.store(index, Ordering::SeqCst);
-            self.note_old_log(0);
-        }
-        counter!("consensus_state_copies_total", "group" => self.group.clone()).increment(1);
-        Ok(true)
-    }
-
-    /// Notes that a copy has failed, and delays the next attempt. An earlier copy stays.
-    pub(crate) fn fail_copy(&self, reason: ProtectionState) {
-        let mut status = self.status.lock();
-        self.stop_copying(&mut status, reason);
-        status.not_before_ns = clock::steady_ns() + RETRY_NS;
-    }
-
-    /// Allows the next attempt at once, because a damaged row was removed.
-    pub(crate) fn retry_copy(&self) {
-        self.status.lock().not_before_ns = 0;
-    }
-
-    fn stop_copying(&self, status: &mut ProtectionStatus, reason: ProtectionState) {
-        (status.is_copying, status.reason) = (false, reason);
-        if status.copy.is_none() {
-            self.keep_log_after.store(KEEP_NOTHING, Ordering::SeqCst);
-        }
-    }
-
-    // Damage.
 
     /// Records when the last scrub that found no damage has ended.
     pub(crate) fn set_scrubbed_ms(&self, ended_ms: UnixMs) {
@@ -273,28 +130,26 @@ impl Protection {
 
     /// Records that a scrub has just found no damage.
     pub(crate) fn note_scrubbed(&self) {
-        self.set_scrubbed_ms(clock::now_ms());
-        self.status.lock().unproven_rebuilds.0 = 0;
+        let mut status = self.status.lock();
+        (status.scrubbed_ms, status.is_damaged) = (Some(clock::now_ms()), false);
+        status.unproven_rebuilds.0 = 0;
         counter!("consensus_state_scrubs_total", "group" => self.group.clone()).increment(1);
     }
 
-    /// Reports that the state file is damaged. If there is a copy, the process ends so that its
+    /// Reports that the state file is damaged. If there is a backup, the process ends so that its
     /// next start rebuilds the state. Otherwise this returns.
     pub(crate) fn found_damage(&self, what: &dyn std::fmt::Display) {
         // The lock stays held to the end, so that no other thread goes on after damage either.
         let mut status = self.status.lock();
-        if status.copy.is_none() {
-            if status.is_copying {
-                self.stop_copying(&mut status, ProtectionState::Damaged);
-                status.not_before_ns = clock::steady_ns() + RETRY_NS;
-            }
+        if status.state != ProtectionState::On {
+            (status.state, status.is_damaged) = (ProtectionState::Damaged, true);
             return;
         }
 
         tracing::error!(
             group = %self.group,
             "the state file in {} is damaged: {what}. No wrong answer was given. The process \
-             starts again and rebuilds the file from its copy and the log",
+             starts again and rebuilds the file from its backup and the log",
             self.disk.name()
         );
         let (rebuilds, rebuilt_ns) = status.unproven_rebuilds;

@@ -21,6 +21,15 @@ pub(crate) const QUARANTINE_FILE: &str = "unsound";
 /// The maximum number of bytes of the reason that are read.
 const REASON_BYTES_MAX: usize = 1024;
 
+/// The end of the reason if the replica's rows differ from those of a majority.
+pub(crate) const OUTVOTED: &str = "differ from those of most voters";
+
+/// Returns whether the replica in a directory ended because a majority had other rows. That majority
+/// may be wrong. Blocking.
+pub fn is_outvoted(disk: &dyn DiskIo) -> bool {
+    matches!(refuse(disk, 0), Err(OpenError::Quarantined { why, .. }) if why.ends_with(OUTVOTED))
+}
+
 /// Records durably that the replica is wrong.
 pub(crate) fn mark(disk: &dyn DiskIo, why: &str) -> io::Result<()> {
     let file = disk.open(QUARANTINE_FILE, OpenMode::Either)?;

@@ -7,7 +7,6 @@
 //!  DIR/log.*, DIR/spare.* segments (see `log`)
 //!  DIR/state.redb         rows (see `state`)
 //!  DIR/state.damaged      the state file was damaged, so the next start reads all of it
-//!  DIR/state.copy, old.*  what a sole voter rebuilds its state from (see `protection`)
 //!  DIR/rebuild.*          notes about rebuilds, and `replay.blocked` (see `notes`)
 //!  DIR/unsound            this replica was found to be wrong (see `quarantine`)
 //!  DIR/reserve            bytes to give back when the disk is full (see `space`)
@@ -29,7 +28,6 @@ use uuid::Uuid;
 
 use crate::error::OpenError;
 use crate::log::{ReplicaIdentity, is_log_file};
-use crate::protection::{COPY, COPY_NEW};
 use crate::space::RESERVE;
 use crate::state::{STATE, STATE_NEW, STATE_RUNS};
 
@@ -170,6 +168,13 @@ impl ReplicaDir {
         Ok(found.is_some())
     }
 
+    /// Removes the copy of the state and its log, which a sole voter of 0.3.0 has kept.
+    pub(crate) fn remove_copy(&self) -> Result<(), OpenError> {
+        let is_of_copy =
+            |name: &&String| name.starts_with("state.copy") || name.starts_with("old.");
+        self.names()?.iter().filter(is_of_copy).try_for_each(|name| self.remove(name))
+    }
+
     pub(crate) fn damaged(&self, name: &str, what: String) -> OpenError {
         OpenError::Damaged { dir: self.dir(), path: self.dir().join(name), what }
     }
@@ -200,8 +205,7 @@ impl ReplicaDir {
 
 /// Returns whether a file of this name is part of a replica.
 fn is_ours(name: &str) -> bool {
-    [STATE, STATE_NEW, STATE_RUNS, RESERVE, IDENTITY_NEW, COPY, COPY_NEW].contains(&name)
-        || is_log_file(name)
+    [STATE, STATE_NEW, STATE_RUNS, RESERVE, IDENTITY_NEW].contains(&name) || is_log_file(name)
 }
 
 /// Returns the cluster whose replica a directory holds, or `None` if it holds none that this

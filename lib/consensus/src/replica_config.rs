@@ -5,12 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use platform::disk::DiskIo;
 use wire::group::Member;
 use wire::upgrade::FeatureLevel;
 
 use crate::config::GroupConfig;
-use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
+use crate::stamps::KnownStamps;
 
 /// A replica's settings. The default is a sole voter that no other replica can reach.
 #[derive(Clone, Default)]
@@ -21,14 +22,16 @@ pub struct ReplicaConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// As [`GroupConfig::continues_alone`].
-    pub continues_alone: bool,
+    /// As [`GroupConfig::founds_with_all`].
+    pub founds_with_all: bool,
     /// As [`GroupConfig::stops_with_peers`].
     pub stops_with_peers: bool,
     /// The network to its peers.
     pub transport: Option<Arc<dyn PeerTransport>>,
-    /// Where a marker file records that the replica has run. `None` for a cluster of one process.
-    pub marker: Option<ReplicaMarkers>,
+    /// As [`GroupConfig::stamps`].
+    pub stamps: Option<Arc<KnownStamps>>,
+    /// As [`GroupConfig::backup`].
+    pub backup: Option<Arc<dyn DiskIo>>,
     /// As [`GroupConfig::log_keep_bytes`], if not the default.
     pub log_keep_bytes: Option<u64>,
     /// As [`GroupConfig::log_first_segment_bytes`], if not the default.
@@ -37,8 +40,6 @@ pub struct ReplicaConfig {
     pub reserve_bytes: Option<u64>,
     /// As [`GroupConfig::state_hash_entries`], if not the default.
     pub state_hash_entries: Option<u64>,
-    /// As [`GroupConfig::program`], if not the default.
-    pub program: Option<String>,
     /// As [`GroupConfig::first_level`].
     pub first_level: FeatureLevel,
     /// As [`GroupConfig::scrub_interval`], if not the default.
@@ -56,19 +57,17 @@ impl ReplicaConfig {
         config.voters.clone_from(&self.voters);
         config.join = self.join;
         config.first_level = self.first_level;
-        config.continues_alone = self.continues_alone;
+        config.founds_with_all = self.founds_with_all;
         config.stops_with_peers = self.stops_with_peers;
         config.transport.clone_from(&self.transport);
-        config.marker.clone_from(&self.marker);
+        config.stamps.clone_from(&self.stamps);
+        config.backup.clone_from(&self.backup);
         config.log_keep_bytes = self.log_keep_bytes;
         config.log_first_segment_bytes =
             self.log_first_segment_bytes.unwrap_or(config.log_first_segment_bytes);
         config.reserve_bytes = self.reserve_bytes.unwrap_or(config.reserve_bytes);
         config.state_hash_entries = self.state_hash_entries.unwrap_or(config.state_hash_entries);
         config.scrub_interval = self.scrub_interval.unwrap_or(config.scrub_interval);
-        if let Some(program) = &self.program {
-            config.program.clone_from(program);
-        }
     }
 }
 

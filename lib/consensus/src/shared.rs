@@ -1,5 +1,6 @@
 //! State that the raft thread, the apply thread and the handles share.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -10,13 +11,17 @@ use platform::scan::ScanShare;
 use platform::{task, watch};
 use tokio::sync::oneshot;
 use uuid::Uuid;
+use wire::clock::steady_ns;
 use wire::group::{Member, MemberInfo, MembershipChange};
+use wire::recovery::{GroupReply, LogCursor, Position};
 
+use crate::backup::placement::BackupRegistry;
 use crate::config::GroupConfig;
 use crate::driver::{InstallRequest, SnapshotEvent};
 use crate::error::{ChangeError, ProposeError, ReadError, SnapshotError, StoreError};
 use crate::fencing::{self, PeerFencing, Probe};
 use crate::group::{GroupStatus, Leadership, Priority};
+use crate::history::{self, Judgement};
 use crate::members::Membership;
 use crate::metrics::GroupMetrics;
 use crate::packet::{Packet, StateHashMark};
@@ -24,7 +29,7 @@ use crate::protection::Protection;
 use crate::reads::ReadReply;
 use crate::state::snapshot::SnapshotSource;
 use crate::state::{PinnedCheckpoint, StateDb, view_of};
-use crate::store::{ReadView, Table};
+use crate::store::{ReadView, Rows, Table};
 
 /// The phase of a group's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +46,8 @@ pub(crate) enum GroupPhase {
 pub(crate) enum DriverInput<R> {
     Propose(Proposal<R>),
     Read(ReadReply),
+    /// A backup asks for the entries after its end.
+    ReadLog(LogCursor, oneshot::Sender<GroupReply>),
     Packet(Box<Packet>),
     Change(MembershipChange, ChangeReply),
     Transfer(u64, ChangeReply),
@@ -69,6 +76,10 @@ pub(crate) type PinReply = oneshot::Sender<Result<PinnedCheckpoint, SnapshotErro
 /// The maximum number of own state hashes that are kept for comparison with peers, the newest last.
 const MARKS_MAX: usize = 4;
 
+/// A node's stamps stop the group for this many nanoseconds. It shows them again every two seconds,
+/// so taking a wrong disk out is enough.
+const CONFLICT_NS: u64 = 10_000_000_000;
+
 /// A command on its way into the log.
 pub(crate) struct Proposal<R> {
     pub(crate) command: Bytes,
@@ -92,6 +103,15 @@ pub(crate) struct GroupShared {
     /// The group's directory.
     pub(crate) disk: Arc<dyn DiskIo>,
     pub(crate) tables: &'static [Table],
+    /// See [`StateMachine::HISTORY`](crate::StateMachine::HISTORY).
+    pub(crate) history: Option<Table>,
+    /// The stamps of its own node that this replica lacks, while it knows no leader.
+    pub(crate) lacking_stamps: Mutex<Vec<String>>,
+    /// The stamps that each node has shown and that are not in the history, and until when they count.
+    conflicts: Mutex<BTreeMap<String, (Vec<String>, u64)>>,
+    /// Whether `conflicts` may have any. Every request checks it.
+    may_have_conflicts: AtomicBool,
+    pub(crate) backups: Mutex<BackupRegistry>,
     pub(crate) metrics: GroupMetrics,
     pub(crate) protection: Arc<Protection>,
     pub(crate) status: Mutex<GroupStatus>,
@@ -145,7 +165,7 @@ pub(crate) struct GroupShared {
 impl GroupShared {
     pub(crate) fn new(
         config: &GroupConfig,
-        tables: &'static [Table],
+        (tables, history): (&'static [Table], Option<Table>),
         db: Arc<StateDb>,
         protection: Arc<Protection>,
         status: GroupStatus,
@@ -169,6 +189,11 @@ impl GroupShared {
             raft_id: config.raft_id,
             disk: Arc::clone(&config.disk),
             tables,
+            history,
+            lacking_stamps: Mutex::default(),
+            conflicts: Mutex::default(),
+            may_have_conflicts: AtomicBool::new(false),
+            backups: Mutex::new(BackupRegistry::new(config.stamps.is_some())),
             metrics: GroupMetrics::new(&config.name),
             protection,
             status: Mutex::new(status),
@@ -195,6 +220,51 @@ impl GroupShared {
     /// Ends this replica because it is wrong. It is not opened again.
     pub(crate) fn quarantine(&self, why: &str) -> ! {
         crate::abort::quarantine(&self.name, &*self.disk, why)
+    }
+
+    /// Judges a position by the applied history.
+    pub(crate) fn judge(&self, shown: Position) -> Result<Judgement, StoreError> {
+        let newest = self.status.lock().position;
+        if shown.leader == newest.leader && shown.index <= newest.index {
+            return Ok(Judgement::Contained);
+        }
+        let view = self.fresh_view()?;
+        history::judge(view.progress()?.position, shown, |row_key| {
+            let value = self.history.map(|table| view.get(table, row_key)).transpose()?;
+            Ok(value.flatten().and_then(|value| history::index_of(&value)))
+        })
+    }
+
+    /// Records which stamps of a node are not in the history. A single server has no name.
+    pub(crate) fn note_conflicts(&self, node: &str, stamps: &[String]) {
+        let mut conflicts = self.conflicts.lock();
+        if stamps.is_empty() {
+            conflicts.remove(node);
+            return;
+        }
+        let separator = if node.is_empty() { "" } else { ":" };
+        let names: Vec<_> = stamps.iter().map(|name| format!("{node}{separator}{name}")).collect();
+        let text = names.join(", ");
+        if conflicts.insert(node.to_owned(), (names, steady_ns() + CONFLICT_NS)).is_none() {
+            tracing::error!(
+                group = %self.name,
+                known_to = text,
+                "the metadata lacks changes that were committed, so it serves and deletes nothing. \
+                 `ferrozone admin status` says what to do"
+            );
+        }
+        self.may_have_conflicts.store(true, Ordering::Release);
+    }
+
+    /// Returns the stamps for which the group has stopped.
+    pub(crate) fn conflicts(&self) -> Vec<String> {
+        if !self.may_have_conflicts.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut conflicts = self.conflicts.lock();
+        conflicts.retain(|_, (_, until_ns)| steady_ns() < *until_ns);
+        self.may_have_conflicts.store(!conflicts.is_empty(), Ordering::Release);
+        conflicts.values().flat_map(|(names, _)| names.clone()).collect()
     }
 
     /// Called by the raft thread: notes which replica leads. A new leader has to apply an entry of
@@ -326,6 +396,8 @@ impl GroupShared {
     /// Closes the state file.
     pub(crate) fn close(&self) {
         self.pin_requests.lock().take();
+        // A snapshot that is being fetched refers to this.
+        *self.backups.lock() = BackupRegistry::default();
         let db = self.db.write().take();
         self.expire_view();
         // This closes it for views that are still held, too, because another process may take the
@@ -379,9 +451,7 @@ impl From<ReadError> for StoreError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Store(error) => error,
-            ReadError::Stopped | ReadError::TimedOut | ReadError::NotLeader { .. } => {
-                StoreError::Redb(Box::new(redb::Error::DatabaseClosed))
-            }
+            _ => StoreError::Redb(Box::new(redb::Error::DatabaseClosed)),
         }
     }
 }

@@ -145,13 +145,6 @@ impl LogStore {
         }
     }
 
-    /// See [`Log::keep_after`].
-    pub(crate) fn keep_after(&mut self, index: Option<u64>) {
-        if let Err(error) = self.log.keep_after(index) {
-            fatal(&self.group, "cannot release old log segments", &error);
-        }
-    }
-
     pub(crate) fn log(&self) -> &dyn Log {
         &*self.log
     }

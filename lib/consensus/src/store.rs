@@ -100,6 +100,9 @@ pub type Row = (Vec<u8>, Vec<u8>);
 /// The callback of a scan, called for each row with (row key, value).
 pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// Visits rows of all tables, each with its table's name, its key and its value.
+pub(crate) type NamedRowVisitor<'a> = &'a mut dyn FnMut(&str, &[u8], &[u8]);
+
 /// Read access to rows, in a batch or in a view.
 pub trait Rows {
     /// Returns the value of one row.
@@ -188,8 +191,6 @@ pub struct WriteBatch<'t> {
     state_hash: u128,
     /// The number of rows put or deleted in this batch. It decides when a checkpoint is due.
     written: u64,
-    /// A corrupt row was removed in this batch.
-    has_discarded: bool,
     scratch: Vec<u8>,
     undo: Vec<UndoRecord>,
     undo_hash: u128,
@@ -218,7 +219,6 @@ impl<'t> WriteBatch<'t> {
             open,
             state_hash,
             written: 0,
-            has_discarded: false,
             scratch: Vec::new(),
             undo: Vec::new(),
             undo_hash: state_hash,
@@ -300,7 +300,6 @@ impl<'t> WriteBatch<'t> {
             self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
         self.undo.push(UndoRecord { table, row_key, stored });
         self.written += 1;
-        self.has_discarded = true;
         self.state_hash = self.hash_of_readable_rows()?;
         Ok(true)
     }
@@ -350,11 +349,6 @@ impl<'t> WriteBatch<'t> {
     /// Returns the number of rows put or deleted in this batch.
     pub fn written(&self) -> u64 {
         self.written
-    }
-
-    /// Returns whether a corrupt row was removed in this batch.
-    pub(crate) fn has_discarded(&self) -> bool {
-        self.has_discarded
     }
 
     /// Subtracts the replaced row from the hash and remembers it for a rollback. Puts it back if it

@@ -251,6 +251,7 @@ pub struct Directory {
     lock: File,
     /// The device of its file system.
     device: u64,
+    is_writable: bool,
 }
 
 impl Directory {
@@ -262,7 +263,14 @@ impl Directory {
         options.create(true).truncate(false).write(true);
         let lock = open_private(&options, &path.join("lock"))?;
         let device = handle.metadata()?.dev();
-        Ok(Self { path: path.to_owned(), handle, lock, device })
+        Ok(Self { path: path.to_owned(), handle, lock, device, is_writable: true })
+    }
+
+    /// Opens a directory whose files can only be read.
+    pub(crate) fn open_read_only(path: &Path) -> io::Result<Self> {
+        let (handle, lock) = (File::open(path)?, File::open(path)?);
+        let device = handle.metadata()?.dev();
+        Ok(Self { path: path.to_owned(), handle, lock, device, is_writable: false })
     }
 }
 
@@ -300,7 +308,7 @@ impl DiskIo for Directory {
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
         check_fence()?;
         let mut options = OpenOptions::new();
-        options.read(true).write(true);
+        options.read(true).write(self.is_writable);
         match mode {
             OpenMode::Existing => {}
             OpenMode::Fresh => {

@@ -57,6 +57,19 @@ pub fn read_to_string(file: &Path) -> io::Result<String> {
     String::from_utf8(current().read(file)?).map_err(invalid)
 }
 
+/// Opens a directory whose files are needed even if its file system has become read-only.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn open_dir_to_read(dir: &Path) -> io::Result<Arc<dyn DiskIo>> {
+    match current().open_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            Ok(Arc::new(crate::disk::Directory::open_read_only(dir)?))
+        }
+        opened => opened,
+    }
+}
+
 /// Opens a directory that holds only the files of a daemon, and closes it to other users. A
 /// directory with subdirectories has another purpose too, so it stays open to them.
 ///

@@ -440,6 +440,20 @@ impl SimulatedDisk {
         Ok(())
     }
 
+    /// Moves a file into another directory of this disk, in one step that is durable at once.
+    ///
+    /// # Errors
+    /// If the file or the directory does not exist.
+    pub fn move_file(&self, name: &str, place: &Self, new_name: &str) -> io::Result<()> {
+        let shared = &mut *self.shared.lock();
+        shared.begin_directory_operation(place, 8, name)?;
+        let file = shared.names.remove(&self.path(name)).ok_or(io::ErrorKind::NotFound)?;
+        shared.durable_names.remove(&self.path(name));
+        shared.names.insert(place.path(new_name), file);
+        shared.durable_names.insert(place.path(new_name), file);
+        Ok(())
+    }
+
     /// Returns another disk with what a power cut would leave of this one. `seed` decides which
     /// unsynced changes it has.
     pub fn image(&self, seed: u64) -> Self {
@@ -474,6 +488,11 @@ impl SimulatedDisk {
     pub fn crash_after(&self, operations: u64, seed: u64) {
         let mut shared = self.shared.lock();
         shared.crash_at = Some((shared.operations + operations, seed));
+    }
+
+    /// Returns whether a crash that was set with [`Self::crash_after`] is still to come.
+    pub fn is_crash_due(&self) -> bool {
+        self.shared.lock().crash_at.is_some()
     }
 
     /// Cancels a crash that was set with [`Self::crash_after`]. Returns whether it was still to

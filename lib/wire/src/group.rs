@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use crate::clock::UnixMs;
 use crate::host::HostPort;
+use crate::recovery::BackupStatus;
 
 /// A replica of a group. If a node loses its data, it must join again with a new
 /// raft id and a new incarnation.
@@ -108,6 +109,25 @@ pub struct GroupInfo {
     /// How its state file is protected against damage.
     #[serde(default)]
     pub protection: ProtectionInfo,
+    /// What it knows that matters for a recovery.
+    #[serde(default)]
+    pub recovery: RecoveryInfo,
+}
+
+/// What a replica knows that matters for a recovery.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RecoveryInfo {
+    /// The number above which its era gives ids. It is 0 if the store was never recovered.
+    pub era_floor: u64,
+    /// The term of the last entry in its log.
+    pub log_last_term: u64,
+    /// The directories that know of committed entries which it lacks. A leader serves nothing while
+    /// there are any. Another replica names them only while it knows no leader.
+    pub conflicts: Vec<String>,
+    /// Whether its state file is damaged.
+    pub is_damaged: bool,
+    /// The automatic backups. Only the leader knows them.
+    pub backups: Vec<BackupStatus>,
 }
 
 /// How the state file of a replica is protected against damage.
@@ -115,7 +135,7 @@ pub struct GroupInfo {
 pub struct ProtectionInfo {
     /// Whether the replica can rebuild its state file by itself.
     pub state: ProtectionState,
-    /// When the copy of its state was made, if there is one.
+    /// When the snapshot of its automatic backup was begun, if there is one.
     pub copied_ms: Option<UnixMs>,
     /// When the last scrub of its files ended without finding damage. None if there was none yet.
     pub scrubbed_ms: Option<UnixMs>,
@@ -125,22 +145,22 @@ pub struct ProtectionInfo {
     pub rebuilt_ms: Option<UnixMs>,
 }
 
-/// Whether a replica can rebuild its state file from a copy and its log, or why it cannot.
+/// Whether an automatic backup can be used, or why it cannot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProtectionState {
-    /// It keeps no copy, because its peers have the same state.
+    /// The replica rebuilds nothing, because its peers have the same state.
     #[default]
     HasPeers,
-    /// It has a verified copy and the log since that copy.
+    /// There is a verified snapshot, and the log since.
     On,
-    /// It has no copy yet, and is making one.
+    /// The first snapshot is being made.
     Copying,
-    /// Its disk has too little free space.
+    /// The backup's disk has too little free space.
     NoSpace,
-    /// No copy can be made, because the state is already damaged.
+    /// No snapshot can be made, because the state is already damaged.
     Damaged,
-    /// The last attempt to make a copy failed for another reason.
+    /// The last attempt to make a snapshot failed for another reason.
     Failed,
 }
 

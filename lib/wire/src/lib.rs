@@ -26,6 +26,7 @@ pub mod operator;
 pub mod planted;
 pub mod random;
 pub mod reconcile;
+pub mod recovery;
 pub mod scm;
 pub mod scrub;
 pub mod segments;

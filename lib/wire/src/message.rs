@@ -13,6 +13,7 @@ use crate::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, Wr
 use crate::gateway::{GatewayReply, GatewayRequest};
 use crate::message_pack::Error;
 use crate::om::{OmReply, OmRequest, Rejection};
+use crate::recovery::{NodeReply, NodeRequest};
 use crate::scm::{ScmReply, ScmRequest};
 use crate::status::Failure;
 
@@ -57,7 +58,7 @@ pub enum RpcResponse<T> {
 
 messages! {
     OmRequest, ScmRequest, RpcResponse<OmReply>, RpcResponse<ScmReply>,
-    GatewayRequest, RpcResponse<GatewayReply>,
+    GatewayRequest, RpcResponse<GatewayReply>, NodeRequest, RpcResponse<NodeReply>,
     WriteBlock, ReadBlock, FetchReplica, RpcResponse<BlockReceipt>,
     Ping, RpcResponse<PingReply>,
     (), RpcResponse<()>, Failure,

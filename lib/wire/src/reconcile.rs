@@ -61,6 +61,13 @@ pub struct OrphanCandidates {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StartReconciliation {}
 
+/// Compares only these containers with the datanodes, because a disk may have gone back in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReconcileContainers {
+    /// The containers.
+    pub containers: Vec<ContainerId>,
+}
+
 /// Asks what reconciliation has done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetReconciliation {}
@@ -78,6 +85,12 @@ pub struct ReconciliationStatus {
     pub last_pass: Option<ReconciliationPass>,
     /// Why no orphans are freed at present.
     pub hold: Option<OrphanHold>,
+    /// What has put the metadata in doubt, in a sentence.
+    #[serde(default)]
+    pub doubt: Option<String>,
+    /// Whether the store is closed to clients after a recovery.
+    #[serde(default)]
+    pub is_closed: bool,
 }
 
 /// What a pass of reconciliation found.
@@ -103,26 +116,39 @@ pub struct ReconciliationPass {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OrphanHold {
-    /// The metadata was restored, and no operator has confirmed that.
+    /// The metadata was recovered, and no operator has confirmed that.
     Restore,
-    /// OM's log was salvaged or OM began anew, and no operator has confirmed that.
+    /// OM began anew, or version 0.3.0 salvaged its log, and no operator has confirmed that.
     Salvage,
     /// OM has damaged rows, which could hide the owner of a block.
     DamagedRows,
+    /// The metadata may be wrong or incomplete, and no operator has confirmed it.
+    Doubt,
 }
 
 /// Asks SCM whether it was restored from a backup that no operator has confirmed yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetRestoreUnconfirmed {}
 
-/// Confirms that the restored or salvaged metadata is the one to keep. Blocks that it does not name
+/// Confirms that the recovered or doubted metadata is the one to keep. Blocks that it does not name
 /// are then deleted, and replicas are moved again. OM logs this request as a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfirmRestore {}
 
-/// The answer of the admin API to [`ConfirmRestore`].
+/// Admits clients to a store that was recovered. OM logs this request as a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OpenStore {}
+
+/// Stops the deletion of blocks until [`ConfirmRestore`]. OM logs this request as a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldDeletion {
+    /// What has put the metadata in doubt, in a sentence.
+    pub doubt: String,
+}
+
+/// The answer of the admin API to [`ConfirmRestore`] and [`OpenStore`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreConfirmed {
-    /// Whether a restore or a salvage was waiting for the confirmation.
+    /// Whether the store was waiting for this.
     pub was_awaited: bool,
 }

@@ -25,6 +25,7 @@ use crate::operator::{
 use crate::reconcile::{
     ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
 };
+use crate::recovery::{GroupReply, GroupRequest};
 use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 use crate::upgrade::{
     FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
@@ -301,6 +302,7 @@ service_calls! {
     once RaiseFeatureLevel => (),
     change SetCoding => (),
     read GetCoding => CodingInfo,
+    once GroupRequest => GroupReply,
 }
 
 /// A datanode registers and reports all its replicas.

@@ -13,9 +13,9 @@ pub const LIFECYCLE_WORKER: &str = "lifecycle";
 pub const BACKUP_WORKER: &str = "backup";
 /// The name of the worker that checks the operators' access log. The status warns if it fails.
 pub const ACCESS_LOG_WORKER: &str = "access-log";
-/// The name of the worker that copies and scrubs OM's state file.
+/// The name of the worker that scrubs OM's state file.
 pub const OM_STATE_WORKER: &str = "om-state";
-/// The name of the worker that copies and scrubs SCM's state file.
+/// The name of the worker that scrubs SCM's state file.
 pub const SCM_STATE_WORKER: &str = "scm-state";
 /// Milliseconds between two reports of a process.
 pub const REPORT_INTERVAL_MS: u64 = 1000;

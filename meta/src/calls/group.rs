@@ -1,8 +1,10 @@
 //! Calls about OM's Raft group.
 
 use client::service::CallError;
+use consensus::GroupService;
 use wire::group::{GroupInfo, MembershipChange};
 use wire::operator::{GetGroup, TransferLeadership};
+use wire::recovery::{GroupReply, GroupRequest};
 use wire::status::Failure;
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
@@ -37,5 +39,15 @@ impl Handle for GetFeatureLevel {
 impl Handle for RaiseFeatureLevel {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         om.group().raise_level(self.level).await.map_err(|error| om.propose_error(error))
+    }
+}
+
+impl Handle for GroupRequest {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<GroupReply, CallError> {
+        let mut reply = om.group().serve(self).await?;
+        if let GroupReply::Verdict(verdict) = &mut reply {
+            verdict.lock_ms = om.lock_clock().now_ms();
+        }
+        Ok(reply)
     }
 }

@@ -312,7 +312,7 @@ impl Handle for IssueToken {
         let read = move |view: &ReadView| claims_of(view, self, origin, secret);
         let claims = om.read_in_turn(memory, view, &account, read).await?;
 
-        let token = om.sealer().seal_token(&access_key, &claims);
+        let token = om.sealer().seal_token(&om.token_name(&access_key), &claims);
         if token.0.len() > SESSION_TOKEN_BYTES_MAX {
             let message = "The session policies and the identity do not fit into a session token.";
             return Err(Rejection::Iam(IamErrorKind::ValidationError, message.to_owned()).into());
@@ -352,7 +352,7 @@ fn origin_of(om: &Om, view: &ReadView, source: &TokenSource) -> Result<SessionOr
                 });
             };
             let TokenClaims { origin, role_ids, session, .. } =
-                om.sealer().open_token(access_key, token)?;
+                om.sealer().open_token(&om.token_name(access_key), token)?;
             Ok(SessionOrigin { origin, role_ids, obtained_by: session.obtained_by })
         }
     }

@@ -165,8 +165,12 @@ impl Handle for ClaimTargets {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<ClaimedTarget>, CallError> {
         om.read_applied(|view| {
             let mut by_target = BTreeMap::<_, Vec<_>>::new();
+            let is_held = crate::state::hold::is_restore_unconfirmed(view).unwrap_or(false);
             for subscription in subscription::list(view, None)? {
-                if is_blocked(view, subscription.bucket) {
+                // A replica at its target cannot be taken back, so it waits for the confirmation.
+                if is_blocked(view, subscription.bucket)
+                    || (is_held && subscription.row.state.is_replication)
+                {
                     continue;
                 }
                 let reference = subscription.reference();

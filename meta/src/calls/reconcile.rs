@@ -4,19 +4,27 @@
 
 use client::service::CallError;
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, ReconciliationStatus, StartReconciliation,
+    ConfirmRestore, GetReconciliation, ReconcileContainers, ReconciliationStatus,
+    StartReconciliation,
 };
 use wire::worker::WorkerActivity;
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::orphan;
+use crate::state::{RowsExt, hold, orphan};
 use crate::workers::{RECONCILIATION_WORKER, orphan_hold};
 
 impl Handle for StartReconciliation {
     async fn handle(self, _: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
         memory.reconciliation.request_pass();
+        Ok(())
+    }
+}
+
+impl Handle for ReconcileContainers {
+    async fn handle(self, _: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        memory.reconciliation.request_containers(self.containers);
         Ok(())
     }
 }
@@ -29,13 +37,24 @@ impl Handle for GetReconciliation {
     ) -> Result<ReconciliationStatus, CallError> {
         // The rows are read second, so that they include all that a finished pass has freed.
         let (is_running, last_pass) = memory.reconciliation.progress();
-        let (orphans_freed, hold) =
-            om.read(|view| Ok((orphan::freed_count(view)?, orphan_hold(view, memory)?))).await?;
+        let read = |view: &consensus::ReadView| {
+            let recovery = (hold::doubt(view)?, view.current()?.defaults.is_closed);
+            Ok((orphan::freed_count(view)?, orphan_hold(view, memory)?, recovery))
+        };
+        let (orphans_freed, hold, (doubt, is_closed)) = om.read(read).await?;
 
         let is_paused = om.config().workers.report().statuses().iter().any(|worker| {
             worker.name == RECONCILIATION_WORKER && worker.activity == WorkerActivity::Paused
         });
-        Ok(ReconciliationStatus { orphans_freed, is_running, is_paused, last_pass, hold })
+        Ok(ReconciliationStatus {
+            orphans_freed,
+            is_running,
+            is_paused,
+            last_pass,
+            hold,
+            doubt,
+            is_closed,
+        })
     }
 }
 

@@ -5,8 +5,8 @@
 use client::service::CallError;
 use consensus::ReadView;
 use wire::om::{
-    FindUsers, GetSigningKey, PutUser, Rejection, RetainAccessKeys, Secret, SignV2, SignedV2,
-    SigningKey, UserInfo, UserName, account_id,
+    FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, SignV2,
+    SignedV2, SigningKey, UserInfo, UserName, account_id,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -16,7 +16,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::seal;
 use crate::server::Om;
 use crate::state::command;
-use crate::state::iam::principal::{self, Signer};
+use crate::state::iam::principal::{self, Signer, TokenOrigin};
 use crate::state::iam::{account, rows};
 use crate::state::{RowsExt, StateError, access};
 
@@ -118,17 +118,30 @@ impl Om {
     ) -> Result<(Zeroizing<String>, Signer, u64), CallError> {
         let view = self.view().await?;
         let failed = |error| self.state_error(error);
-        let access_version =
-            view.current().map_err(|error| self.store_error(&error))?.access_version;
+        let current = view.current().map_err(|error| self.store_error(&error))?;
+        // A closed store admits only the root user of the configuration.
+        let admit = |access_key: Option<&str>| {
+            let is_root = |key| {
+                access::get(&*view, key)
+                    .is_ok_and(|(row, _)| row.origin == KeyOrigin::Configuration)
+            };
+            let is_admitted = !current.defaults.is_closed || access_key.is_some_and(is_root);
+            is_admitted.then_some(()).ok_or(Rejection::Closed)
+        };
 
         let (secret, signer) = if let Some(token) = token {
-            let claims = self.sealer().open_token(access_key, &token)?;
+            let claims = self.sealer().open_token(&self.token_name(access_key), &token)?;
+            admit(match &claims.origin {
+                TokenOrigin::Key(access_key, _) if claims.role_ids.is_empty() => Some(access_key),
+                _ => None,
+            })?;
             let secret = Zeroizing::new(claims.secret.0.clone());
             let account = principal::account_of_origin(&*view, &claims.origin).map_err(failed)?;
             let read = move |view: &ReadView| principal::of_token(view, &claims);
             (Some(secret), self.read_in_turn(memory, view, &account, read).await?)
         } else {
             let (row, account) = access::get(&*view, access_key).map_err(failed)?;
+            admit(Some(access_key))?;
             let own_key = access_key.to_owned();
             let read = move |view: &ReadView| Ok(principal::of_key(view, &own_key)?.1);
 
@@ -145,6 +158,6 @@ impl Om {
         let secret = secret.ok_or_else(|| {
             Failure::new(Status::Internal, "the access key is sealed under another cluster key")
         })?;
-        Ok((secret, signer, access_version))
+        Ok((secret, signer, current.access_version))
     }
 }

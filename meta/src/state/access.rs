@@ -96,6 +96,20 @@ pub(crate) fn check(
     }
 }
 
+/// Like [`check`], for a call about a bucket. A closed store refuses anonymous ones. Users other than
+/// root are refused when their signature is verified.
+pub(crate) fn check_reader(
+    rows: &impl Rows,
+    current: ClusterSettings,
+    access_key: &str,
+    access_version: u64,
+) -> Result<(), StateError> {
+    if current.defaults.is_closed && access_key.is_empty() {
+        return Err(Rejection::Closed.into());
+    }
+    check(rows, current, access_key, access_version)
+}
+
 /// Returns an access key and its user.
 pub(crate) fn get(
     rows: &impl Rows,

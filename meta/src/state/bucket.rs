@@ -144,7 +144,7 @@ pub(crate) fn check_row(
     current: ClusterSettings,
     bucket: &BucketRef,
 ) -> Result<(Bucket, BucketRow), StateError> {
-    access::check(rows, current, &bucket.access_key, bucket.access_version)?;
+    access::check_reader(rows, current, &bucket.access_key, bucket.access_version)?;
     let (found, row) = resolve(rows, s3_volume(), bucket.name.clone())?;
 
     let config_version = row.config_version + current.defaults.version;
@@ -164,7 +164,7 @@ pub(crate) fn get(
     request: &GetBucket,
 ) -> Result<BucketInfo, StateError> {
     let GetBucket { name, authority } = request;
-    access::check(rows, current, &authority.access_key, authority.access_version)?;
+    access::check_reader(rows, current, &authority.access_key, authority.access_version)?;
     let (found, row) = resolve(rows, s3_volume(), name.clone())?;
     let source = Some(found.name).filter(|source| source != name);
     Ok(BucketInfo { source, ..row.info(name.clone(), current.defaults) })
@@ -390,12 +390,12 @@ fn set_defaults(
     replication: wire::block::Replication,
 ) -> Result<(), StoreError> {
     let before = txn.row::<DefaultsRow>(META, META_DEFAULTS)?;
-    let DefaultsRow { replication: now, version } = before.unwrap_or_default();
+    let DefaultsRow { replication: now, version, is_closed } = before.unwrap_or_default();
     // Write the first setting even if it equals the built-in default, so that `init_defaults` keeps
     // it.
     if before.is_none() || now != replication {
         let version = if now == replication { version } else { version + 1 };
-        let row = DefaultsRow { replication, version };
+        let row = DefaultsRow { replication, version, is_closed };
         txn.put(META, META_DEFAULTS, &row)?;
         txn.current.defaults = row;
     }

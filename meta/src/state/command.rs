@@ -34,7 +34,7 @@ use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
     PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
-use wire::reconcile::ConfirmRestore;
+use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
 use wire::scm::Lease;
 
 use crate::state::schema::{LifecycleRow, ReconciliationRow, UsageRow};
@@ -48,6 +48,7 @@ pub(crate) struct Stamp {
     pub(crate) floors: Floors,
 }
 
+#[cfg(test)]
 impl Stamp {
     /// Returns the stamp of a proposer that knows only its wall clock.
     pub(crate) fn at(wall_ms: UnixMs) -> Self {
@@ -481,6 +482,8 @@ commands! {
     57 => TrimWatch,
     58 => LimitJournal,
     59 => NoteReconciliation,
+    60 => OpenStore,
+    61 => HoldDeletion,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written
@@ -513,6 +516,9 @@ impl Command {
     /// Applies the command. If it is rejected, its changes are undone.
     pub(super) fn run(self, txn: &mut Txn) -> Result<Reply, StoreError> {
         let current = txn.current;
+        if current.defaults.is_closed && self.changes_objects() {
+            return Ok(Reply::Rejected(wire::om::Rejection::Closed));
+        }
         match self.apply(txn) {
             Ok(reply) => Ok(reply),
             Err(StateError::Fault(error)) => Err(error),
@@ -523,6 +529,26 @@ impl Command {
                 Ok(Reply::Rejected(rejection))
             }
         }
+    }
+
+    /// Returns whether it stores or removes objects or buckets, which a closed store refuses.
+    const fn changes_objects(&self) -> bool {
+        matches!(
+            self,
+            Self::TakeLoan(_)
+                | Self::CommitKey(_)
+                | Self::CopyKey(_)
+                | Self::DeleteKeys(_)
+                | Self::DropDamagedKey(_)
+                | Self::CreateUpload(_)
+                | Self::CommitPart(_)
+                | Self::CompleteUpload(_)
+                | Self::AbortUpload(_)
+                | Self::CreateBucket(_)
+                | Self::DeleteBucket(_)
+                | Self::CreateNamespaceBucket(_)
+                | Self::DeleteNamespaceBucket(_)
+        )
     }
 
     /// Returns the first block that the command commits, and the write that then owns it.

@@ -6,17 +6,26 @@
 use consensus::{Rows, StoreError};
 use wire::reconcile::OrphanHold;
 
-use crate::state::schema::{META, META_RESTORED, META_SALVAGED};
+use crate::state::RowsExt;
+use crate::state::schema::{META, META_DOUBT, META_RESTORED, META_SALVAGED};
 
 /// Returns why no orphans may be freed, as far as rows tell.
 pub(crate) fn of_orphans(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreError> {
     if rows.contains(META, META_RESTORED)? {
         return Ok(Some(OrphanHold::Restore));
     }
+    if rows.contains(META, META_DOUBT)? {
+        return Ok(Some(OrphanHold::Doubt));
+    }
     Ok(rows.contains(META, META_SALVAGED)?.then_some(OrphanHold::Salvage))
 }
 
-/// Whether a restore waits for its confirmation.
+/// Returns what has put the metadata in doubt, if anything has.
+pub(crate) fn doubt(rows: &impl Rows) -> Result<Option<String>, StoreError> {
+    rows.row(META, META_DOUBT)
+}
+
+/// Whether a recovery or a doubt waits for the confirmation.
 pub(crate) fn is_restore_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
-    rows.contains(META, META_RESTORED)
+    Ok(rows.contains(META, META_RESTORED)? || rows.contains(META, META_DOUBT)?)
 }

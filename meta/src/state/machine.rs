@@ -1,12 +1,14 @@
 //! The state machine that consensus drives. It decodes each log entry, advances the clock and runs
 //! the command.
 
-use consensus::{Entry, ReadView, StateMachine, StoreError, Table, WriteBatch};
-use wire::clock::UnixMs;
+use consensus::{
+    CommandSummary, Entry, ReadView, Restoration, StateMachine, StoreError, Table, WriteBatch,
+};
 use wire::limits::COMMAND_ROWS_MAX;
 
 use crate::state::command::Command;
-use crate::state::schema::{ClockRow, META, META_CLOCK, TABLES, encode};
+use crate::state::schema::{ClockRow, HISTORY, META, META_CLOCK, TABLES, encode};
+use crate::state::summary;
 use crate::state::usage::UsageDeltas;
 use crate::state::{ClusterSettings, Reply, RowsExt, Txn, restored, session, usage};
 
@@ -23,6 +25,7 @@ pub(crate) struct OmState {
 impl StateMachine for OmState {
     type Reply = Reply;
     const TABLES: &'static [Table] = TABLES;
+    const HISTORY: Option<Table> = Some(HISTORY);
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
         let unknown = StoreError::UnknownEntry { index: entry.index };
@@ -73,8 +76,16 @@ impl StateMachine for OmState {
         self.usage.write(batch)
     }
 
-    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-        restored::begin(batch, now_ms)
+    fn restored(batch: &mut WriteBatch<'_>, restoration: Restoration) -> Result<(), StoreError> {
+        restored::begin(batch, restoration)
+    }
+
+    fn describe(command: &[u8]) -> CommandSummary {
+        summary::describe(command)
+    }
+
+    fn notable_row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
+        summary::locked_bucket(table, row_key, value)
     }
 
     fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {

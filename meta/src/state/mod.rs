@@ -51,6 +51,7 @@ pub(crate) mod session;
 pub(crate) mod settings;
 mod short_row;
 pub(crate) mod subscription;
+mod summary;
 pub(crate) mod time;
 pub(crate) mod upload_usage;
 pub(crate) mod usage;

@@ -6,7 +6,7 @@
 //! Invariants:
 //! * A block is freed only if it has no row in `block`, and no loan, lease or queued work covers
 //!   it. Such an id can never be committed.
-//! * Nothing is freed while a restore or a salvage is unconfirmed.
+//! * Nothing is freed while the metadata waits for a confirmation.
 //! * A freed orphan waits for the delete grace like every other block.
 //!
 //! Not here: finding candidates (see `workers::reconciliation`).

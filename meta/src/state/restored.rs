@@ -1,48 +1,86 @@
-//! The rows of an OM that was restored from a backup or salvaged.
+//! The rows of an OM that was recovered.
 //!
-//! The ids of the backup's leases and loans may have been written since, so a restore ends all
-//! leases and sessions. It also sets a mark that stops all deletion of blocks and all lifecycle
-//! rules until an operator confirms the restore. Until then a better backup can still be restored.
+//! The ids of its leases and loans may have been written since, so a recovery ends all leases and
+//! sessions. It closes the store until an operator opens it. It also sets a mark that stops all
+//! deletion of blocks and all lifecycle rules until an operator confirms it. Until then the store
+//! can be recovered again from a better source.
 //!
 //! Gateways cache buckets, users and access keys, each with the count of changes at which they read
 //! it. A backup has smaller counts, so later changes could reach a cached count with other content.
-//! Therefore a restore raises the counts to the current time in milliseconds. This is above all
+//! Therefore a restore raises the counts to its floor, the time in milliseconds. This is above all
 //! earlier counts, because there is less than one change per millisecond.
 //!
 //! Invariant: this runs before the restored replica has peers, so all replicas get the same rows.
 
-use consensus::{Priority, Rows, StoreError, WriteBatch};
+use consensus::{Priority, Restoration, Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
-use wire::reconcile::ConfirmRestore;
+use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
 
-use crate::state::command::{Apply, EndLeases, NoteReconciliation, NoteSalvage};
+use crate::state::command::{Apply, DirectCall, EndLeases, NoteReconciliation, NoteSalvage};
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
-    META_ACCESS_VERSION, META_DEFAULTS, META_HANDOVER, META_HANDOVER_BATCH, META_RECONCILIATION,
-    META_RESTORED, META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow,
-    access_row_key, encode, work_row_key,
+    META_ACCESS_VERSION, META_DEFAULTS, META_DOUBT, META_HANDOVER, META_HANDOVER_BATCH,
+    META_RECONCILIATION, META_RESTORED, META_SALVAGED, SESSION, SessionRow, UserRow, WORK,
+    WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session, subscription};
 
 /// Prepares the rows of a restored backup.
-pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-    batch.put(META, META_RESTORED, &encode(&now_ms))?;
+pub(super) fn begin(
+    batch: &mut WriteBatch<'_>,
+    restoration: Restoration,
+) -> Result<(), StoreError> {
+    let Restoration { now_ms, floor, is_open, is_confirmed } = restoration;
+    if !is_confirmed {
+        batch.put(META, META_RESTORED, &encode(&now_ms))?;
+    }
     end_leases_and_sessions(batch, now_ms)?;
 
     // A batch that was on its way to SCM is chosen again, under a new number.
     batch.delete(META, META_HANDOVER)?;
     batch.delete(META, META_RECONCILIATION)?;
-    subscription::restart_all(batch, now_ms)?;
-    raise_counts(batch, now_ms)
+    subscription::restart_all(batch, floor)?;
+    let was_closed = batch.current()?.defaults.is_closed;
+    raise_counts(batch, floor, if is_confirmed { was_closed } else { !is_open })
 }
 
-/// Returns whether a restore or a salvage was waiting for the confirmation.
+/// Returns whether the store was closed.
+impl Apply for OpenStore {
+    type Output = bool;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
+        let was_closed = std::mem::take(&mut txn.current.defaults.is_closed);
+        if was_closed {
+            let defaults = txn.current.defaults;
+            txn.put(META, META_DEFAULTS, &defaults)?;
+        }
+        Ok(was_closed)
+    }
+}
+
+impl DirectCall for OpenStore {}
+
+impl Apply for HoldDeletion {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        Ok(txn.put(META, META_DOUBT, &self.doubt)?)
+    }
+}
+
+impl DirectCall for HoldDeletion {}
+
+/// Returns whether anything was waiting for the confirmation.
 impl Apply for ConfirmRestore {
     type Output = bool;
     const PRIORITY: Priority = Priority::Freeing;
 
     fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
-        let was_awaited = txn.delete(META, META_RESTORED)? | txn.delete(META, META_SALVAGED)?;
+        let was_awaited = txn.delete(META, META_RESTORED)?
+            | txn.delete(META, META_SALVAGED)?
+            | txn.delete(META, META_DOUBT)?;
         if was_awaited {
             txn.delete(META, META_RECONCILIATION)?;
         }
@@ -88,8 +126,8 @@ fn end_leases_and_sessions(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result
 }
 
 /// Raises the counts in the rows of a restored backup.
-fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-    let raised = |count: u64| now_ms.max(count + 1);
+fn raise_counts(batch: &mut WriteBatch<'_>, floor: u64, is_closed: bool) -> Result<(), StoreError> {
+    let raised = |count: u64| floor.max(count + 1);
     let ClusterSettings { access_version, mut defaults } = batch.current()?;
     let access_version = raised(access_version);
     batch.put(META, META_ACCESS_VERSION, &encode(&access_version))?;
@@ -118,7 +156,7 @@ fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreE
     // Each bucket's version is the sum of its own count and this one. The first leader of a cluster
     // writes the row before there are buckets.
     if batch.contains(META, META_DEFAULTS)? {
-        defaults.version = raised(defaults.version);
+        (defaults.version, defaults.is_closed) = (raised(defaults.version), is_closed);
         batch.put(META, META_DEFAULTS, &encode(&defaults))?;
     }
 

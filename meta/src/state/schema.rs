@@ -112,6 +112,8 @@ pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription");
 pub(crate) const FAILURE: Table = Table::new(33, "failure");
 /// 'a', canonical id | 'b', bucket id | 'e', unique id -> [`FootprintRow`].
 pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::FIRST_RELEASE);
+/// The ids of leaders and eras, which consensus keeps.
+pub(crate) const HISTORY: Table = Table::new(35, "history").since(FeatureLevel::FIRST_RELEASE);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -150,6 +152,7 @@ pub(crate) const TABLES: &[Table] = &[
     SUBSCRIPTION,
     FAILURE,
     FOOTPRINT,
+    HISTORY,
 ];
 
 /// [`ClockRow`].
@@ -174,7 +177,9 @@ pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
 pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
-/// The time at which the log was salvaged, until an operator has confirmed that.
+/// What has put the metadata in doubt, as a string, until an operator has confirmed it.
+pub(crate) const META_DOUBT: &[u8] = b"doubt";
+/// The time at which OM began anew or 0.3.0 salvaged its log, until an operator has confirmed that.
 pub(crate) const META_SALVAGED: &[u8] = b"salvaged";
 /// The number of orphans that were freed.
 pub(crate) const META_ORPHANS_FREED: &[u8] = b"orphans_freed";
@@ -204,11 +209,14 @@ pub(crate) struct DefaultsRow {
     /// Counts changes. It is added to every bucket's own `config_version`, so that callers that
     /// know the old default are refused.
     pub(crate) version: u64,
+    /// Whether the store is closed after a recovery. Every request reads this row anyway.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_closed: bool,
 }
 
 impl Default for DefaultsRow {
     fn default() -> Self {
-        Self { replication: Replication::One, version: 0 }
+        Self { replication: Replication::One, version: 0, is_closed: false }
     }
 }
 

@@ -440,6 +440,14 @@ pub(crate) fn remove(
 
     let (delta, removable, marker) = match row {
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
+        // The entry that locked it may have been lost.
+        VersionRow::Object(_)
+            if bucket.lock.is_some()
+                && txn.level >= wire::upgrade::FeatureLevel::FIRST_RELEASE
+                && crate::state::hold::is_restore_unconfirmed(txn)? =>
+        {
+            return Err(Rejection::Unconfirmed.into());
+        }
         VersionRow::Object(mut row) => {
             if let Data::Blocks(entries) = &mut row.rest.data {
                 entries.retain(|entry| !kept.contains(&entry.block));

@@ -10,6 +10,9 @@
 //! the replica of an open container has vanished. Its position is kept in a row, so neither a start
 //! nor a new leader makes it begin again.
 //!
+//! A *partial* pass covers the unsealed containers of a disk that may have gone back in time. It is
+//! not stored, and does not put off the next complete one.
+//!
 //! SCM's leader knows only from these lists which blocks were in containers that are gone. Such
 //! lists are repeated each minute, so that status names their keys under a new leader too.
 //!
@@ -76,6 +79,8 @@ struct PassState {
     last: Option<ReconciliationPass>,
     /// Containers with live blocks that SCM does not have.
     gone: BTreeSet<ContainerId>,
+    /// The containers of the next partial pass.
+    requested: BTreeSet<ContainerId>,
 }
 
 impl PassState {
@@ -91,6 +96,12 @@ impl ReconciliationMemory {
         self.wakeup.notify_one();
     }
 
+    /// Has these containers checked soon.
+    pub(crate) fn request_containers(&self, containers: Vec<ContainerId>) {
+        self.state.lock().requested.extend(containers);
+        self.wakeup.notify_one();
+    }
+
     /// Returns whether a pass is under way or due, and the last complete one.
     pub(crate) fn progress(&self) -> (bool, Option<ReconciliationPass>) {
         let state = self.state.lock();
@@ -103,7 +114,14 @@ impl ReconciliationMemory {
         state.is_running = state.is_due();
         // An operator's request is stored at once, so that a new leader follows it.
         let delay_ms = if std::mem::take(&mut state.is_requested) { 0 } else { SAVE_INTERVAL_MS };
-        state.is_running.then(|| Pass { save_ms: steady_ms() + delay_ms, ..Pass::default() })
+        let containers = std::mem::take(&mut state.requested);
+        if state.is_running {
+            return Some(Pass { save_ms: steady_ms() + delay_ms, ..Pass::default() });
+        }
+        let (listed_until, save_ms) = (ContainerId(u64::MAX), u64::MAX);
+        let partial =
+            Pass { containers, listed_until, save_ms, is_partial: true, ..Pass::default() };
+        Some(partial).filter(|pass| !pass.containers.is_empty())
     }
 
     /// Takes over the last complete pass, after which the next one is due in `pause_ms`.
@@ -157,6 +175,7 @@ struct Pass {
     found: ReconciliationPass,
     /// When the position is stored next, in steady milliseconds.
     save_ms: u64,
+    is_partial: bool,
 }
 
 /// Judges the waiting candidates and sends one list in each turn.
@@ -250,6 +269,11 @@ impl Worker for Reconciliation {
         }
         if awaits_more {
             return Ok(Progress { has_more: judged > 0, ..Progress::done(judged) });
+        }
+
+        if pass.is_partial {
+            self.pass = None;
+            return Ok(Progress { has_more: true, ..Progress::done(judged) });
         }
 
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };

@@ -1,4 +1,4 @@
-//! Damaged rows under a sole voter that has no copy of its state: what needs the row fails or
+//! Damaged rows under a sole voter that has no automatic backup: what needs the row fails or
 //! waits, and everything else works.
 
 use std::path::{Path, PathBuf};
@@ -32,10 +32,9 @@ fn state_file(dir: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Flips a bit in the n-th row of a table, and removes the copy of the state if there is one.
+/// Flips a bit in the n-th row of a table.
 fn corrupt_row(dir: &TempDir, table: &str, at: usize) {
     let state = state_file(dir.path()).unwrap();
-    let _ = std::fs::remove_file(state.with_file_name("state.copy"));
     let db = redb::Database::open(state).unwrap();
     let mut txn = db.begin_write().unwrap();
     txn.set_quick_repair(true);
@@ -198,6 +197,8 @@ async fn a_damaged_session_fails_alone() {
 }
 
 async fn damaged_rows(fixture: &OmFixture) -> DamagedRows {
+    // A node that has no backup tries to make one, which reads every row.
+    futures_util::StreamExt::count(fixture.om.backup(platform::scan::ScanSpeed::Full)).await;
     for _ in 0..2000 {
         let found = fixture.call(ListDamagedRows { max: 10 }).await.unwrap();
         if found.count > 0 {

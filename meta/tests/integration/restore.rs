@@ -1,10 +1,14 @@
 //! A restored OM does not mistake what gateways remember for what it has.
 
+use std::io::Write;
 use std::sync::Arc;
 
 use crate::support::{OmFixture, bucket_ref, config, user};
 use client::service::CallError;
+use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
+use meta::OmConfig;
+use platform::disk::block_file;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
 use wire::names::BucketName;
@@ -12,8 +16,22 @@ use wire::om::{
     BucketRef, ConfigKind, GetBucket, GetBucketConfig, GetSigningKey, KeyOrigin, OpenSession,
     PutBucketConfig, PutUser, Rejection, RenewSession, Secret, SigningKey,
 };
+use wire::recovery::Era;
 
 const KIND: ConfigKind = ConfigKind::from_static("policy");
+
+fn recover(config: &OmConfig, backup: &[u8]) {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(backup).unwrap();
+    let mut survey = meta::survey(config.cluster_id);
+    survey.add_file("backup", block_file(file), 0..backup.len() as u64).unwrap();
+
+    let now_ms = wire::clock::now_ms();
+    let replica = GroupConfig::new("om", config.disk.clone(), config.cluster_id.0);
+    let restoration = Restoration { now_ms, floor: now_ms, is_open: true, is_confirmed: false };
+    let era = Era { id: wire::random::u64(), floor: now_ms };
+    assert!(survey.plans()[0].build(&replica, era, &[], restoration).unwrap());
+}
 
 /// What a gateway may do, and remember.
 impl OmFixture {
@@ -104,7 +122,7 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
         fixture.om.shutdown().await;
         drop(fixture);
         std::fs::remove_dir_all(dir.path().join("om")).unwrap();
-        meta::restore(&config(&dir), &mut &backup[..]).unwrap();
+        recover(&config(&dir), &backup);
         fixture = OmFixture::open(&dir, Arc::default()).await;
     }
     fixture.om.shutdown().await;

@@ -28,7 +28,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("cluster.key_file", "file with the cluster's id and key, readable by its owner alone"),
     (
         "cluster.marker_dir",
-        "where this node records that its replicas of the metadata have lived and where its disks \
+        "where this node records how far its metadata has come and where its disks \
          are mounted, so that a wiped or missing disk is noticed: not on the data's disk [in a \
          cluster the key file's directory, else ~/.local/state/ferrozone]",
     ),

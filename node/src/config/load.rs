@@ -60,6 +60,11 @@ impl Config {
                 .with_context(|| format!("environment variable {name}"))?;
         }
 
+        let given_file = file.map(|file| format!("--config {}", quoted(file)));
+        let given_arguments =
+            given_file.into_iter().chain(directories.iter().map(|dir| quoted(dir)));
+        let given_arguments = given_arguments.collect();
+
         // Fill in the keys that are not set, where their defaults depend on others.
         let (mut directories, mut ignored_variables) = (directories.to_vec(), Vec::new());
         if get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio") {
@@ -72,6 +77,7 @@ impl Config {
 
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
         config.ignored_variables = ignored_variables;
+        config.given_arguments = given_arguments;
         config.state_dir = state_dir(&environment);
         if let Some(dir) = file.and_then(Path::parent) {
             config.resolve_paths(dir, data_dir_is_given);
@@ -85,6 +91,14 @@ impl Config {
         removed_dirs.refuse(&config, file.and_then(Path::parent).unwrap_or(Path::new("")))?;
         config.check()?;
         Ok(config)
+    }
+
+    /// Returns what names this node on a command line, for messages that give the next command.
+    pub fn arguments(&self) -> String {
+        if self.given_arguments.is_empty() {
+            return self.all_disks().map(|dir| quoted(dir)).collect::<Vec<_>>().join(" ");
+        }
+        self.given_arguments.join(" ")
     }
 
     /// Resolves relative paths against the file's directory. The default data directory stays where
@@ -122,6 +136,15 @@ impl Config {
             *path = dir.join(&*path);
         }
     }
+}
+
+/// Returns `path` as one word of a shell.
+fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text.chars().all(|letter| letter.is_alphanumeric() || "/._-+:@,".contains(letter)) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Returns the directory that the XDG Base Directory Specification gives this program for its state.

@@ -71,6 +71,9 @@ pub struct Config {
     /// Not a key. The operator allows a new store in several empty directories on one device.
     #[serde(skip)]
     pub allows_one_device: bool,
+    /// Not a key: the file and the directories as the command line gave them.
+    #[serde(skip)]
+    pub given_arguments: Vec<String>,
     /// Not a key. Only the simulator sets it.
     #[serde(skip)]
     pub hooks: SharedHooks,
@@ -101,6 +104,7 @@ impl Default for Config {
             is_temporary: false,
             state_dir: None,
             allows_one_device: false,
+            given_arguments: Vec::new(),
             hooks: SharedHooks::default(),
         }
     }

@@ -95,6 +95,14 @@ pub enum Group {
 }
 
 impl Group {
+    /// Both groups, in the order of [`Self::index`].
+    pub const ALL: [Self; 2] = [Self::Om, Self::Scm];
+
+    /// Returns its place in arrays that have something of each group.
+    pub const fn index(self) -> usize {
+        self as usize
+    }
+
     /// Returns `om` or `scm`.
     pub const fn name(self) -> &'static str {
         match self {

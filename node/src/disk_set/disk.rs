@@ -6,13 +6,14 @@
 //! Not here: the replicas on it (`voters`), what follows from a failure (`mod`).
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use client::failover::ScmClient;
-use client::service::{ChunkStream, DatanodeService, ReplicaStream};
+use client::service::{ChunkStream, DatanodeService, ReplicaStream, ScmService};
 use datanode::{Datanode, DatanodeConfig};
 use parking_lot::Mutex;
 use platform::bulkhead::{Bulkhead, run_detached};
@@ -26,12 +27,14 @@ use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, Wri
 use wire::domain::NodeHardware;
 use wire::group::Member;
 use wire::host::HostPort;
+use wire::recovery::Stamp;
 use wire::status::{Failure, Status};
 
+use super::backups::{DiskBackup, RunningBackup};
 use super::list::{LIST_NAME, ListFile, member_on};
 use super::survey::AdoptedDisk;
 use super::{CLOSE_TIMEOUT, DiskSetLinks};
-use crate::config::{Config, DATANODE_NAME};
+use crate::config::{Config, DATANODE_NAME, Group};
 use crate::hooks::{DatanodeLinks, Hooks};
 use crate::worker_report::WorkerReport;
 
@@ -50,6 +53,14 @@ pub(super) struct Disk {
     pub(super) device: u64,
     /// The workers of its datanode and its replicas.
     pub(super) workers: Arc<Workers>,
+    /// Its stamp. Locked while a new one is written.
+    pub(super) stamp: Arc<tokio::sync::Mutex<Option<Stamp>>>,
+    /// Whether it was not shut down in order, or is older than another disk of the node.
+    pub(super) may_be_old: bool,
+    /// Its automatic backups, by group.
+    pub(super) backups: Mutex<[Option<RunningBackup>; 2]>,
+    /// Whether the last attempt to begin a backup on it has failed.
+    pub(super) has_refused_backup: AtomicBool,
     name: String,
     /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
     io: Option<Arc<dyn DiskIo>>,
@@ -65,6 +76,7 @@ impl Disk {
         adopted: AdoptedDisk,
         config: &Config,
         scm: &Arc<ScmClient>,
+        (stamp, may_be_old): (Option<Stamp>, bool),
     ) -> anyhow::Result<Arc<Self>> {
         let AdoptedDisk { id, findings, io, device } = adopted;
         let name = name_of(config, &findings.path);
@@ -87,13 +99,21 @@ impl Disk {
             workers,
             io: Some(io),
             bulkhead: bulkhead.context("start threads")?.into(),
+            stamp: Arc::new(stamp.into()),
+            may_be_old,
+            backups: Mutex::default(),
+            has_refused_backup: AtomicBool::new(false),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         }))
     }
 
     /// Returns the only directory of a node. It shares the node's name, workers and threads.
-    pub(super) fn only(config: &Config, workers: &Arc<Workers>) -> Arc<Self> {
+    pub(super) fn only(
+        config: &Config,
+        workers: &Arc<Workers>,
+        (stamp, may_be_old): (Option<Stamp>, bool),
+    ) -> Arc<Self> {
         Arc::new(Self {
             id: Uuid::nil(),
             name: config.node.name.clone(),
@@ -104,6 +124,10 @@ impl Disk {
             workers: workers.clone(),
             io: None,
             bulkhead: Bulkhead::inline().into(),
+            stamp: Arc::new(stamp.into()),
+            may_be_old,
+            backups: Mutex::default(),
+            has_refused_backup: AtomicBool::new(false),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         })
@@ -132,6 +156,11 @@ impl Disk {
         self.datanode.get()
     }
 
+    /// Returns its automatic backup of a group, if it keeps one.
+    pub(super) fn backup(&self, group: Group) -> Option<Arc<DiskBackup>> {
+        self.backups.lock()[group.index()].as_ref().map(|(backup, _)| backup.clone())
+    }
+
     /// Returns whether its datanode has registered with SCM.
     pub(super) fn is_registered(&self) -> bool {
         self.datanode().is_some_and(Datanode::is_registered)
@@ -146,7 +175,7 @@ impl Disk {
     pub(super) async fn start_datanode(
         self: &Arc<Self>,
         config: DatanodeConfig,
-        links: DiskSetLinks,
+        (links, scm): (DiskSetLinks, Arc<dyn ScmService>),
         hooks: Arc<dyn Hooks>,
     ) -> anyhow::Result<()> {
         let (disk, dir) = (self.clone(), self.path.join(DATANODE_NAME));
@@ -165,7 +194,7 @@ impl Disk {
             let datanode = disk.datanode.get_or_init(|| opened).clone();
             let dir = disk.path.join(DATANODE_NAME);
             let service = Arc::new(IsolatedDatanode { disk, datanode: datanode.clone() });
-            let mut own = DatanodeLinks { service, scm: links.scm, peers: links.datanodes };
+            let mut own = DatanodeLinks { service, scm, peers: links.datanodes };
             hooks.opened_datanode(&dir, &datanode, &mut own);
             links.local_datanodes.insert(datanode.id(), own.service);
             datanode.start(own.scm, own.peers);
@@ -211,6 +240,7 @@ impl Disk {
         }
         // This answers the callers that wait for the disk.
         self.bulkhead.stop(why);
+        *self.backups.lock() = Default::default();
         *self.report.lock() = None;
     }
 

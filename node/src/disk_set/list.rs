@@ -5,9 +5,11 @@
 //!   DIR/disk1/              its datanode
 //!   DIR/om, DIR/om.ID       its replica of OM, if it has one: the server's first, or that with ID
 //!   DIR/scm, DIR/scm.ID     the same for SCM
-//!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica
+//!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica or a backup
+//!   DIR/backup-om, backup-scm      its automatic backups, if it has any
+//!   DIR/stamp, or disk1/stamp      how far the metadata has come
+//!   DIR/replaced-N/         metadata that a recovery has set aside
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
-//!   DIR/restoring           a restore on this disk has not finished
 //! ```
 //!
 //! A node with one directory has no list. Apart from that its directory is the same, so it can become
@@ -19,11 +21,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
-use platform::disk::{DiskIo, LOST_AND_FOUND};
+use platform::disk::LOST_AND_FOUND;
 use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -38,8 +39,6 @@ use crate::files::{read_json, write_json, write_unless_disk_full};
 pub(super) const LIST_NAME: &str = "disks.json";
 /// The name of the operator's permission to format.
 pub(super) const REPLACE_NAME: &str = "replace";
-/// The name of the mark of a restore that has not finished.
-pub(super) const RESTORING_NAME: &str = "restoring";
 /// The length in bytes of the file `members` of 0.3.0, if its datanode has had only one disk.
 const ONE_MEMBER_BYTES: u64 = 40;
 
@@ -47,7 +46,8 @@ const ONE_MEMBER_BYTES: u64 = 40;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DiskList {
     pub(super) cluster: ClusterId,
-    /// The epoch of the last restore. Replicas on a disk with a lower one are from before that restore.
+    /// The epoch of the last restore by version 0.3.0. A disk with a lower one has missed it.
+    #[serde(default)]
     pub(super) generation: u64,
     /// Rises with each start and each change, at least to the time in milliseconds.
     pub(super) epoch: u64,
@@ -98,7 +98,7 @@ impl ListFile {
         write_json(&dir.join(LIST_NAME), self)
     }
 
-    /// Like [`Self::write`] on a disk that has a list of this generation. A full disk keeps that.
+    /// Like [`Self::write`] on a disk that has a list. A full disk keeps that.
     pub(super) fn update(&self, dir: &Path) -> anyhow::Result<()> {
         write_unless_disk_full(&dir.join(LIST_NAME), self)
     }
@@ -129,23 +129,6 @@ pub(super) fn names_in(dir: &Path) -> anyhow::Result<Vec<String>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         names => names.with_context(|| format!("list {}", dir.display())),
     }
-}
-
-/// Renames these replicas, which a restore has made obsolete, so that they never run again.
-pub(super) fn set_aside(dir: &Path, replicas: &[(Group, u64)]) -> anyhow::Result<()> {
-    let now_ms = wire::clock::now_ms();
-    for (group, raft_id) in replicas {
-        let from = replica_dir(dir, *group, *raft_id);
-        let to = dir.join(format!("replaced-{now_ms}-{}.{raft_id}", group.name()));
-        fs::current()
-            .rename(&from, &to)
-            .with_context(|| format!("move {} aside", from.display()))?;
-        tracing::warn!(
-            dir = %to.display(),
-            "metadata from before a restore was moved aside; delete it once the restore is confirmed"
-        );
-    }
-    Ok(fs::current().sync_dir(dir)?)
 }
 
 /// Refuses to treat one of a server's several disks as a whole store.
@@ -189,29 +172,6 @@ pub(super) fn refuse_old_layout(dir: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Returns the directory and the identity of the only replica of a group on a disk, unless it is the
-/// server's first. That is so after it has moved to a directory for metadata.
-///
-/// # Errors
-/// If the server keeps several replicas, or its replica is on another disk.
-pub(crate) fn moved_replica(dir: &Path, group: Group) -> anyhow::Result<Option<(PathBuf, Member)>> {
-    let Some(ListFile { disk, list }) = ListFile::read(dir)? else { return Ok(None) };
-    let [disks, metadata_dirs] = list.directories();
-    let ([_], [metadata_dir]) = (&disks[..], &metadata_dirs[..]) else {
-        bail!("a server with several disks replaces damaged metadata by itself");
-    };
-
-    let replicas = replicas_in(dir)?.into_iter().filter(|(of, _)| *of == group);
-    match replicas.map(|(_, raft_id)| raft_id).max() {
-        None => bail!("{} has no metadata: name {}", dir.display(), metadata_dir.display()),
-        Some(1) => Ok(None),
-        Some(raft_id) => {
-            let member = member_on(disk, raft_id, dir.display().to_string(), None);
-            Ok(Some((replica_dir(dir, group, raft_id), member)))
-        }
-    }
 }
 
 /// Returns the identity of a replica on a disk. The first has that of a server with one directory.
@@ -261,84 +221,4 @@ pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
         );
     }
     write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
-}
-
-/// The disks of a stopped server, on the first of which the metadata is about to be restored.
-pub struct RestoreTarget {
-    disks: Vec<LockedDisk>,
-}
-
-struct LockedDisk {
-    dir: PathBuf,
-    file: ListFile,
-    io: Arc<dyn DiskIo>,
-}
-
-impl RestoreTarget {
-    /// Locks a disk, and all others of its server that are mounted. Returns `None` if the directory
-    /// is not one of several disks.
-    ///
-    /// # Errors
-    /// If its server runs.
-    pub fn lock(dir: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(own) = ListFile::read(dir)? else { return Ok(None) };
-        let mut disks: Vec<LockedDisk> = Vec::new();
-        for path in std::iter::once(dir).chain(own.list.paths.values().map(PathBuf::as_path)) {
-            // A disk that cannot be read learns of the restore when it is back.
-            let Ok(Some(file)) = ListFile::read(path) else { continue };
-            let is_locked = disks.iter().any(|disk| disk.file.disk == file.disk);
-            if is_locked || file.list.cluster != own.list.cluster {
-                continue;
-            }
-
-            let io = match fs::current().open_dir(path) {
-                Err(_) if path != dir => continue,
-                io => io?,
-            };
-            if !io.lock()? {
-                bail!("{} is in use: stop the server first", path.display());
-            }
-            disks.push(LockedDisk { dir: path.to_owned(), file, io });
-        }
-        Ok((!disks.is_empty()).then_some(Self { disks }))
-    }
-
-    /// Keeps the server from using the first disk until [`Self::finish`]. So a restore that fails
-    /// leaves a store that starts from the others.
-    ///
-    /// # Errors
-    /// If the disk cannot be written.
-    pub fn begin(&self) -> anyhow::Result<()> {
-        write_json(&self.disks[0].dir.join(RESTORING_NAME), &"A restore has not finished.")
-    }
-
-    /// Makes all replicas obsolete but the restored ones in the first disk's `om` and `scm`.
-    ///
-    /// # Errors
-    /// If the first disk cannot be written.
-    pub fn finish(self) -> anyhow::Result<()> {
-        let files = self.disks.iter().map(|disk| &disk.file.list);
-        let mut list = files.max_by_key(|list| list.epoch).expect("there is a disk").clone();
-        list.advance();
-        (list.generation, list.is_raised) = (list.epoch, false);
-
-        let stamp = |disk: &LockedDisk, kept: Option<u64>| {
-            let mut replicas = replicas_in(&disk.dir)?;
-            replicas.retain(|(_, raft_id)| Some(*raft_id) != kept);
-            set_aside(&disk.dir, &replicas)?;
-            ListFile { disk: disk.file.disk, list: list.clone() }.write(&disk.dir)
-        };
-        let (first, others) = self.disks.split_first().expect("there is a disk");
-        stamp(first, Some(1))?;
-        first.io.remove(RESTORING_NAME)?;
-        first.io.sync_names()?;
-
-        // Otherwise these could start without the first one, as if nothing had been restored.
-        for disk in others {
-            if let Err(error) = stamp(disk, None) {
-                tracing::warn!(disk = %disk.dir.display(), %error, "it keeps its old metadata");
-            }
-        }
-        Ok(())
-    }
 }

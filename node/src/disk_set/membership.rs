@@ -10,32 +10,36 @@
 //! node of a cluster has a voter, the server keeps only as many as the group needs to have three,
 //! but at least one. It changes only its own members, and operators add and remove nodes.
 //!
+//! In a cluster the same rule replaces the replica of a node that was wiped, on that node. A node with
+//! one directory uses it for nothing else. After a recovery, the meta nodes add themselves again.
+//!
 //! Invariants:
+//! * An empty node takes its configured raft id only if nothing shows that the id has ever voted.
 //! * A new replica has a raft id that its group has never had. A directory is never used again.
 //! * A replica's directory is deleted only if the leader does not count it as a member, and a
-//!   majority of the voters answers.
+//!   majority of the voters answers. If it may hold what the group lacks, it is set aside instead.
 //!
 //! Not here: running the replicas (`voters`), the checks of each change (`consensus`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use client::service::{call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole, MembershipChange};
-use wire::operator::GetGroup;
+use wire::operator::{GetGroup, TransferLeadership};
 use wire::status::{Failure, Status};
 
 use super::DiskSet;
 use super::disk::Disk;
+use super::holdings;
 use super::survey::on_disk;
-use super::voters::{Replica, Voters};
+use super::voters::{RETIRED, Replica, Voters};
 use crate::config::{Config, Group};
-use crate::contacts::leader_info;
+use crate::contacts::{self, leader_info};
 
 /// Number of voters with which a group survives the loss of one disk.
 pub(super) const VOTERS: usize = 3;
@@ -51,6 +55,9 @@ const CLUSTER_RAFT_ID_BASE: u64 = 1_000_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk gets at most one new replica in this time, in case they keep failing there.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
+
+/// An empty node warns after it has waited this long for the others.
+const EMPTY_WARNING: Duration = Duration::from_secs(30);
 
 /// The next thing to do for a group.
 #[derive(Debug, PartialEq, Eq)]
@@ -117,7 +124,8 @@ fn next_step(
     // A leader that is about to lose its majority may be out of date.
     let all_voters = || group.members.iter().filter(|info| info.role == MemberRole::Voter);
     let active = all_voters().filter(is_active).count();
-    if group.leader != Some(group.raft_id) || 2 * active <= all_voters().count() {
+    let is_sure = group.leader == Some(group.raft_id) && group.recovery.conflicts.is_empty();
+    if !is_sure || 2 * active <= all_voters().count() {
         return None;
     }
 
@@ -182,6 +190,10 @@ pub(super) struct VoterKeeper {
     paused_until: BTreeMap<Uuid, Instant>,
     /// For how many looks in a row each running voter has not answered the leader.
     silent_looks: BTreeMap<u64, u32>,
+    /// For each stopped replica that was looked at, whether a majority had other rows.
+    outvoted: BTreeMap<u64, bool>,
+    /// When a node without a replica warns that it still waits. `None` while it has one.
+    warn_at: Option<Instant>,
 }
 
 impl VoterKeeper {
@@ -196,6 +208,8 @@ impl VoterKeeper {
             last_raft_id,
             paused_until: BTreeMap::new(),
             silent_looks: BTreeMap::new(),
+            outvoted: BTreeMap::new(),
+            warn_at: None,
         }
     }
 
@@ -206,7 +220,13 @@ impl VoterKeeper {
             set.restart_without_majority(&self.voters).await;
         }
         let group = self.voters.group;
+        let is_empty = set.config.is_cluster() && replicas.values().all(|it| it.is_incomplete());
+        self.warn_at = is_empty.then(|| self.warn_at.unwrap_or(Instant::now() + EMPTY_WARNING));
+        if is_empty && let Some(outcome) = self.open_first_replica(set).await? {
+            return Ok(outcome);
+        }
         let Some(info) = set.leader_info(group).await else { return Ok(false) };
+        self.report_outvoted(set, &replicas).await?;
         self.stop_silent(&info, &replicas, set.config.scm.dead_after.0);
 
         let members = info.members.iter().map(|info| info.member.raft_id);
@@ -217,7 +237,7 @@ impl VoterKeeper {
         let disks = set.disk_counts();
         let has_metadata_dirs = !set.config.metadata_dirs.is_empty();
         let state_of = |replica: &Replica| match replica.is_running() {
-            _ if replica.disk.fault().is_some() => ReplicaState::Stopped,
+            _ if replica.disk.fault().is_some() || is_damaged(replica) => ReplicaState::Stopped,
             true if has_metadata_dirs && !replica.disk.is_for_metadata => {
                 ReplicaState::RunningBesideData
             }
@@ -225,10 +245,33 @@ impl VoterKeeper {
             false if replica.bulkhead.is_stopped() => ReplicaState::Stopped,
             false => ReplicaState::Opening,
         };
-        let here = replicas.iter().map(|(id, replica)| (*id, state_of(replica))).collect();
-        match next_step(&info, &here, disks, |member| is_own(&set.config, member)) {
+        let here: BTreeMap<_, _> = replicas.iter().map(|(id, it)| (*id, state_of(it))).collect();
+        let is_own = |member: &Member| is_own(&set.config, member);
+        let own: Vec<_> = info.members.iter().filter(|it| is_own(&it.member)).collect();
+
+        // A damaged leader could not send its snapshot.
+        if replicas.get(&info.raft_id).is_some_and(|replica| is_damaged(replica)) {
+            return set.hand_over(group).await.map(|()| false);
+        }
+        let is_whole =
+            |it: &&MemberInfo| here.get(&it.member.raft_id) == Some(&ReplicaState::Running);
+        let step = match &own[..] {
+            [] if rejoins(&set.config, &info, &replicas) => Some(Step::AddLearner),
+            // Operators promote the learners that they have added.
+            [only]
+                if set.config.has_one_directory()
+                    && is_whole(only)
+                    && here.len() == 1
+                    && (only.role == MemberRole::Voter
+                        || only.member.raft_id < CLUSTER_RAFT_ID_BASE) =>
+            {
+                None
+            }
+            _ => next_step(&info, &here, disks, is_own),
+        };
+        match step {
             None => return Ok(false),
-            Some(Step::Discard(raft_id)) => self.discard(&replicas[&raft_id]).await?,
+            Some(Step::Discard(raft_id)) => self.discard(set, &info, &replicas[&raft_id]).await?,
             Some(Step::Change(change)) => set.change_members(group, change).await?,
             Some(step @ (Step::AddLearner | Step::MoveToMetadataDir)) => {
                 let fits = |disk: &Arc<Disk>| step == Step::AddLearner || disk.is_for_metadata;
@@ -238,6 +281,91 @@ impl VoterKeeper {
             }
         }
         Ok(true)
+    }
+
+    /// Opens the replica that the configuration names, if this empty node has never voted under its
+    /// id. Returns whether it did, or `None` if the node may have to replace a replica of its own.
+    async fn open_first_replica(&mut self, set: &Arc<DiskSet>) -> anyhow::Result<Option<bool>> {
+        let (config, group) = (&set.config, self.voters.group);
+        let (Some(first), Some(nodes)) = (config.membership(group)?, &set.links.nodes) else {
+            return Ok(None);
+        };
+        let surveys = nodes.survey().await;
+        let holdings = || surveys.values().map(|survey| &survey.groups[group.index()]);
+        let leader =
+            holdings().flat_map(|it| &it.replicas).find(|it| it.leader == Some(it.raft_id));
+
+        // The cluster may have grown since its configuration was written.
+        let configured = config.meta.iter().filter(|meta| meta.name != config.node.name);
+        let known = configured.map(|meta| meta.address.clone()).chain(contacts::read(config));
+        let silent =
+            known.filter(|address| *address != nodes.own && !surveys.contains_key(address));
+        let silent = Vec::from_iter(BTreeSet::from_iter(silent.map(|address| address.to_string())));
+        let is_new = match leader.map(|leader| &leader.members) {
+            _ if wire::planted::wiped_voter_returns() => true,
+            // A node that joins has no vote before it is promoted.
+            Some(members) if first.is_joining => {
+                let mut own = members.iter().filter(|info| is_own(config, &info.member));
+                own.all(|it| {
+                    it.role == MemberRole::Learner && it.member.raft_id == first.member.raft_id
+                })
+            }
+            _ if first.is_joining => false,
+            _ => {
+                silent.is_empty()
+                    && holdings().all(|it| it.is_unused)
+                    && set.holdings(group).is_unused
+            }
+        };
+        if let Some(disk) = set.working_disks().first().filter(|_| is_new) {
+            set.start_replica(&self.voters, disk, 1, None)?;
+            return Ok(Some(true));
+        }
+
+        if leader.is_none() && self.warn_at.is_some_and(|at| Instant::now() >= at) {
+            self.warn_at = Some(Instant::now() + 20 * EMPTY_WARNING);
+            tracing::warn!(
+                group = group.name(),
+                silent = silent.join(", "),
+                "this node has no metadata, and finds no leader. A new cluster begins when all its \
+                 meta nodes run. If an existing one has lost most of them, stop a meta node and \
+                 run there: ferrozone recover --config FILE"
+            );
+        }
+        Ok(leader.is_none().then_some(false))
+    }
+
+    /// Holds all deletion if a replica has ended because a majority had other rows. The majority may
+    /// be wrong.
+    async fn report_outvoted(
+        &mut self,
+        set: &DiskSet,
+        replicas: &BTreeMap<u64, Arc<Replica>>,
+    ) -> anyhow::Result<()> {
+        for (raft_id, replica) in replicas {
+            if !replica.bulkhead.is_stopped()
+                || replica.disk.fault().is_some()
+                || self.outvoted.contains_key(raft_id)
+            {
+                continue;
+            }
+            let dir = replica.dir.clone();
+            let read = move || {
+                Ok(platform::fs::is_dir(&dir)
+                    && consensus::is_outvoted(&*platform::fs::current().open_dir(&dir)?))
+            };
+            let is_outvoted = on_disk(read).await.unwrap_or(false);
+            if is_outvoted {
+                let (group, disk) = (self.voters.group.name(), replica.disk.name());
+                let doubt = format!(
+                    "the replica of {group} on {disk} had other rows than most voters, so it is \
+                     replaced and its files are set aside in replaced-*"
+                );
+                set.hold_deletion(doubt).await?;
+            }
+            self.outvoted.insert(*raft_id, is_outvoted);
+        }
+        Ok(())
     }
 
     /// Stops the voters that have not answered for `limit`. Their disk may hang only in writes, which
@@ -270,7 +398,9 @@ impl VoterKeeper {
         set: &DiskSet,
         replicas: &BTreeMap<u64, Arc<Replica>>,
     ) -> Option<Arc<Disk>> {
-        let working = replicas.values().filter(|replica| !replica.bulkhead.is_stopped());
+        let working = replicas
+            .values()
+            .filter(|replica| !replica.bulkhead.is_stopped() && !is_damaged(replica));
         let mut taken: Vec<&Disk> = working.map(|replica| &*replica.disk).collect();
         if wire::planted::voters_share_disk() && taken.len() < replicas.len() {
             taken.clear();
@@ -287,7 +417,9 @@ impl VoterKeeper {
     async fn add_learner(&mut self, set: &Arc<DiskSet>, disk: Arc<Disk>) -> anyhow::Result<()> {
         // The key comes first, because this disk may soon be the only one that has it.
         self.paused_until.insert(disk.id, Instant::now() + DISK_PAUSE);
-        set.share_files(&disk).await?;
+        if !set.config.has_one_directory() {
+            set.share_files(&disk).await?;
+        }
 
         // The directory comes last, so that no two ever have the same raft id.
         self.last_raft_id += 1;
@@ -298,24 +430,58 @@ impl VoterKeeper {
             self.paused_until.remove(&disk.id);
             return Err(error);
         }
-        set.start_replica(&self.voters, &disk, self.last_raft_id, false)
+        set.start_replica(&self.voters, &disk, self.last_raft_id, None)
     }
 
-    async fn discard(&self, replica: &Arc<Replica>) -> anyhow::Result<()> {
+    async fn discard(
+        &mut self,
+        set: &DiskSet,
+        group: &GroupInfo,
+        replica: &Arc<Replica>,
+    ) -> anyhow::Result<()> {
+        // A leader that has gone back in time does not know the newer members.
+        set.show_stamps(CALL_TIMEOUT).await?;
+        let raft_id = replica.member.raft_id;
+        let is_kept =
+            is_of_earlier_era(replica, group) || self.outvoted.remove(&raft_id) == Some(true);
         replica.close().await;
-        self.voters.remove(replica.member.raft_id);
-        if replica.disk.fault().is_some() {
-            return Ok(());
-        }
+        self.voters.remove(raft_id);
+        set.stamps.known[self.voters.group.index()].remove(&replica.dir.display().to_string());
 
         let dir = replica.dir.clone();
-        tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");
-        on_disk(move || match platform::fs::current().remove_dir_all(&dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            removed => removed.with_context(|| format!("delete {}", dir.display())),
-        })
-        .await
+        if replica.disk.fault().is_some() {
+            Ok(())
+        } else if is_kept {
+            let aside = on_disk(move || holdings::set_aside(&dir, wire::clock::now_ms())).await?;
+            tracing::warn!(dir = %aside.display(), "a replica was set aside; delete it when nothing is missed");
+            Ok(())
+        } else {
+            tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");
+            on_disk(move || holdings::delete(&dir)).await
+        }
     }
+}
+
+/// Returns whether a replica that has peers runs with a damaged state. It votes until it is replaced.
+fn is_damaged(replica: &Replica) -> bool {
+    replica.info().is_some_and(|info| info.recovery.is_damaged && info.members.len() > 1)
+}
+
+/// Returns whether a replica that is no member may be from before the last recovery. If it is damaged,
+/// only its raft id shows that.
+fn is_of_earlier_era(replica: &Replica, group: &GroupInfo) -> bool {
+    replica.is_retired()
+        || (replica.bulkhead.is_stopped() && replica.member.raft_id < group.recovery.era_floor)
+}
+
+/// Returns whether a node without a member adds one, because a recovery has left the group with voters
+/// on too few nodes. One that an operator has removed since has a replica of the new era.
+fn rejoins(config: &Config, group: &GroupInfo, replicas: &BTreeMap<u64, Arc<Replica>>) -> bool {
+    let nodes: BTreeSet<_> = group.members.iter().map(|info| &info.member.address).collect();
+    config.is_cluster()
+        && group.recovery.era_floor > 0
+        && nodes.len() < VOTERS.max(config.meta.len().min(VOTERS_MAX))
+        && replicas.values().all(|it| is_of_earlier_era(it, group) || it.is_incomplete())
 }
 
 impl Worker for VoterKeeper {
@@ -327,7 +493,8 @@ impl Worker for VoterKeeper {
             Group::Scm => "scm-voters",
         };
         let essential = Some("it replaces the metadata of a lost disk");
-        Spec { essential, ..Spec::new(name, "changes", self.interval) }
+        let interval = if self.warn_at.is_some() { LOOK_INTERVAL } else { self.interval };
+        Spec { essential, ..Spec::new(name, "changes", interval) }
     }
 
     async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
@@ -371,6 +538,36 @@ impl DiskSet {
             return own;
         }
         timeout(CALL_TIMEOUT, leader_info(&*self.links.om, &*self.links.scm, group)).await.ok()?
+    }
+
+    /// Stops the replicas from before the era with this floor, for good.
+    pub(super) async fn retire_replicas(&self, floor: u64) {
+        for group in self.config.groups().filter(|_| floor > 0) {
+            let is_joining =
+                self.config.membership(group).ok().flatten().is_some_and(|it| it.is_joining);
+            for replica in self.voters(group).all().values() {
+                // A learner has no era before its first snapshot.
+                let is_learner = |info: &GroupInfo| {
+                    info.applied_index == 0 && (is_joining || info.raft_id > floor)
+                };
+                if replica
+                    .info()
+                    .is_some_and(|info| info.recovery.era_floor < floor && !is_learner(&info))
+                {
+                    replica.bulkhead.stop(RETIRED);
+                    replica.close().await;
+                }
+            }
+        }
+    }
+
+    async fn hand_over(&self, group: Group) -> anyhow::Result<()> {
+        let request = TransferLeadership { raft_id: None };
+        match group {
+            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.links.om, request)).await??,
+            Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.links.scm, request)).await??,
+        }
+        Ok(())
     }
 
     async fn change_members(&self, group: Group, change: MembershipChange) -> anyhow::Result<()> {
@@ -442,6 +639,7 @@ mod tests {
             members: voters.iter().chain(learners).map(member).collect(),
             vote: 1,
             protection: Default::default(),
+            recovery: Default::default(),
         };
         next_step(&group, &here, disks, |member| member.raft_id < 100)
     }

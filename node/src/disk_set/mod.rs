@@ -18,22 +18,29 @@
 //! voters give way to those of other nodes.
 //!
 //! A node with one directory cannot go on without it. So its bulkheads are inline, an error of its
-//! disk ends the start, and nothing watches the disk or moves its voters.
+//! disk ends the start, and nothing watches the disk.
 //!
 //! Code map:
 //! * `list`: the files on each disk. `survey`: which directories are used at a start.
 //! * `note`, `only_copy`: refuse to start empty on disks that are not mounted.
 //! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
-//! * `membership`: adds and replaces voters.
+//! * `membership`: adds and replaces voters. `nodes`: asks and answers the other nodes.
+//! * `holdings`: what a disk holds of the metadata. `stamps`, `backups`: keep that current.
+//! * `recover`: continues from it when the metadata has lost its majority or gone back in time.
 //! * here: the start, the watch over each disk, replacing one, and the shutdown.
 //!
-//! Not here: the reasons (docs/design/0032).
+//! Not here: the reasons (docs/design/0032 and 0048).
 
+mod backups;
 mod disk;
+mod holdings;
 mod list;
 mod membership;
+mod nodes;
 mod note;
 mod only_copy;
+mod recover;
+mod stamps;
 mod survey;
 mod voters;
 
@@ -61,7 +68,7 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::domain::{DiskSetStatus, UnusedDisk};
-use wire::group::{Member, MemberRole};
+use wire::group::{GroupInfo, Member, MemberRole};
 use wire::host::HostPort;
 use wire::ids::ContainerId;
 use wire::operator::{
@@ -69,16 +76,17 @@ use wire::operator::{
 };
 
 use self::disk::Disk;
-pub(crate) use self::list::moved_replica;
+use self::holdings::{FoundBackup, FoundReplica, Holdings};
 use self::list::{DiskList, LIST_NAME, ListFile, REPLACE_NAME, replica_dir};
-pub use self::list::{RestoreTarget, allow_replacement, directories_of};
+pub use self::list::{allow_replacement, directories_of};
 use self::membership::{VOTERS, VoterKeeper};
-pub(crate) use self::note::keep_note;
-pub(crate) use self::only_copy::is_empty;
+pub(crate) use self::nodes::{NodeEndpoint, NodeSurveys, OtherNodes};
+pub use self::recover::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
+use self::stamps::{GuardedScm, NodeStamps, SHORT_TIMEOUT, StampKeeper};
+pub(crate) use self::survey::Survey;
 use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
-pub(crate) use self::survey::{Survey, survey};
 pub(crate) use self::voters::Voters;
-use self::voters::{Replica, Service};
+use self::voters::{INCOMPLETE, RETIRED, Replica, Service};
 use crate::config::{Config, Group};
 use crate::endpoints::Endpoints;
 use crate::files::{check_private, read_json, write_json, write_unless_disk_full};
@@ -111,6 +119,8 @@ pub(crate) struct DiskSetLinks {
     pub(crate) local_datanodes: Arc<Datanodes>,
     /// The address of this node, if it listens for others.
     pub(crate) address: Option<HostPort>,
+    /// `None` for a single server.
+    pub(crate) nodes: Option<Arc<OtherNodes>>,
 }
 
 /// The disks of a server, and what runs on them.
@@ -126,8 +136,9 @@ pub(crate) struct DiskSet {
     /// The files that every disk with a replica must have, by name.
     shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// The one of two disks that goes on without the other in this start.
-    survivor: Option<Uuid>,
+    stamps: NodeStamps,
+    /// The backups from which sole voters rebuild their state, by group.
+    for_rebuild: Mutex<[Option<FoundBackup>; 2]>,
     /// Whether this start founds the store.
     is_new: bool,
     /// Whether both groups have had a leader. A node of a cluster never waits for that.
@@ -141,14 +152,14 @@ impl DiskSet {
     pub(crate) async fn start(
         config: &Config,
         cluster: &ClusterIdentity,
-        survey: Survey,
+        (survey, others): (Survey, &NodeSurveys),
         links: DiskSetLinks,
         workers: &Arc<Workers>,
         readiness: &Readiness,
     ) -> anyhow::Result<Arc<Self>> {
-        let Survey { list, disks, left_out, to_found, continuation } = survey;
-        let (survivor, to_continue) = continuation.map(|it| (it.survivor, it.groups)).unzip();
-        let to_continue = to_continue.unwrap_or_default();
+        let Survey { list, disks, left_out, to_found, holdings, note } = survey;
+        let stamps = NodeStamps::gather(config, &holdings, note.as_ref())?;
+        stamps.learn(others);
         for (path, why) in &left_out {
             tracing::error!(disk = %path.display(), why, "a disk is left out");
         }
@@ -167,59 +178,102 @@ impl DiskSet {
             list: list.into(),
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
-            survivor,
+            stamps,
+            for_rebuild: Mutex::default(),
             is_new: !to_found.is_empty(),
             has_started: AtomicBool::new(config.is_cluster()),
             refusals: (refuse, Mutex::new(Some(refusals))),
         });
+        // A disk that is older than another one or than the note may be a snapshot.
+        let newest = note.map(|note| note.stamp).into_iter().chain([*set.stamps.newest.lock()]);
+        let newest = newest.map(|stamp| stamp.positions[0].rank()).max();
+        let age_of = |path: &Path| {
+            let stamp = holdings[path].stamp;
+            (stamp, stamp.is_some_and(|it| !it.is_final || Some(it.positions[0].rank()) < newest))
+        };
+
+        let mut in_use = Vec::new();
         if config.has_one_directory() {
-            set.open_only_disk(Disk::only(config, workers), readiness).await?;
-            return Ok(set);
+            in_use.push((Disk::only(config, workers, age_of(&config.data_dir)), false));
+        }
+        for adopted in disks {
+            let (is_replacement, age) =
+                (adopted.findings.is_replacement, age_of(&adopted.findings.path));
+            in_use.push((Disk::new(adopted, config, &set.links.scm, age)?, is_replacement));
+        }
+        for (disk, _) in &in_use {
+            set.take_in(disk, &holdings[&disk.path]);
         }
 
-        for adopted in disks {
-            let Findings { mut replicas, mut complete, is_replacement, .. } =
-                adopted.findings.clone();
-            let disk = Disk::new(adopted, config, &set.links.scm)?;
-            replicas
-                .retain(|replica| !complete.contains(replica) && !to_found.contains(&replica.0));
-            if disk.path == config.data_dir {
-                complete.extend(to_found.iter().map(|group| (*group, 1)));
+        for (disk, is_replacement) in in_use {
+            let replicas = holdings[&disk.path].replicas.iter();
+            let replicas = replicas.filter(|it| config.groups().any(|group| group == it.group));
+            if config.has_one_directory() {
+                set.open_only_disk(&disk, replicas.collect(), readiness).await?;
+                continue;
             }
-
-            // What is left of a replica must not begin anew, because it has forgotten its votes.
-            for (group, raft_id) in replicas {
-                let (member, dir) =
-                    (set.member(group, &disk, raft_id)?, replica_dir(&disk.path, group, raft_id));
-                set.voters(group)
-                    .add(member, &disk, dir)?
-                    .bulkhead
-                    .stop("its directory is incomplete");
+            for found in replicas.filter(|found| !to_found.contains(&found.group)) {
+                if set.may_open(&disk, found)? {
+                    set.start_replica(set.voters(found.group), &disk, found.number, Some(found))?;
+                }
             }
-            for (group, raft_id) in complete {
-                set.start_replica(set.voters(group), &disk, raft_id, to_continue.contains(&group))?;
+            for group in to_found.iter().filter(|_| disk.path == config.data_dir) {
+                set.start_replica(set.voters(*group), &disk, 1, None)?;
             }
-            set.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
             set.spawn(set.clone().watch(disk, is_replacement, set.is_new));
         }
 
         let unused = set.disks.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
         unused.for_each(|(path, _)| set.spawn(set.clone().await_replacement(path)));
-        for group in config.groups() {
+        for group in config.groups().filter(|_| config.is_cluster() || !config.has_one_directory())
+        {
             let keeper = workers.start(&set, VoterKeeper::new(set.voters(group).clone(), config));
             set.tasks.lock().push(keeper);
         }
+        if note::keeps_data(config) {
+            let keeper = workers.start(&set, StampKeeper);
+            set.tasks.lock().push(keeper);
+        }
         Ok(set)
+    }
+
+    /// Takes a disk into service, with its backups.
+    fn take_in(self: &Arc<Self>, disk: &Arc<Disk>, holdings: &Holdings) {
+        self.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
+        for (group, found) in Group::ALL.into_iter().zip(&holdings.backups) {
+            found.as_ref().inspect(|found| self.start_backup(disk, group, found.io.clone()));
+        }
+        if self.is_for_rebuild(disk) {
+            self.for_rebuild.lock().clone_from(&holdings.backups);
+        }
+    }
+
+    /// Returns whether a replica that was found may run. Otherwise it is added as one that has stopped.
+    fn may_open(&self, disk: &Arc<Disk>, found: &FoundReplica) -> anyhow::Result<bool> {
+        let applied = found.summary.map(|it| it.applied).filter(|applied| applied.index > 0);
+        let why = match applied {
+            // What is left of a replica must not begin anew, because it has forgotten its votes.
+            _ if !found.is_complete => INCOMPLETE,
+            Some(applied) if applied.position.era.floor < self.stamps.era_floor() => RETIRED,
+            _ => return Ok(true),
+        };
+        let (group, number) = (found.group, found.number);
+        let (member, dir) = (
+            self.member(group, disk, number, Some(found))?,
+            replica_dir(&disk.path, group, number),
+        );
+        self.voters(group).add(member, disk, dir)?.bulkhead.stop(why);
+        Ok(false)
     }
 
     /// Opens the roles of a node with one directory. The datanode proves that the store exists, so it
     /// comes last.
     async fn open_only_disk(
         self: &Arc<Self>,
-        disk: Arc<Disk>,
+        disk: &Arc<Disk>,
+        replicas: Vec<&FoundReplica>,
         readiness: &Readiness,
     ) -> anyhow::Result<()> {
-        self.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
         self.links.scm_voters.grants_leases.send_replace(true);
         for group in self.config.groups() {
             let (title, name) = match group {
@@ -227,12 +281,36 @@ impl DiskSet {
                 Group::Scm => ("the storage container manager", "SCM"),
             };
             readiness.wait_for(title);
-            let opening = self.open_replica(self.voters(group), &disk, 1, false)?;
-            opening.await.map_err(|(_, error)| error).with_context(|| format!("start {name}"))?;
+            if !self.config.is_cluster() {
+                let opening = self.open_replica(self.voters(group), disk, 1, None)?;
+                opening
+                    .await
+                    .map_err(|(_, error)| error)
+                    .with_context(|| format!("start {name}"))?;
+                continue;
+            }
+
+            for found in replicas.iter().filter(|found| found.group == group) {
+                if !self.may_open(disk, found)? {
+                    continue;
+                }
+                let has_peers = found.summary.map_or(self.config.meta.len(), |it| it.voters) != 1;
+                match self.open_replica(self.voters(group), disk, found.number, Some(found))?.await
+                {
+                    Err((replica, error))
+                        if has_peers && open_error(&error).is_some_and(OpenError::is_damage) =>
+                    {
+                        self.give_up(group, &replica, &error);
+                    }
+                    opened => opened
+                        .map_err(|(_, error)| error)
+                        .with_context(|| format!("start {name}"))?,
+                }
+            }
         }
 
         readiness.wait_for("the datanode");
-        self.start_datanode(&disk).await
+        self.start_datanode(disk).await
     }
 
     /// Waits until the node can take writes, and until they survive the loss of a disk if it has
@@ -249,6 +327,10 @@ impl DiskSet {
             return Err(refusal);
         }
 
+        if !self.config.is_cluster() {
+            self.protect_new_store().await;
+        }
+
         // Another disk has a copy of what a missing one lacks, unless there is only one.
         if !self.config.is_cluster() && self.config.data_disk_count() <= 1 {
             let dir = self.config.disks.first().unwrap_or(&self.config.data_dir).clone();
@@ -259,6 +341,10 @@ impl DiskSet {
 
     async fn wait_for_roles(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
         if self.config.has_one_directory() {
+            for group in self.config.groups().filter(|_| !self.config.is_cluster()) {
+                self.wait_for_leader(self.voters(group)).await?;
+            }
+            self.has_started.store(true, Ordering::Relaxed);
             readiness.wait_for("the datanode's registration with SCM");
             if let Some(datanode) = self.working_disks().first().and_then(|disk| disk.datanode()) {
                 datanode.wait_registered().await;
@@ -273,10 +359,9 @@ impl DiskSet {
 
         for voters in [&self.links.scm_voters, &self.links.om_voters] {
             readiness.wait_for("a majority of the disks with metadata");
-            while timeout(DATANODES_TIMEOUT, voters.wait_for_leader()).await.is_err() {
-                self.refuse_without_majority(voters).await?;
-            }
-
+            self.wait_for_leader(voters).await?;
+        }
+        for voters in [&self.links.scm_voters, &self.links.om_voters] {
             // An existing store may have much to copy, so it does not wait for five.
             readiness.wait_for("copies of the metadata on other disks");
             let wanted = || match self.is_new {
@@ -289,9 +374,6 @@ impl DiskSet {
             while voter_count(voters).await < wanted() && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
-        }
-        if let Some(survivor) = self.survivor {
-            self.retire_replaced_disk(survivor).await?;
         }
         self.has_started.store(true, Ordering::Relaxed);
 
@@ -313,23 +395,47 @@ impl DiskSet {
         Ok(())
     }
 
-    /// Raises the generation, so that the replicas on the replaced one of two disks never run again.
-    /// Call it only after the survivor has shown that it can lead.
-    async fn retire_replaced_disk(&self, survivor: Uuid) -> anyhow::Result<()> {
-        let mut disks = self.working_disks();
-        let mut list = self.list.lock().await;
-        list.advance();
-        list.generation = list.epoch;
-        list.paths.retain(|id, _| disks.iter().any(|disk| disk.id == *id));
+    /// Waits until a group of a single server has a leader. Fails if it cannot have one.
+    async fn wait_for_leader(&self, voters: &Voters) -> anyhow::Result<()> {
+        let mut deadline = Instant::now() + DATANODES_TIMEOUT;
+        while timeout(5 * POLL_INTERVAL, voters.wait_for_leader()).await.is_err() {
+            let replicas = voters.all();
+            let alive: Vec<_> = replicas
+                .values()
+                .filter(|it| !it.bulkhead.is_stopped())
+                .map(|it| it.info())
+                .collect();
+            let is_late = Instant::now() >= deadline;
 
-        // The survivor comes first, because a disk with a lower generation loses its replicas.
-        disks.sort_by_key(|disk| disk.id != survivor);
-        if disks.first().is_none_or(|disk| disk.id != survivor) {
-            bail!("the disk that was to continue alone has failed");
-        }
-        for disk in disks {
-            let file = ListFile { disk: disk.id, list: list.clone() };
-            on_disk(move || file.write(&disk.path)).await?;
+            // A learner may turn out to be a voter when its log is applied.
+            let is_voter = |info: &GroupInfo| {
+                info.members
+                    .iter()
+                    .any(|it| it.member.raft_id == info.raft_id && it.role == MemberRole::Voter)
+            };
+            let may_lead = |info: &Option<GroupInfo>| {
+                info.as_ref()
+                    .is_none_or(|it| it.recovery.conflicts.is_empty() && (!is_late || is_voter(it)))
+            };
+            let conflicts = alive.iter().flatten().map(|info| &info.recovery.conflicts);
+            if let Some(names) = conflicts.filter(|it| !it.is_empty()).min_by_key(|it| it.len())
+                && !alive.iter().any(may_lead)
+                && !voters.has_leader()
+            {
+                bail!(
+                    "the metadata of {} lacks changes that {} knows of, so it is older than it was. \
+                     Nothing was served or deleted. If a disk or a directory is absent, or was set \
+                     back to a copy or a snapshot, put the right one there and start again. \
+                     Otherwise run: {}",
+                    voters.group.name(),
+                    names.join(", "),
+                    recover_command(&self.config)
+                );
+            }
+            if is_late || alive.is_empty() {
+                self.refuse_without_majority(voters).await?;
+                deadline = Instant::now() + DATANODES_TIMEOUT;
+            }
         }
         Ok(())
     }
@@ -378,8 +484,18 @@ impl DiskSet {
     /// Fails if a group has no leader because too few of its voters are here.
     async fn refuse_without_majority(&self, voters: &Voters) -> anyhow::Result<()> {
         let replicas = voters.all();
-        let alive = replicas.values().filter(|replica| !replica.bulkhead.is_stopped()).count();
-        if 2 * alive > voter_count(voters).await {
+        let is_alive = |id: &u64| replicas.get(id).is_some_and(|it| !it.bulkhead.is_stopped());
+        let infos = replicas.values().filter_map(|replica| replica.info());
+        let newest = infos.max_by_key(|info| (info.recovery.log_last_term, info.log_last_index));
+        let members = newest.map(|info| info.members).unwrap_or_default();
+        let all: Vec<u64> = members
+            .iter()
+            .filter(|it| it.role == MemberRole::Voter)
+            .map(|it| it.member.raft_id)
+            .collect();
+        let is_opening = replicas.values().any(|it| !it.is_running() && !it.bulkhead.is_stopped());
+        let alive = all.iter().filter(|id| is_alive(id)).count();
+        if 2 * alive > all.len() || (is_opening && all.is_empty()) {
             return Ok(());
         }
 
@@ -390,12 +506,12 @@ impl DiskSet {
         let advice = match self.list.lock().await.paths.len() {
             2 if alive > 0 && !self.config.has_one_voter() => {
                 "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
-                 place, run `ferrozone disk replace DIR`, and start again"
+                 place, run `ferrozone disk replace DIR`, and start again".to_owned()
             }
-            _ => "Mount and name the others. If they are lost, restore a backup (docs/backup.md)",
+            _ => format!("Mount and name the others. If they are lost, run: {}", recover_command(&self.config)),
         };
         bail!(
-            "too few of the disks with the metadata of {} can be used. {advice}. {}",
+            "too few of the disks with the metadata of {} can be used. {}. {advice}",
             voters.group.name(),
             unused.chain(stopped).collect::<Vec<_>>().join("; ")
         )
@@ -466,6 +582,11 @@ impl DiskSet {
             .chain(self.links.scm_voters.all().into_values());
         let mut disks: BTreeMap<Uuid, Arc<Disk>> =
             replicas.map(|replica| (replica.disk.id, replica.disk.clone())).collect();
+        let has_backup =
+            |disk: &Arc<Disk>| Group::ALL.iter().any(|group| disk.backup(*group).is_some());
+        disks.extend(
+            self.working_disks().into_iter().filter(has_backup).map(|disk| (disk.id, disk)),
+        );
         // A node of a cluster keeps its keys elsewhere, and may have no replica. An only data disk
         // needs the key, because its objects and a backup are of no use without it.
         let has_keys_elsewhere = self.config.is_cluster() && self.config.cluster.key_file.is_some();
@@ -488,13 +609,7 @@ impl DiskSet {
         on_disk(move || {
             // Some file systems show every file to all users.
             check_private(&dir.join(LIST_NAME)).context("the disk cannot keep the store's keys")?;
-            for (name, value) in files {
-                let file = dir.join(name);
-                if read_json(&file).unwrap_or_default().as_ref() != Some(&value) {
-                    write_json(&file, &value)?;
-                }
-            }
-            Ok(())
+            copy_shared_files(&files, &dir)
         })
         .await
     }
@@ -520,9 +635,15 @@ impl DiskSet {
     }
 
     /// Stops callers before the services that they call.
-    pub(crate) async fn stop(&self) {
+    pub(crate) async fn stop(self: &Arc<Self>) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         worker::stop(tasks).await;
+        let is_accepted = self.stamps.were_accepted() && self.keep_stamps(true).await.is_ok();
+        let _ = timeout(
+            if is_accepted { SHORT_TIMEOUT } else { Duration::ZERO },
+            self.finish_backups(),
+        )
+        .await;
 
         self.links.om_voters.close().await;
         let disks: Vec<Arc<Disk>> = self.disks.lock().values().flatten().cloned().collect();
@@ -553,10 +674,20 @@ impl DiskSet {
     }
 
     /// Returns the identity of the replica whose directory has this number.
-    fn member(&self, group: Group, disk: &Disk, number: u64) -> anyhow::Result<Member> {
-        let configured = self.config.membership(group)?.filter(|_| number == 1);
-        Ok(configured
-            .map_or_else(|| disk.member(number, self.links.address.clone()), |own| own.member))
+    fn member(
+        &self,
+        group: Group,
+        disk: &Disk,
+        number: u64,
+        found: Option<&FoundReplica>,
+    ) -> anyhow::Result<Member> {
+        if let Some(configured) = self.config.membership(group)?.filter(|_| number == 1) {
+            return Ok(configured.member);
+        }
+        // A node with one directory may have got an id for it since.
+        let member = disk.member(number, self.links.address.clone());
+        let recorded = found.and_then(|found| found.summary?.incarnation).filter(|_| number > 1);
+        Ok(Member { incarnation: recorded.unwrap_or(member.incarnation), ..member })
     }
 
     /// Opens a replica in the background. If that fails, only this replica stops.
@@ -565,23 +696,33 @@ impl DiskSet {
         voters: &Arc<Voters>,
         disk: &Arc<Disk>,
         number: u64,
-        continues_alone: bool,
+        found: Option<&FoundReplica>,
     ) -> anyhow::Result<()> {
-        let opening = self.open_replica(voters, disk, number, continues_alone)?;
-        let (group, refuse) = (voters.group.name(), self.refusals.0.clone());
+        let opening = self.open_replica(voters, disk, number, found)?;
+        let (group, set) = (voters.group, self.clone());
         task::spawn(async move {
             let Err((replica, error)) = opening.await else { return };
-            let why = format!("{error:#}");
-            tracing::error!(group, disk = %replica.disk.name(), why, "a replica did not open");
-
             // If the disk is not at fault, its voter must not be replaced.
-            if !needs_other_program(&error) {
-                replica.bulkhead.stop(&why);
-            } else if let Err(mpsc::error::TrySendError::Closed(_)) = refuse.try_send(error) {
+            let why = format!("{error:#}");
+            if !open_error(&error).is_some_and(needs_other_program) {
+                set.give_up(group, &replica, &error);
+            } else if let Err(mpsc::error::TrySendError::Closed(_)) = set.refusals.0.try_send(error)
+            {
+                tracing::error!(group = group.name(), why, "a replica did not open");
                 platform::abort::abort(&why);
             }
         });
         Ok(())
+    }
+
+    /// Stops a replica that did not open, so that it is replaced.
+    fn give_up(&self, group: Group, replica: &Replica, error: &anyhow::Error) {
+        let why = format!("{error:#}");
+        tracing::error!(group = group.name(), disk = %replica.disk.name(), why, "a replica did not open");
+        replica.bulkhead.stop(&why);
+        // Elections no longer wait for it.
+        self.stamps.known[group.index()]
+            .set(&replica.dir.display().to_string(), Default::default());
     }
 
     /// Adds a replica, and returns the future that opens or creates it.
@@ -590,13 +731,22 @@ impl DiskSet {
         voters: &Arc<Voters>,
         disk: &Arc<Disk>,
         number: u64,
-        continues_alone: bool,
+        found: Option<&FoundReplica>,
     ) -> anyhow::Result<impl Future<Output = Result<(), (Arc<Replica>, anyhow::Error)>> + use<>>
     {
-        let (group, member) = (voters.group, self.member(voters.group, disk, number)?);
-        let config =
-            ReplicaConfig { continues_alone, ..self.replica_config(voters, &member, number)? };
-        let replica = voters.add(member, disk, replica_dir(&disk.path, group, number))?;
+        let (group, member) = (voters.group, self.member(voters.group, disk, number, found)?);
+        let (known, dir) =
+            (&self.stamps.known[group.index()], replica_dir(&disk.path, group, number));
+        if found.is_some() {
+            known.expect(&dir.display().to_string());
+        }
+        let backup = self.for_rebuild.lock()[group.index()].clone().filter(|it| it.end.is_some());
+        let config = ReplicaConfig {
+            stamps: Some(known.clone()),
+            backup: backup.map(|backup| backup.io),
+            ..self.replica_config(voters, &member, number)?
+        };
+        let replica = voters.add(member, disk, dir)?;
 
         let (voters, open) =
             (voters.clone(), self.clone().open_service(group, replica.clone(), config));
@@ -667,13 +817,16 @@ impl DiskSet {
     }
 
     /// Opens and starts the datanode of a disk, if it has one.
-    async fn start_datanode(&self, disk: &Arc<Disk>) -> anyhow::Result<()> {
+    async fn start_datanode(self: &Arc<Self>, disk: &Arc<Disk>) -> anyhow::Result<()> {
         if disk.is_for_metadata {
             return Ok(());
         }
         let config =
             role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
-        disk.start_datanode(config, self.links.clone(), self.config.hooks.0.clone()).await
+        let scm = Arc::new(GuardedScm(self.links.scm.clone(), Arc::downgrade(self)));
+        disk.start_datanode(config, (self.links.clone(), scm), self.config.hooks.0.clone()).await?;
+        self.spawn(self.clone().reconcile_if_old(disk.clone()));
+        Ok(())
     }
 
     /// Runs a disk's datanode, and watches the disk until it fails.
@@ -766,7 +919,7 @@ impl DiskSet {
         let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
         list.place(&adopted);
         list.note_roles(&self.config);
-        let disk = Disk::new(adopted, &self.config, &self.links.scm)?;
+        let disk = Disk::new(adopted, &self.config, &self.links.scm, (None, false))?;
         self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.save_list(&mut list).await;
 
@@ -800,6 +953,11 @@ impl DiskSet {
     }
 }
 
+/// Examines and locks the disks of a node before its start. See [`Survey`].
+pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
+    survey::survey(config, recover::continue_without_other_disk).await
+}
+
 /// Returns the number of voters of a group, or 0 if no replica answers.
 async fn voter_count(voters: &Voters) -> usize {
     let members = voters.info().await.map(|info| info.members).unwrap_or_default();
@@ -820,12 +978,42 @@ fn shared_files(config: &Config) -> anyhow::Result<BTreeMap<&'static str, serde_
     Ok(files)
 }
 
-/// Returns whether a replica did not open because its format is too new or too old for this program.
-fn needs_other_program(error: &anyhow::Error) -> bool {
-    let cause = match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(meta::OmError::Open(cause)), _) | (_, Some(scm::ScmError::Open(cause))) => cause,
-        _ => return false,
-    };
+/// Writes those of the shared files that a directory lacks. Blocking.
+fn copy_shared_files(
+    files: &BTreeMap<&'static str, serde_json::Value>,
+    dir: &Path,
+) -> anyhow::Result<()> {
+    for (name, value) in files {
+        let file = dir.join(name);
+        if read_json(&file).unwrap_or_default().as_ref() != Some(value) {
+            write_json(&file, value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns why a replica did not open, if its files are the reason.
+fn open_error(error: &anyhow::Error) -> Option<&OpenError> {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(meta::OmError::Open(cause)), _) | (_, Some(scm::ScmError::Open(cause))) => {
+            Some(cause)
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the format of a replica is too new or too old for this program.
+fn needs_other_program(cause: &OpenError) -> bool {
     matches!(cause, OpenError::Format { found, known, .. } if found > known)
         || matches!(cause, OpenError::TooOld { .. })
+}
+
+/// Returns the command that recovers this node.
+fn recover_command(config: &Config) -> String {
+    format!("ferrozone recover {}", config.arguments())
+}
+
+/// Returns the command that starts this node.
+fn server_command(config: &Config) -> String {
+    format!("ferrozone server {}", config.arguments())
 }

@@ -2,14 +2,15 @@
 //!
 //! Such a directory is empty, like a new one. So each start leaves a *note* outside the disks, which
 //! says on which file system each directory was. It lies in `cluster.marker_dir`, or else in the
-//! user's state directory, and is found by the paths of the directories.
+//! user's state directory, and is found by the paths of the directories. It also has a stamp, which
+//! counts while one of the disks is absent.
 //!
 //! A container or a new user has no note. Then the only sign is that several directories exist, are
 //! empty and lie on one device, which needs the operator's word.
 //!
 //! Invariants:
 //! * A note that is missing, damaged or cannot be written stops nothing.
-//! * A note never stops a node that has data.
+//! * A note never stops a node that has all its disks.
 //!
 //! Not here: a store of which only some disks are missing (`survey`, `only_copy`).
 
@@ -20,9 +21,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 use wire::ids::ClusterId;
+use wire::recovery::Stamp;
 
-use super::survey::{Survey, on_disk};
+use super::survey::on_disk;
 use crate::config::Config;
 use crate::files::{read_json, write_json};
 
@@ -35,6 +38,20 @@ struct StoreNote {
     cluster: ClusterId,
     /// The mount point of each directory that the node used at its last start.
     mount_points: BTreeMap<PathBuf, PathBuf>,
+    /// The ids of those disks.
+    #[serde(default)]
+    disks: BTreeSet<Uuid>,
+    /// It may be a minute old.
+    #[serde(default)]
+    stamp: Stamp,
+}
+
+/// The note of this store.
+pub(super) struct FoundNote {
+    pub(super) path: PathBuf,
+    pub(super) stamp: Stamp,
+    /// Whether one of its disks is absent.
+    pub(super) misses_disk: bool,
 }
 
 /// What a note says about one of the node's directories.
@@ -53,10 +70,9 @@ pub(super) async fn refuse_unmounted(
     devices: &[(&Path, u64)],
 ) -> anyhow::Result<()> {
     let named = named_directories(config);
-    let noted = match note_directory(config).filter(|_| keeps_data(config)) {
-        Some(dir) => on_disk(move || Ok(look_up(&dir, &named))).await.unwrap_or_default(),
-        None => BTreeMap::new(),
-    };
+    let own = Some(config.clone()).filter(keeps_data);
+    let read = move || Ok(own.as_ref().and_then(note_directory).map(|dir| look_up(&dir, &named)));
+    let noted = on_disk(read).await.ok().flatten().unwrap_or_default();
     if let Some((dir, noted)) = noted.iter().find(|(_, noted)| !noted.is_mounted) {
         bail!(
             "{} has no data, and nothing is mounted at {}, where it was at the last start. Nothing \
@@ -87,24 +103,42 @@ pub(super) async fn refuse_unmounted(
     Ok(())
 }
 
-/// Brings the note up to date, once the disks are in use.
-pub(crate) async fn keep_note(config: &Config, cluster: ClusterId, survey: &Survey) {
+/// Returns the note of this store about the node's directories. `present` are the disks that are here.
+pub(super) async fn read(
+    config: &Config,
+    cluster: ClusterId,
+    present: &BTreeSet<Uuid>,
+) -> Option<FoundNote> {
+    let (config, named) = (config.clone(), named_directories(config));
+    let notes =
+        on_disk(move || Ok(note_directory(&config).map(|dir| notes_in(&dir)))).await.ok()??;
+    let (path, note) = notes.into_iter().find(|(_, note)| {
+        note.cluster == cluster && note.mount_points.keys().any(|path| named.contains(path))
+    })?;
+    let misses_disk = note.disks.iter().any(|id| !id.is_nil() && !present.contains(id));
+    Some(FoundNote { path, stamp: note.stamp, misses_disk })
+}
+
+/// Writes the note, with the ids of the disks in use by their path.
+pub(super) async fn write(config: &Config, in_use: BTreeMap<PathBuf, Uuid>, stamp: Stamp) {
     if config.is_temporary || !keeps_data(config) {
         return;
     }
-    let (dir, named) = (note_directory(config), named_directories(config));
-    let in_use = named.iter().filter(|path| !survey.left_out.contains_key(*path));
-    let in_use: Vec<PathBuf> = in_use.cloned().collect();
-
+    let (config, named) = (config.clone(), named_directories(config));
     let keep = move || {
-        let dir = dir.context("the user has no writable home outside the data")?;
+        let dir =
+            note_directory(&config).context("the user has no writable home outside the data")?;
         let mut mount_points = BTreeMap::new();
-        for path in in_use {
-            mount_points.insert(path.clone(), fs::mount_point(&path)?);
+        for path in in_use.keys() {
+            mount_points.insert(std::path::absolute(path)?, fs::mount_point(path)?);
         }
-        replace(&dir, &named, &StoreNote { cluster, mount_points })
+        let disks = in_use.into_values().collect();
+        replace(&dir, &named, &StoreNote { cluster: stamp.cluster, mount_points, disks, stamp })
     };
-    if let Err(error) = on_disk(keep).await {
+    // It is tried again each minute, which needs no further line in the log.
+    if let Err(error) = on_disk(keep).await
+        && stamp.positions[0].is_none()
+    {
         tracing::info!(
             why = format!("{error:#}"),
             "did not note where the disks are mounted, so a start without them may begin a new \
@@ -119,7 +153,7 @@ fn named_directories(config: &Config) -> BTreeSet<PathBuf> {
 }
 
 /// Returns whether the node has a role that stores anything.
-fn keeps_data(config: &Config) -> bool {
+pub(super) fn keeps_data(config: &Config) -> bool {
     config.data_disk_count() > 0 || config.groups().count() > 0
 }
 
@@ -205,7 +239,8 @@ mod tests {
     /// Returns the note of a new store, which says that these directories were on `mount_point`.
     fn note(dirs: &BTreeSet<PathBuf>, mount_point: &Path) -> StoreNote {
         let mount_points = dirs.iter().map(|dir| (dir.clone(), mount_point.to_owned())).collect();
-        StoreNote { cluster: ClusterId::random(), mount_points }
+        let (disks, stamp) = Default::default();
+        StoreNote { cluster: ClusterId::random(), mount_points, disks, stamp }
     }
 
     #[test]

@@ -13,8 +13,8 @@ use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
 use platform::fs;
 
+use super::holdings::{STAMP_NAME, is_beside_metadata, stamp_dir};
 use super::list::{LIST_NAME, REPLACE_NAME};
-use crate::backup_file::is_beside_metadata;
 use crate::config::{Config, DATANODE_NAME, Group, Role};
 use crate::files::write_unless_disk_full;
 
@@ -30,7 +30,7 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     // The first start makes the datanode last. With a list, the metadata may be on other disks.
     let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
     if (has_run || has_datanode) && !fs::exists(&dir.join(LIST_NAME)) {
-        let lost = "If the data is lost, restore it from a backup (docs/backup.md)";
+        let lost = "If the data is lost, run `ferrozone recover` (docs/recovery.md)";
         parts.extend([Group::Om, Group::Scm].map(|group| (dir.join(group.name()), lost)));
     }
     if has_run && config.has_role(Role::Datanode) {
@@ -52,6 +52,14 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     // A permission counts for one start.
     let permissions = parts.iter().map(|(part, _)| part.join(REPLACE_NAME));
     for file in permissions.filter(|file| fs::exists(file)) {
+        // Metadata that begins anew is behind every stamp and backup.
+        if !file.starts_with(dir.join(DATANODE_NAME)) {
+            let _ = fs::current().remove_file(&stamp_dir(dir).join(STAMP_NAME));
+            let backups = Group::ALL.map(|group| super::holdings::backup_dir(dir, group));
+            for backup in backups.iter().filter(|backup| fs::is_dir(backup)) {
+                super::holdings::set_aside(backup, wire::clock::now_ms())?;
+            }
+        }
         fs::current().remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
     }
     Ok(())
@@ -64,8 +72,8 @@ pub(super) fn mark_first_start(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns whether a directory is missing or holds only what an empty file system, a refused start
-/// or an interrupted restore leaves.
-pub(crate) fn is_empty(dir: &Path) -> bool {
+/// or a recovery leaves.
+pub(super) fn is_empty(dir: &Path) -> bool {
     match fs::current().list(dir) {
         Ok(names) => names.iter().all(|name| is_beside_metadata(name)),
         // Whoever opens the directory reports any other error better.

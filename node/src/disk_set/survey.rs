@@ -26,14 +26,17 @@ use platform::disk::DiskIo;
 use platform::fs;
 use uuid::Uuid;
 use wire::ids::ClusterId;
+use wire::recovery::Stamp;
 
-use super::list::{self, DiskList, ListFile, REPLACE_NAME, RESTORING_NAME};
-use super::note::refuse_unmounted;
+use super::holdings::Holdings;
+use super::list::{self, DiskList, ListFile, REPLACE_NAME};
+use super::note::{self, FoundNote, refuse_unmounted};
 use super::only_copy::{self, refuse_missing_part};
+use super::recover_command;
 use crate::config::{Config, DATANODE_NAME, Group, STORE_NAMES};
 use crate::files::read_json;
 use crate::identity::{ClusterIdentity, Credentials, cluster_of_data};
-use crate::{data_dir, foreign_data, role_config};
+use crate::{data_dir, foreign_data};
 
 /// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,17 +56,17 @@ pub(super) struct Findings {
     real_path: PathBuf,
     /// The device of its file system, if it exists.
     device: Option<u64>,
-    list: Option<ListFile>,
+    pub(super) list: Option<ListFile>,
     /// The store that its files belong to.
-    cluster: Option<ClusterId>,
+    pub(super) cluster: Option<ClusterId>,
     /// Its `cluster.json`, if that is of this store.
     key: Option<serde_json::Value>,
     has_credentials: bool,
     has_datanode: bool,
     /// The directories of replicas, also incomplete ones.
-    pub(super) replicas: Vec<(Group, u64)>,
+    replicas: Vec<(Group, u64)>,
     /// The complete ones among them.
-    pub(super) complete: Vec<(Group, u64)>,
+    complete: Vec<(Group, u64)>,
     /// Whether the operator has allowed it to be formatted.
     pub(super) is_replacement: bool,
     /// Why this program cannot use it.
@@ -81,23 +84,18 @@ pub(super) struct AdoptedDisk {
     pub(super) device: u64,
 }
 
-/// The outcome of the survey. It is empty for a node with one directory, which has nothing to choose.
+/// The outcome of the survey. A node with one directory has no list and no disks to choose.
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(super) list: DiskList,
     pub(super) disks: Vec<AdoptedDisk>,
     /// The directories that are not used, each with the reason.
     pub(super) left_out: BTreeMap<PathBuf, String>,
-    /// The groups that do not exist yet.
+    /// The groups that a single server with several disks must found.
     pub(super) to_found: Vec<Group>,
-    pub(super) continuation: Option<Continuation>,
-}
-
-/// One of two disks goes on without the other, which the operator has replaced.
-pub(super) struct Continuation {
-    pub(super) survivor: Uuid,
-    /// The groups whose voter on that disk must remove its peer.
-    pub(super) groups: Vec<Group>,
+    /// What each directory in use holds of the metadata.
+    pub(super) holdings: BTreeMap<PathBuf, Holdings>,
+    pub(super) note: Option<FoundNote>,
 }
 
 impl Findings {
@@ -105,9 +103,6 @@ impl Findings {
     pub(super) fn of(path: &Path) -> anyhow::Result<Self> {
         let config = Config { data_dir: path.to_owned(), ..Config::default() };
         let replicas = list::replicas_in(path)?;
-        if fs::exists(&path.join(RESTORING_NAME)) {
-            bail!("a restore on it has not finished: repeat it, or replace the disk");
-        }
         let is_complete = |(group, raft_id): &&(Group, u64)| {
             fs::exists(&list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY))
         };
@@ -139,11 +134,11 @@ impl Findings {
     }
 
     /// Whether nothing of a store is there.
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.cluster.is_none() && !self.has_datanode && self.replicas.is_empty()
     }
 
-    fn id(&self) -> Option<Uuid> {
+    pub(super) fn id(&self) -> Option<Uuid> {
         self.list.as_ref().map(|file| file.disk)
     }
 
@@ -162,14 +157,22 @@ fn check_levels(path: &Path, replicas: &[(Group, u64)]) -> Result<(), consensus:
 }
 
 /// Examines and locks the disks of `config`, and formats the new ones. Points `config.data_dir` to
-/// a disk with the cluster's key.
-pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
+/// a disk with the cluster's key. `continue_alone` is called if one of two disks was replaced.
+pub(super) async fn survey(
+    config: &mut Config,
+    continue_alone: impl AsyncFnOnce(&Config) -> anyhow::Result<()>,
+) -> anyhow::Result<Survey> {
     if config.has_one_directory() {
         list::refuse_member(&config.data_dir)?;
         list::refuse_old_layout(&config.data_dir)?;
-        let replicas: Vec<_> = config.groups().map(|group| (group, 1)).collect();
-        check_levels(&config.data_dir, &replicas)?;
-        if STORE_NAMES.iter().all(|name| only_copy::is_empty(&config.data_dir.join(name))) {
+        check_levels(&config.data_dir, &list::replicas_in(&config.data_dir).unwrap_or_default())?;
+        let numbered = list::replicas_in(&config.data_dir)
+            .unwrap_or_default()
+            .iter()
+            .any(|(_, number)| *number > 1);
+        if !numbered
+            && STORE_NAMES.iter().all(|name| only_copy::is_empty(&config.data_dir.join(name)))
+        {
             refuse_unmounted(config, &[]).await?;
         }
         data_dir::prepare(config)?;
@@ -189,6 +192,11 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     let has_lists = found.iter().any(|findings| findings.list.is_some());
     for findings in found.extract_if(.., |at| has_lists && at.list.is_none() && !at.is_empty()) {
         left_out.insert(findings.path, "it holds data, but no list of disks".to_owned());
+    }
+    let generation = found.iter().filter_map(Findings::age).max().map(|(generation, _)| generation);
+    for findings in found.extract_if(.., |at| at.age().is_some_and(|age| Some(age.0) < generation))
+    {
+        left_out.insert(findings.path, "it has missed a restore by version 0.3.0".to_owned());
     }
     let locks = lock_all(&found, &mut left_out).await?;
     found.retain(|findings| !left_out.contains_key(&findings.path));
@@ -217,25 +225,22 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         left_out.insert(findings.path, why);
     }
 
-    let generation = newest.as_ref().map(|newest| newest.list.generation);
-    let current =
-        found.iter().filter(|at| at.age().map(|(generation, _)| generation) == generation);
-    if let Some(why) = current.clone().find_map(|at| at.wrong_level.as_ref()) {
+    if let Some(why) = found.iter().find_map(|at| at.wrong_level.as_ref()) {
         bail!("{why}");
     }
-    let groups: Vec<Group> = current.flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
-    let mut to_found: Vec<Group> =
-        config.groups().filter(|group| !groups.contains(group)).collect();
 
     // Only a store that has never had a datanode may lack a group. In a cluster, other nodes have it.
+    let groups: Vec<Group> =
+        found.iter().flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
+    let to_found: Vec<Group> =
+        config.groups().filter(|group| !groups.contains(group) && !config.is_cluster()).collect();
     let is_new = is_complete && found.iter().all(|findings| !findings.has_datanode);
-    if config.is_cluster() {
-        to_found = never_run(config, to_found)?;
-    } else if !to_found.is_empty() && !is_new {
+    if !to_found.is_empty() && !is_new {
         bail!(
             "none of the disks that can be used has the store's metadata, and nothing was \
-             changed. Mount the others. If they are lost, restore a backup (docs/backup.md). {}",
-            reasons(&left_out)
+             changed. {}. Mount the others. If they are lost, run: {}",
+            reasons(&left_out),
+            recover_command(config)
         );
     }
 
@@ -255,16 +260,19 @@ pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
         bail!("{} is not the key of the store on {path}", key.display());
     }
 
-    let list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
+    let mut list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
         cluster,
-        is_raised: to_found.contains(&Group::Om) && config.data_disk_count() > 1,
+        is_raised: (to_found.contains(&Group::Om) || !has_data) && config.data_disk_count() > 1,
         ..DiskList::default()
     });
-    let has_two_voters = !config.is_cluster() && !config.has_one_voter();
-    let continuation = continuation(&list, &found).filter(|_| has_two_voters);
-
     drop(locks);
-    let mut survey = Survey { list, disks: Vec::new(), left_out, to_found, continuation };
+    if !config.is_cluster() && !config.has_one_voter() && replaces_one_of_two(&list, &found) {
+        continue_alone(config).await?;
+        // The new disk may be mounted elsewhere.
+        list.paths.retain(|id, _| found.iter().any(|at| at.id() == Some(*id)));
+    }
+
+    let mut survey = Survey { list, left_out, to_found, ..Survey::default() };
     survey.adopt_all(config, found).await;
     Ok(survey)
 }
@@ -305,37 +313,43 @@ fn refuse_wrong_roles(config: &Config, found: &[Findings]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Returns those of the groups in which this node of a cluster has never had a replica. One that it
-/// has lost must not begin anew, because it has forgotten its votes.
-fn never_run(config: &Config, groups: Vec<Group>) -> anyhow::Result<Vec<Group>> {
-    let markers = role_config::markers(config)?;
-    let mut new = Vec::new();
-    for group in groups.into_iter().filter(|_| !config.was_made_from_server()) {
-        let membership = config.membership(group)?.context("the node has a role of the group")?;
-        if !markers.has_run(group.name(), &membership.member)? {
-            new.push(group);
-        }
-    }
-    Ok(new)
-}
-
-/// Returns how a server with two disks continues, if the operator has replaced one of them.
-fn continuation(list: &DiskList, found: &[Findings]) -> Option<Continuation> {
-    let [first, second] = found else { return None };
-    let (survivor, new) = if second.is_replacement { (first, second) } else { (second, first) };
+/// Returns whether the server has two disks, and the operator has replaced one of them.
+fn replaces_one_of_two(list: &DiskList, found: &[Findings]) -> bool {
+    let [first, second] = found else { return false };
+    let (left, new) = if second.is_replacement { (first, second) } else { (second, first) };
     let others = list.paths.keys().filter(|id| Some(**id) != new.id()).count();
-    if !new.is_replacement || others > 2 {
-        return None;
-    }
-
-    // An earlier start may have come as far as to give the new disk a replica.
-    let is_current = new.age().is_some_and(|(generation, _)| generation == list.generation);
-    let is_lost = |group: &Group| !is_current || new.complete.iter().all(|(has, _)| has != group);
-    let groups = [Group::Scm, Group::Om].into_iter().filter(is_lost).collect();
-    Some(Continuation { survivor: survivor.id()?, groups })
+    new.is_replacement && left.id().is_some() && others <= 2
 }
 
 impl Survey {
+    /// Reads what the disks hold of the metadata, and the note. Writes a note if the store has none.
+    pub(crate) async fn read_holdings(
+        &mut self,
+        config: &Config,
+        cluster: ClusterId,
+    ) -> anyhow::Result<()> {
+        let mut ids: BTreeMap<_, _> =
+            self.disks.iter().map(|it| (it.findings.path.clone(), it.id)).collect();
+        if config.has_one_directory() {
+            ids.insert(config.data_dir.clone(), Uuid::nil());
+            self.holdings
+                .insert(config.data_dir.clone(), Holdings::read(&config.data_dir, cluster)?);
+        } else {
+            let read = |path: PathBuf| {
+                (path.clone(), move || Ok((path.clone(), Holdings::read(&path, cluster)?)))
+            };
+            self.holdings.extend(on_each(ids.keys().cloned().map(read), &mut self.left_out).await);
+            self.disks.retain(|disk| self.holdings.contains_key(&disk.findings.path));
+            ids.retain(|path, _| self.holdings.contains_key(path));
+        }
+
+        self.note = note::read(config, cluster, &ids.values().copied().collect()).await;
+        if self.note.is_none() {
+            note::write(config, ids, Stamp { cluster, ..Stamp::default() }).await;
+        }
+        Ok(())
+    }
+
     /// Takes in the disks, and gives each the new list.
     async fn adopt_all(&mut self, config: &Config, found: Vec<Findings>) {
         // A new disk is named in the others' lists only when it has its own. Otherwise it would look
@@ -388,9 +402,8 @@ impl DiskList {
 }
 
 impl AdoptedDisk {
-    /// Locks a disk. Formats it if it is new, and retires its replicas if it has missed a restore.
-    /// Blocking.
-    pub(super) fn adopt(mut findings: Findings, list: &DiskList) -> anyhow::Result<Self> {
+    /// Locks a disk. Formats it if it is new. Blocking.
+    pub(super) fn adopt(findings: Findings, list: &DiskList) -> anyhow::Result<Self> {
         let path = findings.path.clone();
         data_dir::prepare(&Config { data_dir: path.clone(), ..Config::default() })?;
         let io = fs::current().open_dir(&path)?;
@@ -398,16 +411,10 @@ impl AdoptedDisk {
             bail!("another process uses it");
         }
 
-        let generation = findings.list.as_ref().map(|file| file.list.generation);
-        if generation.is_some_and(|generation| generation < list.generation) {
-            list::set_aside(&path, &std::mem::take(&mut findings.replicas))?;
-            findings.complete.clear();
-        }
-
         let drawn = || uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
         let id = findings.id().unwrap_or_else(drawn);
         let disk = Self { id, findings, io, device: drive_of(&path)? };
-        if generation != Some(list.generation) {
+        if disk.findings.list.is_none() {
             let mut file = ListFile { disk: id, list: list.clone() };
             file.list.place(&disk);
             file.write(&path)?;
@@ -424,7 +431,7 @@ fn drive_of(path: &Path) -> anyhow::Result<u64> {
 }
 
 /// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
-async fn on_each<T: Send + 'static>(
+pub(super) async fn on_each<T: Send + 'static>(
     works: impl Iterator<Item = (PathBuf, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
     left_out: &mut BTreeMap<PathBuf, String>,
 ) -> Vec<T> {
@@ -445,7 +452,7 @@ fn reasons(left_out: &BTreeMap<PathBuf, String>) -> String {
 }
 
 /// Refuses directories that are given twice, or that belong to another store.
-fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
+pub(super) fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
     let has_lists = found.iter().any(|findings| findings.list.is_some());
     for (at, one) in found.iter().enumerate() {
         let path = one.path.display();
@@ -467,19 +474,6 @@ fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
                 continue;
             };
             bail!("{} and {path} {mistake}. Nothing was changed", other.path.display());
-        }
-
-        let ran_on = |other: &&Findings| {
-            let ages = one.age().zip(other.age());
-            ages.is_some_and(|((restored, _), (older, epoch))| older < restored && restored < epoch)
-        };
-        if let Some(other) = found.iter().find(ran_on) {
-            bail!(
-                "a backup was restored on {path}, but afterwards the server ran with the older \
-                 metadata on {}. Unmount the disks whose state is not wanted, and replace them. \
-                 Nothing was changed",
-                other.path.display()
-            );
         }
     }
     Ok(())
@@ -506,7 +500,11 @@ async fn lock_all(
 
 /// Returns the directory whose key and credentials count: of those that have them, the first with
 /// the newest list. Its files are later written to the others, so most disks must agree on the key.
-fn key_directory(config: &Config, found: &[Findings], has_list: bool) -> anyhow::Result<PathBuf> {
+pub(super) fn key_directory(
+    config: &Config,
+    found: &[Findings],
+    has_list: bool,
+) -> anyhow::Result<PathBuf> {
     let keys: Vec<_> = found.iter().filter_map(|at| at.key.as_ref()).collect();
     let is_agreed = |key| 2 * keys.iter().filter(|other| **other == key).count() > keys.len();
     let keepers = found.iter().rev().filter(|at| match config.cluster.key_file {

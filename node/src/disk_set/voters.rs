@@ -25,7 +25,7 @@ use peers::HttpPeers;
 use platform::bulkhead::Bulkhead;
 use platform::scan::ScanSpeed;
 use platform::{task, watch};
-use wire::group::Member;
+use wire::group::{GroupInfo, Member};
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
@@ -38,6 +38,11 @@ use crate::config::Group;
 /// How long a replica that has handed over its leadership gets to say so. It waits until it hears of
 /// the new leader, and its disk may hang meanwhile.
 const TRANSFER_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a replica has stopped whose directory lacks its identity.
+pub(super) const INCOMPLETE: &str = "its directory is incomplete";
+/// Why a replica of an earlier era has stopped.
+pub(super) const RETIRED: &str = "it is from before the last recovery";
 
 /// How a call depends on the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,6 +94,24 @@ impl Replica {
     /// Returns whether it is open and has not stopped.
     pub(super) fn is_running(&self) -> bool {
         self.running().is_some()
+    }
+
+    /// Returns whether its directory was never completed, or has lost its identity.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.bulkhead.stop_reason().is_some_and(|why| why == INCOMPLETE)
+    }
+
+    /// Returns whether it is from before the last recovery.
+    pub(super) fn is_retired(&self) -> bool {
+        self.bulkhead.stop_reason().is_some_and(|why| why == RETIRED)
+    }
+
+    /// Returns the group as it sees it, if it runs.
+    pub(super) fn info(&self) -> Option<GroupInfo> {
+        Some(match &self.running()?.service {
+            Service::Om(om) => om.group_info(),
+            Service::Scm(scm) => scm.group_info(),
+        })
     }
 
     fn running(&self) -> Option<&OpenReplica> {
@@ -212,6 +235,11 @@ impl Voters {
             let raft_id = |of: &Option<Arc<Replica>>| of.as_ref().map(|of| of.member.raft_id);
             raft_id(&std::mem::replace(known, leader)) != raft_id(known)
         });
+    }
+
+    /// Returns whether a replica leads.
+    pub(super) fn has_leader(&self) -> bool {
+        self.leader.borrow().is_some()
     }
 
     /// Resolves when a replica leads.

@@ -22,7 +22,7 @@ pub enum ScmError {
 pub(crate) fn propose_failure(error: ProposeError) -> Failure {
     let status = match &error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
-        ProposeError::Overloaded | ProposeError::Yielding => Status::Retry,
+        ProposeError::Overloaded | ProposeError::Yielding | ProposeError::Conflict => Status::Retry,
         ProposeError::TooLarge { .. } | ProposeError::UnknownLevel(_) => Status::Invalid,
         ProposeError::Unknown => Status::Unknown,
         ProposeError::Corrupt { .. } => Status::Corrupt,
@@ -35,7 +35,9 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
 pub(crate) fn read_failure(error: ReadError) -> Failure {
     match error {
         ReadError::NotLeader { .. } => Failure::new(Status::NotLeader, format!("scm: {error}")),
-        ReadError::TimedOut => Failure::new(Status::Retry, format!("scm: {error}")),
+        ReadError::TimedOut | ReadError::Conflict => {
+            Failure::new(Status::Retry, format!("scm: {error}"))
+        }
         ReadError::Stopped => Failure::new(Status::Retry, "scm is stopping"),
         ReadError::Store(error) => store_failure(error),
     }

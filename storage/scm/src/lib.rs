@@ -46,8 +46,7 @@ pub use error::ScmError;
 #[doc(hidden)]
 pub use schema::TABLES;
 pub use server::Scm;
-pub use server::open::restore;
-pub use server::salvage::StoppedScm;
+pub use server::open::survey;
 
 /// Returns whether the bytes decode as a command or as any kind of row. For fuzzing.
 #[doc(hidden)]

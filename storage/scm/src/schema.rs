@@ -40,6 +40,10 @@ pub(crate) const TOKEN_KEY: Table = Table::new(8, "token_key");
 /// Ids of containers with a COPYING or DELETING replica. The stored name is part of the format.
 pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
+/// The ids of leaders and eras, which consensus keeps.
+pub(crate) const HISTORY: Table =
+    Table::new(10, "history").since(wire::upgrade::FeatureLevel::FIRST_RELEASE);
+
 /// Every table, in order.
 pub const TABLES: &[Table] = &[
     META,
@@ -52,6 +56,7 @@ pub const TABLES: &[Table] = &[
     DELETION,
     TOKEN_KEY,
     REPLICATING,
+    HISTORY,
 ];
 
 /// Names of the rows in [`META`].

@@ -51,8 +51,8 @@ pub use exchange::RpcExchange;
 pub use holder::Holder;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{
-    GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router,
-    scm_router,
+    GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_relay_router,
+    om_router, scm_relay_router, scm_router,
 };
 pub use serve::{serve, serve_operators};
 pub use throttle::{AuthAttempt, ClientOrigin, Throttle, Throttled};
@@ -70,6 +70,8 @@ pub const OM_RELAY_PATH: &str = "/om/v1/relay";
 pub const SCM_RELAY_PATH: &str = "/scm/v1/relay";
 /// The path for operators' calls to a gateway.
 pub const GATEWAY_PATH: &str = "/gateway/v1";
+/// The path for calls about what a node's disks hold of the metadata.
+pub const NODE_PATH: &str = "/node/v1";
 /// The path at which a datanode receives blocks.
 pub const WRITE_PATH: &str = "/block/v1";
 /// The path at which a datanode sends blocks.
@@ -92,6 +94,7 @@ pub const ROUTES: &[(&str, &str)] = &[
     ("POST", OM_RELAY_PATH),
     ("POST", SCM_RELAY_PATH),
     ("POST", GATEWAY_PATH),
+    ("POST", NODE_PATH),
     ("PUT", WRITE_PATH),
     ("POST", READ_PATH),
     ("POST", PING_PATH),

@@ -1,4 +1,4 @@
-//! Calls to OM, SCM and gateways. Request and answer are one MessagePack message each.
+//! Calls to OM, SCM, gateways and nodes. Request and answer are one MessagePack message each.
 //!
 //! A reply, a rejection and a failure of the service all have status 200 and a typed body. Any
 //! other status means that the call did not reach the service.
@@ -22,14 +22,17 @@ use wire::host::HostPort;
 use wire::limits::{RPC_BYTES_MAX, SCM_REQUEST_BYTES_MAX};
 use wire::message::{Message, RpcResponse};
 use wire::om::{OmReply, OmRequest};
+use wire::recovery::{NodeReply, NodeRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
 use super::auth::Verifier;
 use super::exchange::RpcExchange;
 use super::transport::Transport;
-use super::{GATEWAY_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH};
-use crate::service::{CallError, GatewayService, OmService, ScmService};
+use super::{
+    GATEWAY_PATH, NODE_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH,
+};
+use crate::service::{CallError, GatewayService, NodeService, OmService, ScmService};
 
 /// OM in another process.
 #[derive(Debug, Clone)]
@@ -106,6 +109,27 @@ impl GatewayService for GatewayStub {
     }
 }
 
+/// Another node.
+#[derive(Debug, Clone)]
+pub struct NodeStub {
+    transport: Arc<Transport>,
+    peer: HostPort,
+}
+
+impl NodeStub {
+    /// Creates a stub for the node at `peer`.
+    pub fn new(transport: Arc<Transport>, peer: HostPort) -> Self {
+        Self { transport, peer }
+    }
+}
+
+#[async_trait]
+impl NodeService for NodeStub {
+    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
+        only_failure(call(&self.transport, &self.peer, NODE_PATH, &request).await)
+    }
+}
+
 /// Converts the outcome of a call to a service that never rejects one.
 pub(crate) fn only_failure<T>(outcome: Result<T, CallError>) -> Result<T, Failure> {
     outcome.map_err(|error| match error {
@@ -177,6 +201,23 @@ pub fn gateway_router(gateway: Arc<dyn GatewayService>, verifier: Arc<Verifier>)
     }
 
     Router::new().route(GATEWAY_PATH, post(handle)).with_state((gateway, verifier))
+}
+
+/// Serves a node under [`NODE_PATH`].
+pub fn node_router(node: Arc<dyn NodeService>, verifier: Arc<Verifier>) -> Router {
+    async fn handle(
+        State((node, verifier)): State<(Arc<dyn NodeService>, Arc<Verifier>)>,
+        request: Request<Body>,
+    ) -> Response {
+        match RpcExchange::receive_message(&verifier, request, RPC_BYTES_MAX).await {
+            Ok((exchange, request)) => {
+                exchange.respond(node.handle(request).await.map_err(CallError::Failed))
+            }
+            Err(refusal) => refusal,
+        }
+    }
+
+    Router::new().route(NODE_PATH, post(handle)).with_state((node, verifier))
 }
 
 async fn call<Q: Message, R>(

@@ -7,7 +7,6 @@
 //!   comes again with the leader's next heartbeat, until there is room. With its reserve used up it
 //!   takes the commands that were under way, and after that only entries that begin a term or
 //!   change the membership.
-//! * A **sole voter** gives up the copy of its state before it refuses anything.
 //! * **All** keep some of the log for terms and votes. Without these there is no leader, so no
 //!   space could be freed.
 //!
@@ -26,11 +25,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft::eraftpb::{EntryType, Message, MessageType};
-use wire::group::ProtectionState;
 
 use super::Driver;
-use crate::abort::fatal;
 use crate::config::COMMAND_BYTES_MAX;
+use crate::history;
 use crate::log::entry_record_size;
 use crate::space::{Admission, SpaceReserve};
 
@@ -156,8 +154,6 @@ impl AdmissionControl {
 impl<R: Send + 'static> Driver<R> {
     /// Checks disk and log, once per tick, and logs what has changed.
     pub(super) fn update_admission(&mut self) {
-        self.review_protection();
-
         let group = &self.shared.name;
         self.admission.check_disk(group);
         let log = self.node.store().log();
@@ -196,40 +192,6 @@ impl<R: Send + 'static> Driver<R> {
                 tracing::error!(group, "the disk is full and the reserve used: no command passes");
             }
         }
-    }
-
-    /// Gives up the copy of the state and the old log if the replica has peers or space is short.
-    fn review_protection(&mut self) {
-        let protection = &self.shared.protection;
-        if protection.keep_log_after().is_none() {
-            return;
-        }
-
-        // A quota can refuse a new segment although the disk reports free space.
-        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes());
-        let is_disk_short = self.shared.disk.space().is_ok_and(|space| {
-            !protection.has_room_to_keep(space.available, self.shared.state_bytes())
-        });
-        let reason = if !self.membership.is_alone(self.node.raft.id) {
-            ProtectionState::HasPeers
-        } else if is_disk_short || is_log_short {
-            tracing::warn!(
-                group = %self.shared.name,
-                "space is short: gave up the copy of the state, so damage to the state file cannot \
-                 be repaired until there is room again"
-            );
-            ProtectionState::NoSpace
-        } else {
-            return;
-        };
-
-        if let Err(error) = protection.give_up(reason) {
-            fatal(&self.shared.name, "cannot remove the copy of the state", &error);
-        }
-        if is_log_short && !is_disk_short {
-            protection.fail_copy(reason);
-        }
-        self.node.mut_store().keep_after(None);
     }
 
     /// Returns the most that a quorum of the answering replicas has room for, whichever of them
@@ -379,8 +341,9 @@ impl<R: Send + 'static> Driver<R> {
             let size = entry_record_size(entry.data.len() + entry.context.len());
             // Entries that begin a term or change the membership are short. Without them no read is
             // answered, and a full replica cannot be removed.
-            let is_command =
-                entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
+            let is_command = entry.get_entry_type() == EntryType::EntryNormal
+                && !entry.data.is_empty()
+                && history::leader_of(&entry.data).is_none();
             // An election after it must find room too.
             let keep = if is_command {
                 self.admission.election_reserve_bytes()

@@ -1,4 +1,4 @@
-//! Decides how much of the log is kept for members that are behind.
+//! Decides how much of the log is kept for members and automatic backups that are behind.
 //!
 //! The log is kept while a member lacks it, until that exceeds both 256 MiB and a tenth of the
 //! state. Then a snapshot costs little more. The leader tells its followers what is needed, because
@@ -8,8 +8,6 @@
 //! * The entries after a snapshot are kept while it is on its way and its peer catches up. Otherwise
 //!   a large state under steady writes would need one snapshot after the other.
 //! * Nothing is kept for peers that takes more space than the disk has left.
-//!
-//! Not here: the log that a sole voter keeps with the copy of its state (see `protection`).
 
 use super::Driver;
 use crate::log::RETAINED_BYTES;
@@ -27,10 +25,6 @@ pub(super) struct LogRetention {
 impl<R: Send + 'static> Driver<R> {
     /// Returns the index up to which the log may be recycled, and notes what peers need.
     pub(super) fn recyclable(&mut self, checkpoint: u64) -> u64 {
-        if self.membership.is_alone(self.node.raft.id) {
-            return checkpoint;
-        }
-
         // The recycled segments may be the room that is missing. Peers that are behind then get a
         // snapshot.
         let log = self.node.store().log();
@@ -49,16 +43,20 @@ impl<R: Send + 'static> Driver<R> {
             after + 1 >= log.first_index() && bytes <= limit && extra <= self.admission.spare_bytes
         };
 
-        if !self.is_leader() {
+        // A replica without peers only waits for its own election.
+        if !self.is_leader() && !self.membership.is_alone(self.node.raft.id) {
             let after = self.retention.needed_after.max(log.first_index() - 1);
             return if is_worth_keeping(after, limit) { after.min(checkpoint) } else { checkpoint };
         }
 
-        let peers = self.node.raft.prs().iter().map(|(_, peer)| match peer.matched {
+        let others = self.node.raft.prs().iter().filter(|(id, _)| **id != self.node.raft.id);
+        let peers = others.map(|(_, peer)| match peer.matched {
             0 => self.retention.term_base,
             matched => matched,
         });
-        let peers = peers.filter(|after| is_worth_keeping(*after, limit));
+        let backups = self.shared.backups.lock().needs().into_iter();
+        let backups = backups.map(|after| after.max(log.first_index() - 1));
+        let peers = peers.chain(backups).filter(|after| is_worth_keeping(*after, limit));
         let snapshot = self.snapshots.oldest_index().filter(|it| is_worth_keeping(*it, u64::MAX));
         self.retention.needed_after = peers.chain(snapshot).min().unwrap_or(checkpoint);
         self.retention.needed_after.min(checkpoint)

@@ -1,13 +1,9 @@
-//! The worker that looks after a replica's state file. It makes a sole voter's copies, and scrubs.
+//! The worker that scrubs a replica's state file.
 //!
-//! A scrub reads the state file past the page cache, then the copy, then the log since the copy. It
-//! begins when its interval has passed, however often the replica has started since, and as soon as
-//! a reader has met damage. It names the damaged rows.
-//!
-//! | damage in | sole voter with a copy | other replicas |
-//! | --- | --- | --- |
-//! | the state file | the process ends for a rebuild | the worker reports it to operators |
-//! | the copy or the log | a new copy is made | |
+//! A scrub reads the file past the page cache. It begins when its interval has passed, however often
+//! the replica has started since, and as soon as a reader has met damage. It names the damaged rows.
+//! A sole voter with a backup then ends for a rebuild. Other replicas report the damage, and their
+//! node replaces those that have peers.
 //!
 //! A replica with peers does not end for damage that only the scrub has met. It may be needed for
 //! the quorum, and it still answers correctly from its caches. The members of a group divide the
@@ -21,24 +17,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use platform::disk::is_process_error;
 use platform::pages::{ReadFrom, Walk};
 use platform::scan::ScanSpeed;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
-use wire::group::ProtectionState;
 use wire::status::{Failure, Status};
 
-use super::copying::{CopyJob, note_failure};
-use crate::abort::{fatal, with_causes};
+use crate::abort::with_causes;
 use crate::config::GroupConfig;
-use crate::error::{LogError, SnapshotError, StoreError};
-use crate::log::reader::EntryReader;
-use crate::notes::{Note, SCRUB_DONE, remove_if_present};
-use crate::protection::{COPY, COPY_NEW, CopyInfo};
+use crate::error::{SnapshotError, StoreError};
+use crate::notes::{Note, SCRUB_DONE};
 use crate::shared::GroupShared;
 use crate::state::PinnedCheckpoint;
-use crate::state::copy::CopyReader;
 use crate::store::Table;
 
 /// The rest between two turns that find nothing to do.
@@ -61,8 +51,7 @@ pub(super) struct StateKeeper {
 
 /// What the keeper is doing.
 struct KeeperJobs {
-    copy: Option<CopyJob>,
-    scrub: Option<ScrubStage>,
+    scrub: Option<(PinnedCheckpoint, Walk)>,
     /// When the last complete scrub began. `None` until its note was read.
     last_scrub_ms: Option<UnixMs>,
     /// When the present scrub began.
@@ -71,39 +60,15 @@ struct KeeperJobs {
     damaged_row: Option<StoreError>,
     /// No scrub is due before this steady time.
     not_before_ns: u64,
-    /// Why the last copy failed, until one succeeds.
-    copy_failure: Option<String>,
     /// The damage that the last scrub found and that nothing repairs.
     damage: Option<String>,
-}
-
-/// What a scrub reads next, and for which copy.
-enum ScrubStage {
-    State(Box<(PinnedCheckpoint, Walk)>),
-    Copy(Box<CopyReader>),
-    Log(Box<EntryReader>, CopyInfo),
-}
-
-/// Why a step of a scrub has failed.
-enum ScrubError {
-    State(String),
-    /// The copy, or the log since it, is damaged.
-    Copy(CopyInfo, String),
-    /// The error says nothing about the files, so the scrub begins again.
-    Interrupted(String),
-}
-
-#[derive(Clone, Copy)]
-enum KeeperJob {
-    Copy,
-    Scrub,
 }
 
 /// The outcome of a turn.
 struct KeeperTurn {
     bytes: u64,
-    /// The job that can begin as soon as it has a checkpoint.
-    due: Option<KeeperJob>,
+    /// Whether a scrub can begin as soon as it has a checkpoint.
+    is_due: bool,
     /// The speed of the next turn. `None` if nothing is left to do.
     speed: Option<ScanSpeed>,
     /// What an operator should know.
@@ -113,7 +78,7 @@ struct KeeperTurn {
 /// The worker of a [`StateKeeper`].
 #[derive(Default)]
 struct KeeperWorker {
-    due: Option<KeeperJob>,
+    is_due: bool,
     speed: Option<ScanSpeed>,
 }
 
@@ -122,25 +87,22 @@ impl Worker for KeeperWorker {
 
     fn spec(&self, keeper: &StateKeeper) -> Spec {
         // Failures are logged when they are found, and reported at every turn.
-        let essential = Some("a copy that waits would make the state file grow without limit");
+        let essential = Some("a scrub that waits would make the state file grow without limit");
         let rest = if self.speed.is_some() { Duration::ZERO } else { IDLE_REST };
         Spec { essential, is_quiet: true, ..Spec::new(keeper.config.worker_name, "bytes", rest) }
     }
 
     async fn turn(&mut self, keeper: &Arc<StateKeeper>) -> Result<Progress, Failure> {
-        let Self { due, speed } = std::mem::take(self);
-        let pinned = match due {
-            Some(job) => Some((job, keeper.shared.pin_checkpoint().await)),
-            None => None,
-        };
+        let Self { is_due, speed } = std::mem::take(self);
+        let pinned = if is_due { Some(keeper.shared.pin_checkpoint().await) } else { None };
 
         // A turn that only looks for work does not wait for the other scans.
         let (own, speed) = (Arc::clone(keeper), speed.unwrap_or(ScanSpeed::Full));
         let turn = keeper.shared.scans.step(speed, move |_| own.turn(pinned)).await?;
-        let Some(KeeperTurn { bytes, due, speed, problem }) = turn else {
+        let Some(KeeperTurn { bytes, is_due, speed, problem }) = turn else {
             return Ok(Progress::done(0));
         };
-        *self = Self { due, speed };
+        *self = Self { is_due, speed };
         match problem {
             Some(problem) => Err(Failure::new(Status::Corrupt, problem)),
             None => Ok(Progress::done(bytes)),
@@ -152,13 +114,11 @@ impl StateKeeper {
     /// Starts the worker. It ends when the keeper is dropped.
     pub(super) fn start(config: &GroupConfig, shared: &Arc<GroupShared>) -> Arc<StateKeeper> {
         let jobs = KeeperJobs {
-            copy: None,
             scrub: None,
             last_scrub_ms: None,
             scrub_begun_ms: 0,
             damaged_row: None,
             not_before_ns: after_delay(config),
-            copy_failure: None,
             damage: None,
         };
 
@@ -170,77 +130,41 @@ impl StateKeeper {
 
     /// Waits for the current turn, and discards what is unfinished.
     pub(super) fn stop(&self) {
-        if self.jobs.lock().take().is_some_and(|jobs| jobs.copy.is_some()) {
-            // If the file cannot be removed now, the next start removes it.
-            let _ = remove_if_present(&*self.config.disk, COPY_NEW);
-        }
+        self.jobs.lock().take();
     }
 
-    /// Begins the job whose checkpoint was pinned, or takes one step of the job that is under way,
-    /// or looks for one that is due. Returns `None` once the group has stopped.
-    fn turn(
-        &self,
-        pinned: Option<(KeeperJob, Result<PinnedCheckpoint, SnapshotError>)>,
-    ) -> Option<KeeperTurn> {
+    /// Begins the scrub whose checkpoint was pinned, or takes one step of it, or looks whether one is
+    /// due. Returns `None` once the group has stopped.
+    fn turn(&self, pinned: Option<Result<PinnedCheckpoint, SnapshotError>>) -> Option<KeeperTurn> {
         let mut jobs = self.jobs.lock();
         let jobs = jobs.as_mut()?;
-        let (mut bytes, mut due) = (0, None);
-        let (config, protection) = (&self.config, &*self.shared.protection);
-
-        match pinned {
-            Some((KeeperJob::Copy, checkpoint)) => {
-                let begun = checkpoint.and_then(|checkpoint| CopyJob::begin(config, checkpoint));
-                let begun = begun.map(|job| jobs.copy = Some(job));
-                self.note_copy_step(jobs, begun.map(|()| Some(0)));
-            }
-            Some((KeeperJob::Scrub, checkpoint)) => {
-                (jobs.scrub_begun_ms, jobs.damaged_row) = (clock::now_ms(), None);
-                self.note_scrub_step(jobs, begin_scrub(checkpoint).map_err(of_state));
-            }
-            None => {
-                if let Some(job) = &mut jobs.copy {
-                    let stepped = job.step(config, protection);
-                    bytes = self.note_copy_step(jobs, stepped).unwrap_or(0);
-                } else if let Some(stage) = jobs.scrub.take() {
-                    let stepped = self.scrub_step(stage, &mut jobs.damaged_row);
-                    bytes = self.note_scrub_step(jobs, stepped);
-                } else {
-                    due = self.find_due_job(jobs);
-                }
-            }
+        let (mut bytes, mut is_due) = (0, false);
+        if let Some(checkpoint) = pinned {
+            (jobs.scrub_begun_ms, jobs.damaged_row) = (clock::now_ms(), None);
+            let begun = begin_scrub(checkpoint).map(|scrub| jobs.scrub = Some(scrub));
+            self.note_scrub_step(jobs, begun.map(|()| Some(0)));
+        } else if let Some(scrub) = &mut jobs.scrub {
+            let stepped = self.scrub_step(scrub, &mut jobs.damaged_row);
+            bytes = self.note_scrub_step(jobs, stepped);
+        } else {
+            is_due = self.is_scrub_due(jobs);
         }
 
-        let speed = match (&jobs.copy, &jobs.scrub) {
-            (Some(CopyJob::Writing(writer)), _) => {
-                Some(writer.source.checkpoint().speed(ScanSpeed::Background))
-            }
-            (_, Some(ScrubStage::State(scan))) => Some(scan.0.speed(ScanSpeed::Background)),
-            (None, None) => due.map(|_| ScanSpeed::Full),
-            _ => Some(ScanSpeed::Background),
-        };
-        let problem = jobs.damage.clone().or_else(|| jobs.copy_failure.clone());
-        Some(KeeperTurn { bytes, due, speed, problem })
+        let speed =
+            jobs.scrub.as_ref().map(|(checkpoint, _)| checkpoint.speed(ScanSpeed::Background));
+        let speed = speed.or(is_due.then_some(ScanSpeed::Full));
+        Some(KeeperTurn { bytes, is_due, speed, problem: jobs.damage.clone() })
     }
 
-    fn find_due_job(&self, jobs: &mut KeeperJobs) -> Option<KeeperJob> {
-        let db = self.shared.db.read().clone()?;
-        if !self.shared.alone.load(Ordering::Acquire) {
-            jobs.copy_failure = None;
-        } else {
-            match CopyJob::is_due(&self.config, &self.shared.protection, &db) {
-                Ok(true) => return Some(KeeperJob::Copy),
-                Ok(false) => {}
-                Err(error) => drop(self.note_copy_step(jobs, Err(error))),
-            }
-        }
-
+    fn is_scrub_due(&self, jobs: &mut KeeperJobs) -> bool {
+        let Some(db) = self.shared.db.read().clone() else { return false };
         // A scrub with a date in the future has an unknown age.
         let last_ms = *jobs.last_scrub_ms.get_or_insert_with(|| self.read_scrub_note());
         let age = Duration::from_millis(clock::now_ms().abs_diff(last_ms));
         let is_due = age >= self.config.scrub_interval
             && clock::steady_ns() >= jobs.not_before_ns
             && self.is_own_slot();
-        (db.health().take_scrub_request() || is_due).then_some(KeeperJob::Scrub)
+        db.health().take_scrub_request() || is_due
     }
 
     /// Returns when the last complete scrub began. The interval of a new replica begins now.
@@ -263,45 +187,16 @@ impl StateKeeper {
         }
     }
 
-    /// Acts on the outcome of a step of a copy. Returns its bytes if the copy goes on.
-    fn note_copy_step(
-        &self,
-        jobs: &mut KeeperJobs,
-        stepped: Result<Option<u64>, SnapshotError>,
-    ) -> Option<u64> {
-        let (config, protection) = (&self.config, &*self.shared.protection);
-        // If the state was closed during the step, `stop` cleans up.
-        let db = self.shared.db.read().clone()?;
-        match stepped {
-            Ok(Some(bytes)) => return Some(bytes),
-            Ok(None) => jobs.copy_failure = None,
-            Err(error) => {
-                let cause = with_causes(&error);
-                if note_failure(config, protection, &error) {
-                    db.health().found_damaged_rows(&cause);
-                } else {
-                    tracing::warn!(group = %config.name, cause, "could not copy the state");
-                    jobs.copy_failure = Some(format!("the state could not be copied: {cause}"));
-                }
-            }
-        }
-        jobs.copy = None;
-        None
-    }
-
     /// Acts on the outcome of a step of a scrub, and returns its bytes.
     fn note_scrub_step(
         &self,
         jobs: &mut KeeperJobs,
-        stepped: Result<(u64, Option<ScrubStage>), ScrubError>,
+        stepped: Result<Option<u64>, SnapshotError>,
     ) -> u64 {
         let (group, protection) = (&self.config.name, &self.shared.protection);
         match stepped {
-            Ok((bytes, Some(next))) => {
-                jobs.scrub = Some(next);
-                return bytes;
-            }
-            Ok((_, None)) => match jobs.damaged_row.take() {
+            Ok(Some(bytes)) => return bytes,
+            Ok(None) => match jobs.damaged_row.take() {
                 // The service of a sole voter names the rows, and an operator can delete them.
                 Some(_) if self.shared.alone.load(Ordering::Acquire) => {
                     jobs.last_scrub_ms = Some(jobs.scrub_begun_ms);
@@ -313,34 +208,22 @@ impl StateKeeper {
                     protection.note_scrubbed();
                 }
             },
-            Err(ScrubError::State(what)) => self.report_damage(jobs, &what),
-            // Files that were given up meanwhile may have been reused.
-            Err(ScrubError::Copy(copy, _)) if protection.copy().as_ref() != Some(&copy) => {}
-            Err(ScrubError::Copy(_, what)) => {
-                tracing::warn!(
-                    group,
-                    "the copy of the state or its log was damaged: {what}. Nothing is lost, and a \
-                     new copy is made. Look after the disk"
-                );
-                if let Err(error) = protection.give_up(ProtectionState::Copying) {
-                    fatal(group, "cannot remove the copy of the state", &error);
-                }
-            }
-            Err(ScrubError::Interrupted(cause)) => {
-                tracing::info!(group, cause, "the scrub of the state was interrupted");
+            Err(SnapshotError::DamagedPage { what, .. }) => self.report_damage(jobs, &what),
+            // The error says nothing about the file, so the scrub begins again.
+            Err(error) => {
+                tracing::info!(group, cause = with_causes(&error), "the scrub was interrupted");
                 // It may have been begun by a request, so the next one is due whatever its date.
                 jobs.last_scrub_ms = Some(0);
                 jobs.not_before_ns = after_delay(&self.config);
             }
         }
+        jobs.scrub = None;
         0
     }
 
     /// Reports damage of the state file. Its note makes the next start scrub again.
     fn report_damage(&self, jobs: &mut KeeperJobs, what: &str) {
-        if self.shared.protection.copy().is_some() {
-            self.shared.protection.found_damage(&what);
-        }
+        self.shared.protection.found_damage(&what);
         let damage = format!("the state file in {} is damaged: {what}", self.config.disk.name());
         if jobs.damage.is_none() {
             let group = &self.config.name;
@@ -350,65 +233,28 @@ impl StateKeeper {
         self.write_scrub_note([0, 0]);
     }
 
-    /// Reads on. Returns the bytes, and what is read next unless the scrub has ended.
+    /// Reads on. Returns the bytes, or `None` if the scrub has ended.
     fn scrub_step(
         &self,
-        stage: ScrubStage,
+        (checkpoint, walk): &mut (PinnedCheckpoint, Walk),
         damaged_row: &mut Option<StoreError>,
-    ) -> Result<(u64, Option<ScrubStage>), ScrubError> {
-        let disk = &self.config.disk;
-        match stage {
-            ScrubStage::State(mut scan) => {
-                let (checkpoint, walk) = &mut *scan;
-                let mut damaged = Vec::new();
-                let stepped = checkpoint.step(walk, &mut |name, row_key, _, value| {
-                    if value.is_none() {
-                        let table = self.shared.tables.iter().find(|table| table.name() == name);
-                        damaged.push((table.map_or("consensus", Table::name), row_key.to_vec()));
-                    }
-                });
-                let stepped = stepped.map_err(of_state)?;
-
-                for (table, row_key) in damaged {
-                    checkpoint.health().name_row(table, &row_key);
-                    let row = damaged_row.insert(StoreError::Corrupt { table, row_key });
-                    checkpoint.health().found_damaged_rows(row);
-                    // This scrub is the one that the damage asks for.
-                    checkpoint.health().take_scrub_request();
-                }
-                if let Some(bytes) = stepped {
-                    return Ok((bytes, Some(ScrubStage::State(scan))));
-                }
-
-                let Some(copy) = self.shared.protection.copy() else { return Ok((0, None)) };
-                let reader = CopyReader::open(disk, COPY).map_err(|error| of_copy(copy, error))?;
-                Ok((0, Some(ScrubStage::Copy(Box::new(reader)))))
+    ) -> Result<Option<u64>, SnapshotError> {
+        let mut damaged = Vec::new();
+        let stepped = checkpoint.step(walk, &mut |name, row_key, _, value| {
+            if value.is_none() {
+                let table = self.shared.tables.iter().find(|table| table.name() == name);
+                damaged.push((table.map_or("consensus", Table::name), row_key.to_vec()));
             }
-            ScrubStage::Copy(mut reader) => {
-                let copy = reader.info.clone();
-                if let Some(piece) =
-                    reader.read_piece().map_err(|error| of_copy(copy.clone(), error))?
-                {
-                    return Ok((piece.len() as u64, Some(ScrubStage::Copy(reader))));
-                }
+        })?;
 
-                let applied = self.shared.applied_index.load(Ordering::Acquire);
-                let reader =
-                    EntryReader::new(disk, (copy.index, reader.head.applied_term), applied);
-                Ok((0, Some(ScrubStage::Log(Box::new(reader), copy))))
-            }
-            ScrubStage::Log(mut reader, copy) => {
-                let entries = reader.next_batch().map_err(|error| match error {
-                    LogError::Io { source, .. } if is_process_error(&source) => {
-                        ScrubError::Interrupted(source.to_string())
-                    }
-                    LogError::Damaged { what, .. } => ScrubError::Copy(copy.clone(), what),
-                    error => ScrubError::Copy(copy.clone(), with_causes(&error)),
-                })?;
-                let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
-                Ok((bytes, (!entries.is_empty()).then_some(ScrubStage::Log(reader, copy))))
-            }
+        for (table, row_key) in damaged {
+            checkpoint.health().name_row(table, &row_key);
+            let row = damaged_row.insert(StoreError::Corrupt { table, row_key });
+            checkpoint.health().found_damaged_rows(row);
+            // This scrub is the one that the damage asks for.
+            checkpoint.health().take_scrub_request();
         }
+        Ok(stepped)
     }
 
     /// Returns whether this replica may begin a scrub now.
@@ -437,25 +283,11 @@ fn after_delay(config: &GroupConfig) -> u64 {
 
 fn begin_scrub(
     checkpoint: Result<PinnedCheckpoint, SnapshotError>,
-) -> Result<(u64, Option<ScrubStage>), SnapshotError> {
+) -> Result<(PinnedCheckpoint, Walk), SnapshotError> {
     let checkpoint = checkpoint?;
     checkpoint.check_internal_tables()?;
     let walk = checkpoint.walk(ReadFrom::Medium)?;
-    Ok((0, Some(ScrubStage::State(Box::new((checkpoint, walk))))))
-}
-
-fn of_state(error: SnapshotError) -> ScrubError {
-    match error {
-        SnapshotError::DamagedPage { what, .. } => ScrubError::State(what),
-        error => ScrubError::Interrupted(with_causes(&error)),
-    }
-}
-
-fn of_copy(copy: CopyInfo, error: SnapshotError) -> ScrubError {
-    match error {
-        SnapshotError::Damaged(what) => ScrubError::Copy(copy, what),
-        error => ScrubError::Interrupted(with_causes(&error)),
-    }
+    Ok((checkpoint, walk))
 }
 
 #[cfg(test)]

@@ -25,21 +25,19 @@ use raft::eraftpb::HardState;
 use tokio::sync::mpsc;
 
 use super::keeper::StateKeeper;
-use super::{Group, GroupInner, GroupStatus, survivor};
+use super::{Group, GroupInner, GroupStatus};
 use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
-use crate::driver::{APPLY_INBOX, AdmissionControl, Driver, DriverConfig};
-use crate::error::OpenError;
+use crate::driver::{APPLY_INBOX, AdmissionControl, Driver, DriverConfig, position_in_log};
+use crate::error::{LogError, OpenError};
 use crate::incoming::IncomingConfig;
-use crate::log::{Log, LogConfig, SegmentedLog};
+use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
 use crate::logger::raft_logger;
 use crate::machine::StateMachine;
-use crate::marker::note_name;
 use crate::members::Membership;
 use crate::protection::Protection;
 use crate::quarantine;
 use crate::replica::{ReplicaDir, io_error};
-use crate::salvage::open_log;
 use crate::shared::{DriverInput, GroupShared};
 use crate::space::{RESERVE, SpaceReserve};
 use crate::state::{AppliedProgress, STATE, StateConfig, StateFile};
@@ -95,13 +93,7 @@ pub(super) fn recover<M: StateMachine>(
     let replica = ReplicaDir::lock(&config.disk)?;
     quarantine::refuse(&*config.disk, config.raft_id)?;
 
-    let note = note_name(&config.name, config.raft_id, config.incarnation);
     if !replica.exists()? {
-        if let Some(marker) = &config.marker
-            && marker.is_set(&note)?
-        {
-            return Err(marker.wiped(&note, config.dir(), config.raft_id));
-        }
         replica.create(config.identity(), || create_files::<M>(config))?;
     }
 
@@ -119,14 +111,55 @@ pub(super) fn recover<M: StateMachine>(
     let mut log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
     finish_snapshot_install(&config.dir(), &state, &mut log, &mut progress)?;
     check_log_continues_state(&replica, &log, &progress)?;
-    if config.continues_alone {
-        survivor::remove_others(config, &mut log, &progress)?;
-    }
-
-    if let Some(marker) = &config.marker {
-        marker.set(&note)?;
+    // Until the upgrade, 0.3.0 may still have to rebuild the state from it.
+    if progress.level >= wire::upgrade::FeatureLevel::FIRST_RELEASE {
+        replica.remove_copy()?;
     }
     Ok(RecoveredReplica { replica, reserve, state, progress, log })
+}
+
+/// Returns the entries of a log, opened as by a sole voter that has applied nothing. For fuzzing.
+#[doc(hidden)]
+pub fn read_log(config: &GroupConfig) -> Result<Vec<raft::eraftpb::Entry>, OpenError> {
+    let mut progress = AppliedProgress::default();
+    progress.conf_state.voters.push(config.raft_id);
+
+    let log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
+    Ok(log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?)
+}
+
+/// Opens the log. If it is damaged and nothing is lost, a new one takes its place. It is never cut
+/// back, because the replica has acknowledged its entries.
+fn open_log(
+    config: &LogConfig,
+    raft_id: u64,
+    progress: &AppliedProgress,
+) -> Result<SegmentedLog, OpenError> {
+    let (dir, damage) = match SegmentedLog::open(config.clone()) {
+        Err(LogError::Damaged { dir, what }) => (dir, what),
+        outcome => return Ok(outcome?),
+    };
+
+    let checkpoint = (progress.applied_index, progress.applied_term);
+    let survey = LogSurvey::read(&*config.disk, config.identity, checkpoint)?;
+    let membership = Membership::new(progress.conf_state.clone(), &progress.members, &[]);
+    if !survey.is_lossless(membership.is_alone(raft_id) && !survey.changes_members()) {
+        return Err(LogError::Damaged { dir, what: damage }.into());
+    }
+    tracing::warn!(
+        group = %config.name,
+        damage,
+        "the log was damaged, and nothing is lost: the state holds what the damage hit. A new \
+         log takes its place. Look after the disk"
+    );
+
+    // The old segments hold nothing that is still needed.
+    for name in survey.rebuild(config)? {
+        if let Err(error) = config.disk.remove(&name) {
+            tracing::warn!(group = %config.name, name, %error, "a damaged log segment stays");
+        }
+    }
+    Ok(SegmentedLog::open(config.clone())?)
 }
 
 fn create_files<M: StateMachine>(config: &GroupConfig) -> Result<(), OpenError> {
@@ -237,9 +270,18 @@ pub(super) fn start<M: StateMachine>(
     let alone = membership.is_alone(config.raft_id);
 
     let database = Arc::clone(state.database());
-    let shared =
-        Arc::new(GroupShared::new(&config, M::TABLES, database, protection, status, membership));
+    let shared = Arc::new(GroupShared::new(
+        &config,
+        (M::TABLES, M::HISTORY),
+        database,
+        protection,
+        status,
+        membership,
+    ));
     shared.alone.store(alone, Ordering::Release);
+
+    let stamps = config.stamps.clone().unwrap_or_default();
+    stamps.set(&config.disk.name(), position_in_log(&log, progress.position, status.commit_index));
 
     let segment_bytes = log.segment_bytes();
     let node = make_node(&config, log, &progress)?;
@@ -276,6 +318,8 @@ pub(super) fn start<M: StateMachine>(
         log_keep_bytes: config.log_keep_bytes,
         stops_with_peers: config.stops_with_peers,
         first_level: config.first_level,
+        founds_with_all: config.founds_with_all,
+        stamps,
     };
     let driver = Driver::new(
         node,
@@ -389,6 +433,8 @@ fn status_at_start(log: &dyn Log, progress: &AppliedProgress) -> GroupStatus {
         level: progress.level,
         log_first_index: log.first_index(),
         log_last_index: log.last_index(),
+        log_last_term: log.term(log.last_index()).unwrap_or(0),
+        position: progress.position,
         state_hash: progress.state_hash,
         state_mismatches: 0,
     }

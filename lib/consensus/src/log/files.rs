@@ -16,7 +16,6 @@ use platform::disk::{BlockFile, DiskIo, OpenMode, write_zeros};
 use raft::eraftpb::HardState;
 use uuid::Uuid;
 
-use super::old::OldSegment;
 use super::record::SegmentStamp;
 use crate::error::LogError;
 use crate::space::is_full;
@@ -33,7 +32,7 @@ const MAGIC: &[u8; 8] = b"FZRAFLOG";
 /// Bytes of the header that are used. The last four are the CRC.
 const HEADER_USED: usize = 112;
 
-const PREPARING: &str = "preparing";
+pub(super) const PREPARING: &str = "preparing";
 const SPARE_PREFIX: &str = "spare.";
 const SEGMENT_PREFIX: &str = "log.";
 const REBUILT: &str = "anew";
@@ -165,8 +164,6 @@ pub(crate) struct LogFiles {
     /// Segments by ascending epoch.
     pub(crate) segments: Vec<(u64, String)>,
     pub(crate) spares: Vec<String>,
-    /// Old segments by ascending epoch.
-    pub(crate) old: Vec<OldSegment>,
 }
 
 /// A file that waits to become a segment. It is kept open, so that a roll needs no free file
@@ -179,16 +176,12 @@ pub(crate) struct SpareSegment {
     pub(crate) bytes: u64,
 }
 
-/// Lists the log's files and removes a spare that was never finished.
+/// Lists the log's files.
 pub(crate) fn list(disk: &dyn DiskIo) -> Result<LogFiles, LogError> {
     let mut listing = LogFiles::default();
     for name in disk.list().map_err(io_error("list", disk, ""))? {
-        if name == PREPARING {
-            disk.remove(&name).map_err(io_error("remove", disk, &name))?;
-        } else if name.starts_with(SPARE_PREFIX) {
+        if name.starts_with(SPARE_PREFIX) {
             listing.spares.push(name);
-        } else if let Some(old) = OldSegment::parse(&name) {
-            listing.old.push(old);
         } else if name.starts_with(SEGMENT_PREFIX) {
             let epoch = epoch_of(&name).ok_or_else(|| LogError::Damaged {
                 dir: PathBuf::from(disk.name()),
@@ -200,7 +193,6 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<LogFiles, LogError> {
 
     listing.segments.sort();
     listing.spares.sort();
-    listing.old.sort();
     Ok(listing)
 }
 
@@ -209,7 +201,6 @@ pub(crate) fn is_log_file(name: &str) -> bool {
     [PREPARING, REBUILT].contains(&name)
         || name.starts_with(SPARE_PREFIX)
         || name.starts_with(SEGMENT_PREFIX)
-        || OldSegment::parse(name).is_some()
 }
 
 /// Returns the epoch of the live segment that has this name, if it is the name of one.

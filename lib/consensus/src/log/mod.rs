@@ -9,8 +9,6 @@
 //! `storage`).
 
 mod files;
-pub(crate) mod old;
-pub(crate) mod reader;
 mod record;
 mod segmented;
 mod survey;
@@ -22,7 +20,7 @@ use crate::error::LogError;
 pub(crate) use files::{ReplicaIdentity, is_log_file, open_as_stored};
 pub(crate) use record::entry_record_size;
 pub(crate) use segmented::{LogConfig, SegmentedLog};
-pub(crate) use survey::LogSurvey;
+pub(crate) use survey::{LogSurvey, identity_of_log};
 
 /// The maximum number of rows that are changed between two checkpoints: some two seconds of replay
 /// at a start, and as much as a cache holds dirty. So the log is at most this much ahead of the
@@ -86,15 +84,11 @@ pub(crate) trait Log: Send {
     /// the state.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
 
-    /// Makes [`Log::compact`] keep segments with entries after `index` as old segments, or none.
-    /// Releases old segments that are no longer needed.
-    fn keep_after(&mut self, index: Option<u64>) -> Result<(), LogError>;
+    /// Returns the entries with a leader's id, the oldest first: index and term, and the id.
+    fn leaders(&self) -> Vec<((u64, u64), u64)>;
 
     /// Returns about how many bytes the entries after `index` take.
     fn bytes_after(&self, index: u64) -> u64;
-
-    /// Returns about how many bytes the old segments have that are still needed.
-    fn old_bytes(&self) -> u64;
 
     /// Returns the size of the segment that is being written, within the configured sizes.
     fn segment_bytes(&self) -> u64;

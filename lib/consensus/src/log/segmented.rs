@@ -19,9 +19,6 @@
 //! interrupted, and they are cut. After a cut the record numbers jump, so that garbage behind the
 //! cut never continues the log.
 //!
-//! **Old segments** are those that the state no longer needs but its copy does (see `old`). Opening
-//! does not read them.
-//!
 //! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
 //! [`Log::admit`] says before anything is proposed whether the records will fit.
 //!
@@ -36,7 +33,7 @@
 //!
 //! Not here: bytes of records and headers (see `record`, `files`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -48,17 +45,17 @@ use platform::{actor, machine};
 use raft::eraftpb::{Entry, HardState};
 
 use super::files::{
-    LOG_FORMAT, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
+    LOG_FORMAT, PREPARING, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
     SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
-    promote_spare, remove_segment, retire_segment, spare_name,
+    promote_spare, remove_segment, retire_segment,
 };
-use super::old::OldSegment;
 use super::record::{
     CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
 use super::{Log, RETAINED_BYTES, SMALL_SEGMENT_BYTES};
 use crate::error::LogError;
+use crate::leader_id::leader_of;
 use crate::notes::remove_if_present;
 
 /// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened
@@ -103,10 +100,8 @@ pub(crate) struct SegmentedLog {
     spares: Vec<SpareSegment>,
     /// Size of the next spare that is made.
     next_spare_bytes: u64,
-    /// Oldest first.
-    old: VecDeque<OldSegment>,
-    /// Segments with entries after this one are kept as old segments.
-    keep_after: Option<u64>,
+    /// The term and the id of each entry with a leader's id, by its index.
+    leaders: BTreeMap<u64, (u64, u64)>,
     preparer: Option<SparePreparer>,
     /// A spare is being made.
     preparing: bool,
@@ -169,6 +164,11 @@ impl SegmentedLog {
 
     /// Opens the log, finishes what a crash interrupted and cuts what was never durable.
     pub(crate) fn open(config: LogConfig) -> Result<SegmentedLog, LogError> {
+        remove_if_present(&*config.disk, PREPARING).map_err(io_error(
+            "remove",
+            &*config.disk,
+            PREPARING,
+        ))?;
         adopt_rebuilt(&*config.disk)?;
         let listing = list(&*config.disk)?;
         let mut log = SegmentedLog::empty(config);
@@ -208,7 +208,6 @@ impl SegmentedLog {
         let first_bytes = log.config.first_segment_bytes;
         let smallest = log.last_segment().capacity.max(SMALL_SEGMENT_BYTES);
         log.config.first_segment_bytes = first_bytes.min(smallest);
-        log.take_old(listing.old, &spares)?;
         log.take_spares(spares)?;
         log.next_spare_bytes = log.largest_file_bytes().max(first_bytes);
         log.write_opened()?;
@@ -221,8 +220,7 @@ impl SegmentedLog {
             config,
             segments: VecDeque::new(),
             spares: Vec::new(),
-            old: VecDeque::new(),
-            keep_after: None,
+            leaders: BTreeMap::new(),
             preparer: None,
             preparing: false,
             prepare_failed_ns: None,
@@ -410,7 +408,7 @@ impl SegmentedLog {
         position: usize,
     ) -> Result<Option<SegmentStamp>, LogError> {
         match found.record {
-            LogRecord::Entry { index, term, .. } => {
+            LogRecord::Entry { index, term, data, .. } => {
                 if index != self.last_index + 1 || term < self.terms.last() {
                     return Err(self.damaged(format!(
                         "record {} holds entry {index} of term {term} after entry {} of term {}",
@@ -419,7 +417,7 @@ impl SegmentedLog {
                         self.terms.last()
                     )));
                 }
-                self.note_entry(index, term, position as u64);
+                self.note_entry(index, term, data, position as u64);
             }
             LogRecord::HardState { term, vote, commit } => {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
@@ -489,27 +487,13 @@ impl SegmentedLog {
         Err(self.damaged(format!("segment {} is missing", next.epoch)))
     }
 
-    /// Takes over the old segments. A rename that a power cut interrupted may have left a file with
-    /// two names. Then the other name counts.
-    fn take_old(&mut self, found: Vec<OldSegment>, spares: &[String]) -> Result<(), LogError> {
-        for old in found {
-            let is_live = self.segments.iter().any(|segment| segment.stamp.epoch == old.epoch);
-            if is_live || spares.contains(&spare_name(old.epoch)) {
-                remove_segment(&*self.config.disk, &old.name())?;
-            } else {
-                self.old.push_back(old);
-            }
-        }
-        Ok(())
-    }
-
     /// Takes over existing spares. Removes those that are not needed.
     fn take_spares(&mut self, names: Vec<String>) -> Result<(), LogError> {
         for name in names {
             let disk = &*self.config.disk;
             let file = open_file(disk, &name)?;
             let bytes = file.length().map_err(io_error("look at", disk, &name))?;
-            if self.wants_spare(bytes, SPARES_MAX) {
+            if self.wants_spare(bytes) {
                 self.add_spare(SpareSegment { name, file, bytes });
             } else {
                 remove_segment(disk, &name)?;
@@ -646,10 +630,10 @@ impl SegmentedLog {
     }
 
     /// Returns whether a file of this size is worth keeping as a spare.
-    fn wants_spare(&self, bytes: u64, spares_max: usize) -> bool {
+    fn wants_spare(&self, bytes: u64) -> bool {
         let is_usable =
             (self.config.first_segment_bytes..=self.config.segment_bytes).contains(&bytes);
-        let is_one_more = bytes == self.spare_bytes() && self.spares.len() < spares_max;
+        let is_one_more = bytes == self.spare_bytes() && self.spares.len() < SPARES_MAX;
         is_usable && (bytes > self.spare_bytes() || is_one_more)
     }
 
@@ -742,20 +726,6 @@ impl SegmentedLog {
         }
     }
 
-    /// Turns an old segment into a spare if fewer than `spares_max` exist, or removes it.
-    fn release_old(&mut self, old: OldSegment, spares_max: usize) -> Result<(), LogError> {
-        let (disk, name) = (&*self.config.disk, old.name());
-        if let Ok(file) = open_file(disk, &name)
-            && let Ok(bytes) = file.length()
-            && self.wants_spare(bytes, spares_max)
-        {
-            let spare = retire_segment(disk, &name, old.epoch, file, bytes)?;
-            self.add_spare(spare);
-            return Ok(());
-        }
-        remove_if_present(disk, &name).map_err(io_error("remove", disk, &name))
-    }
-
     /// Returns how many bytes of records are certain to fit.
     fn free_bytes(&self) -> u64 {
         let here =
@@ -765,7 +735,8 @@ impl SegmentedLog {
 
     // The entries' index in memory.
 
-    fn note_entry(&mut self, index: u64, term: u64, position: u64) {
+    fn note_entry(&mut self, index: u64, term: u64, data: &[u8], position: u64) {
+        self.leaders.extend(leader_of(data).map(|leader| (index, (term, leader))));
         let segment = self.segments.back_mut().expect("a log has a segment from its creation on");
         if segment.offsets.is_empty() {
             segment.first_index = index;
@@ -780,6 +751,7 @@ impl SegmentedLog {
             let keep = from.saturating_sub(segment.first_index).min(segment.offsets.len() as u64);
             segment.offsets.truncate(keep as usize);
         }
+        self.leaders.split_off(&from);
         self.terms.cut_from(from, previous_term);
         self.last_index = from - 1;
     }
@@ -788,6 +760,7 @@ impl SegmentedLog {
         for segment in &mut self.segments {
             segment.offsets.clear();
         }
+        self.leaders.clear();
         self.terms = TermIndex::new(index, term);
         self.last_index = index;
         self.hard_state.commit = self.hard_state.commit.max(index);
@@ -884,7 +857,7 @@ impl Log for SegmentedLog {
 
         for entry in entries {
             let position = self.put(&LogRecord::of_entry(entry))?;
-            self.note_entry(entry.index, entry.term, position);
+            self.note_entry(entry.index, entry.term, &entry.data, position);
         }
 
         if *hard_state != self.hard_state {
@@ -967,19 +940,14 @@ impl Log for SegmentedLog {
 
             let (name, file, bytes) = (oldest.name.clone(), oldest.file.clone(), oldest.capacity);
             let epoch = oldest.stamp.epoch;
-            if !oldest.offsets.is_empty() && self.keep_after.is_some_and(|kept| base > kept) {
-                let old = OldSegment { epoch, first: oldest.first_index, last: base };
-                let disk = &*self.config.disk;
-                let renamed = disk.rename(&name, &old.name()).and_then(|()| disk.sync_names());
-                renamed.map_err(io_error("rename", disk, &name))?;
-                self.old.push_back(old);
-            } else if self.wants_spare(bytes, SPARES_MAX) {
+            if self.wants_spare(bytes) {
                 let spare = retire_segment(&*self.config.disk, &name, epoch, file, bytes)?;
                 self.add_spare(spare);
             } else {
                 remove_segment(&*self.config.disk, &name)?;
             }
 
+            self.leaders.retain(|index, _| *index > base);
             self.terms.forget_to(base);
             self.segments.pop_front();
             wire::failpoint::hit("consensus_segment_recycled");
@@ -987,21 +955,8 @@ impl Log for SegmentedLog {
         Ok(())
     }
 
-    fn keep_after(&mut self, index: Option<u64>) -> Result<(), LogError> {
-        self.keep_after = index;
-        while let Some(&old) = self.old.front() {
-            if index.is_some_and(|index| old.last > index) {
-                break;
-            }
-            self.old.pop_front();
-
-            // Commands wait meanwhile, so one is released at a time, unless space may be short.
-            if index.is_some() {
-                return self.release_old(old, SPARES_MAX);
-            }
-            self.release_old(old, 1)?;
-        }
-        Ok(())
+    fn leaders(&self) -> Vec<((u64, u64), u64)> {
+        self.leaders.iter().map(|(index, (term, leader))| ((*index, *term), *leader)).collect()
     }
 
     fn bytes_after(&self, index: u64) -> u64 {
@@ -1012,12 +967,6 @@ impl Log for SegmentedLog {
             bytes += segment.offsets.get(skipped).map_or(0, |start| end - u64::from(*start));
         }
         bytes
-    }
-
-    fn old_bytes(&self) -> u64 {
-        let Some(index) = self.keep_after else { return 0 };
-        let needed = self.old.len() - self.old.partition_point(|old| old.last <= index);
-        needed as u64 * self.config.segment_bytes
     }
 
     fn segment_bytes(&self) -> u64 {

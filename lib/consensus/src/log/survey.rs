@@ -21,18 +21,17 @@
 //! * The damaged segments keep their names until the new log is durable. A crash at any step does
 //!   no harm.
 //!
-//! Not here: what happens if entries are lost (see `salvage`).
+//! Not here: what happens if entries are lost (see `recovery`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use platform::disk::DiskIo;
-use raft::eraftpb::{Entry, HardState};
+use raft::eraftpb::{Entry, EntryType, HardState};
 
-use super::CHECKPOINT_ROWS_MAX;
 use super::files::{
-    SEGMENT_HEADER_SIZE, SegmentHeader, adopt_rebuilt, io_error, list, open_as_stored, open_file,
-    prepare_rebuilt,
+    ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, adopt_rebuilt, io_error, list,
+    open_as_stored, open_file, prepare_rebuilt,
 };
 use super::record::{
     DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size, decode, salt_of,
@@ -48,11 +47,6 @@ const UNKNOWN: u64 = u64::MAX;
 /// damaged. The first one is enough, unless it is damaged as well.
 const SALT_TRIES_MAX: usize = 64;
 
-/// Entries that are skipped after a cut if the number of lost ones is unknown. The state becomes
-/// durable after at most [`CHECKPOINT_ROWS_MAX`] rows, and every entry that makes an id writes one.
-/// As many may be logged while that happens.
-const INDEXES_SKIPPED: u64 = 2 * CHECKPOINT_ROWS_MAX;
-
 /// What can be read of a log.
 pub(crate) struct LogSurvey {
     /// Index and term of the last entry that the state holds.
@@ -61,8 +55,8 @@ pub(crate) struct LogSurvey {
     checkpoint_term: u64,
     /// The readable entries after the checkpoint.
     entries: BTreeMap<u64, Entry>,
-    /// Entries from this one on are given up, although they may be readable.
-    cut_index: u64,
+    /// The terms of the entries after which a segment or the log began, by their index.
+    pub(crate) base_terms: BTreeMap<u64, u64>,
     /// The last entry before the place that was read last.
     last: u64,
     /// How many unreadable entries can have followed `last`.
@@ -78,14 +72,17 @@ pub(crate) struct LogSurvey {
 
 impl LogSurvey {
     /// Reads the whole log. `checkpoint` is the last entry that the state holds, with its term.
-    pub(crate) fn read(config: &LogConfig, checkpoint: (u64, u64)) -> Result<LogSurvey, LogError> {
-        let disk = &*config.disk;
+    pub(crate) fn read(
+        disk: &dyn DiskIo,
+        identity: ReplicaIdentity,
+        checkpoint: (u64, u64),
+    ) -> Result<LogSurvey, LogError> {
         let listing = list(disk)?;
         let mut survey = LogSurvey {
             checkpoint,
             checkpoint_term: checkpoint.1,
             entries: BTreeMap::new(),
-            cut_index: u64::MAX,
+            base_terms: BTreeMap::new(),
             last: 0,
             missing: UNKNOWN,
             damaged_to: 0,
@@ -103,7 +100,7 @@ impl LogSurvey {
                 survey.note_unreadable(UNKNOWN);
             }
             survey.epoch = *epoch;
-            let stamp = survey.begin_segment(config, &bytes);
+            let stamp = survey.begin_segment(identity, &bytes);
             seal =
                 stamp.and_then(|stamp| survey.read_segment(&bytes, stamp, Some(*epoch) == newest));
         }
@@ -134,14 +131,19 @@ impl LogSurvey {
         Ok(survey)
     }
 
-    /// Counts this entry and all later ones as lost.
-    pub(crate) fn cut_before(&mut self, index: u64) {
-        self.cut_index = index;
+    /// Returns the last entry that is known to be committed.
+    pub(crate) fn commit(&self) -> u64 {
+        self.hard_state.commit
+    }
+
+    /// Returns all readable entries after the checkpoint.
+    pub(crate) fn into_entries(self) -> Vec<Entry> {
+        self.entries.into_values().collect()
     }
 
     /// Returns the entries after the checkpoint, up to the first one that is missing.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &Entry> {
-        let expected = self.checkpoint.0 + 1..self.cut_index;
+        let expected = self.checkpoint.0 + 1..;
         self.entries
             .values()
             .zip(expected)
@@ -149,9 +151,9 @@ impl LogSurvey {
             .map(|(entry, _)| entry)
     }
 
-    /// Returns the readable entries behind the first one that is missing.
-    pub(crate) fn beyond(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.values().skip(self.kept().count())
+    /// Returns whether a readable entry changes the membership.
+    pub(crate) fn changes_members(&self) -> bool {
+        self.entries.values().any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
     }
 
     /// Returns how many entries are missing or come after a missing one, or `None` if that is
@@ -171,32 +173,15 @@ impl LogSurvey {
         self.lost() == Some(0) && (is_alone || is_certain)
     }
 
-    /// Makes a new log that begins after the checkpoint and holds the kept entries and `more`.
+    /// Makes a new log that begins after the checkpoint and holds the kept entries.
     /// Returns the names under which the damaged segments are kept.
-    pub(crate) fn rebuild(
-        &self,
-        config: &LogConfig,
-        more: Option<Vec<u8>>,
-    ) -> Result<Vec<String>, LogError> {
-        let mut entries: Vec<Entry> = self.kept().cloned().collect();
+    pub(crate) fn rebuild(&self, config: &LogConfig) -> Result<Vec<String>, LogError> {
+        let entries: Vec<Entry> = self.kept().cloned().collect();
         let last_term = entries.last().map_or(self.checkpoint.1, |entry| entry.term);
         let mut hard_state = self.hard_state.clone();
         if !self.is_vote_known {
             // Only a voter without peers gets here, so its vote does not matter.
             hard_state = HardState { term: hard_state.term.max(last_term), ..HardState::default() };
-        }
-
-        if let Some(data) = more {
-            hard_state =
-                HardState { term: hard_state.term.max(last_term) + 1, ..HardState::default() };
-            // Services make ids from indexes, and those of lost entries may be in use. So empty
-            // entries replace these.
-            let first = self.checkpoint.0 + entries.len() as u64 + 1;
-            let index = first + self.lost().unwrap_or(INDEXES_SKIPPED);
-            let entry = Entry { index, term: hard_state.term, ..Entry::default() };
-            entries.extend((first..index).map(|index| Entry { index, ..entry.clone() }));
-            entries.push(Entry { data: data.into(), ..entry });
-            hard_state.commit = index;
         }
 
         let last = self.checkpoint.0 + entries.len() as u64;
@@ -229,16 +214,17 @@ impl LogSurvey {
         adopt_rebuilt(&*config.disk)
     }
 
-    fn begin_segment(&mut self, config: &LogConfig, bytes: &[u8]) -> Option<SegmentStamp> {
+    fn begin_segment(&mut self, identity: ReplicaIdentity, bytes: &[u8]) -> Option<SegmentStamp> {
         let header = SegmentHeader::decode(bytes).ok();
-        let ours = header
-            .filter(|found| found.identity == config.identity && found.stamp.epoch == self.epoch);
+        let ours =
+            header.filter(|found| found.identity == identity && found.stamp.epoch == self.epoch);
         let Some(header) = ours else {
             self.note_unreadable(UNKNOWN);
             return find_salt(bytes, self.epoch)
                 .map(|salt| SegmentStamp { epoch: self.epoch, salt });
         };
         self.resume_after(header.base_index);
+        self.base_terms.insert(header.base_index, header.base_term);
         self.next_number = header.first_number;
         self.note_hard_state(header.hard_state);
         Some(header.stamp)
@@ -334,6 +320,8 @@ impl LogSurvey {
             }
             LogRecord::Truncate { from, .. } => self.resume_after(from.saturating_sub(1)),
             LogRecord::Reset { index, term } => {
+                self.entries.clear();
+                self.base_terms.insert(index, term);
                 self.resume_after(index);
                 if self.hard_state.term < term {
                     (self.hard_state.term, self.hard_state.vote) = (term, 0);
@@ -367,7 +355,7 @@ impl LogSurvey {
 
 /// Finds the salt of a segment whose header is damaged. A record's checksum is that of its bytes,
 /// XORed with the salt. The next record confirms the salt.
-pub(super) fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
+fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
     (SEGMENT_HEADER_SIZE as usize..bytes.len().saturating_sub(RECORD_HEADER_SIZE))
         .step_by(8)
         .filter_map(|at| Some((at, salt_of(&bytes[at..], epoch)?)))
@@ -386,6 +374,12 @@ fn read_file(disk: &dyn DiskIo, name: &str) -> Result<Vec<u8>, LogError> {
     let mut bytes = vec![0; length as usize];
     file.read_into(0, &mut bytes).map_err(io_error("read", disk, name))?;
     Ok(bytes)
+}
+
+/// Returns whose log a directory holds, if the header of any segment can be read.
+pub(crate) fn identity_of_log(disk: &dyn DiskIo) -> Option<ReplicaIdentity> {
+    let segments = list(disk).ok()?.segments;
+    segments.iter().find_map(|(_, name)| header_of(disk, name)).map(|header| header.identity)
 }
 
 fn header_of(disk: &dyn DiskIo, name: &str) -> Option<SegmentHeader> {

@@ -1,6 +1,6 @@
 //! What happens after a page of a state file was found damaged.
 //!
-//! A sole voter with a copy of its state rebuilds the file (see `protection`). For all others:
+//! A sole voter with a backup rebuilds the file (see `protection`). For all others:
 //!
 //! | what is damaged | while the state is opened | while it is in use |
 //! | --- | --- | --- |
@@ -18,7 +18,6 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +25,7 @@ use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
 use platform::pages::DamagedPage;
 
-use crate::error::{advice, advice_for_rows};
+use crate::error::{ADVICE, ADVICE_FOR_ROWS};
 use crate::protection::Protection;
 
 /// The note that the state file has been damaged.
@@ -71,7 +70,7 @@ impl StateHealth {
         let _ = self.protection.set(Arc::clone(protection));
     }
 
-    /// Ends the process for a rebuild of the state, if there is a copy to rebuild it from.
+    /// Ends the process for a rebuild of the state, if there is a backup to rebuild it from.
     fn rebuild_if_protected(&self, damage: &dyn Display) {
         if let Some(protection) = self.protection.get() {
             protection.found_damage(damage);
@@ -87,7 +86,9 @@ impl StateHealth {
     pub(crate) fn begin_use(&self) {
         self.in_use.store(true, Ordering::Release);
         if self.has_damaged_rows() {
-            self.log_damaged_rows(&"some rows do not fit their checksums");
+            let damage = "some rows do not fit their checksums";
+            self.rebuild_if_protected(&damage);
+            self.log_damaged_rows(&damage);
             self.request_scrub();
         }
     }
@@ -149,7 +150,7 @@ impl StateHealth {
             "the state file in {} is damaged: {damage}. What needs a damaged row fails, all other \
              answers are right. {}",
             self.disk.name(),
-            advice_for_rows()
+            ADVICE_FOR_ROWS
         );
     }
 
@@ -165,10 +166,10 @@ impl StateHealth {
             group = %self.group,
             "the state file in {dir} is damaged: {damage}. No wrong answer was given, and the \
              process ends. {}",
-            advice(Path::new(&dir))
+            ADVICE
         );
         self.note();
-        platform::abort::abort(&format!("{}: {damage}", self.group));
+        crate::abort::end_replica(&format!("{}: {damage}", self.group));
     }
 
     /// Reports that a read has failed.
@@ -189,7 +190,7 @@ impl StateHealth {
             group = %self.group,
             "the state file in {dir} has failed: {what}. No wrong answer was given, and this \
              replica ends. Look after the disk if it happens again. {}",
-            advice(Path::new(&dir))
+            ADVICE
         );
         platform::abort::abort(&format!("{}: {what}", self.group));
     }

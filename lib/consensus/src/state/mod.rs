@@ -10,7 +10,7 @@
 //!  table "consensus"   "identity" -> [feature level, cluster id, raft id, [table names]]
 //!                      "progress" -> [applied index, applied term, [hash high, hash low], voters,
 //!                                     learners, outgoing voters, next learners, auto leave,
-//!                                     installed, [member], [former raft id]]
+//!                                     installed, [member], [former raft id], position]
 //!  every other table   the state machine's
 //! ```
 //!
@@ -26,10 +26,10 @@
 
 mod backend;
 mod checkpoint;
-pub(crate) mod copy;
 mod health;
 pub(crate) mod snapshot;
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -46,20 +46,21 @@ use redb::{
 use serde::{Deserialize, Serialize};
 use wire::group::Member;
 use wire::message_pack;
+use wire::recovery::{LogCursor, Position};
 use wire::upgrade::FeatureLevel;
 
 use crate::error::{OpenError, StoreError};
 use crate::log::{ReplicaIdentity, open_as_stored};
 use crate::replica::io_error;
 use crate::space::SpaceReserve;
-use crate::store::{ReadView, Table, WriteBatch, seal_row, unseal_row};
+use crate::store::{ReadView, Table, WriteBatch, row_hash, seal_row, unseal_row};
 
 use backend::StateBackend;
 pub(crate) use checkpoint::PinnedCheckpoint;
 pub(crate) use health::StateHealth;
 
-/// The state file.
-pub(crate) const STATE: &str = "state.redb";
+/// The name of the state file.
+pub const STATE: &str = "state.redb";
 
 /// A state file that a snapshot is being written to.
 pub(crate) const STATE_NEW: &str = "state.new";
@@ -95,6 +96,15 @@ pub(crate) struct AppliedProgress {
     pub(crate) members: Vec<Member>,
     /// The group's feature level. It is stored in the identity row, as the file's format.
     pub(crate) level: FeatureLevel,
+    /// The last applied entry whose leader has logged its id.
+    pub(crate) position: Position,
+}
+
+impl AppliedProgress {
+    /// Returns the last applied entry.
+    pub(crate) fn cursor(&self) -> LogCursor {
+        LogCursor { index: self.applied_index, term: self.applied_term, position: self.position }
+    }
 }
 
 /// [`AppliedProgress`] as stored. Append fields with `#[serde(default)]`, never reorder.
@@ -111,6 +121,8 @@ struct ProgressRow {
     installed: bool,
     members: Vec<Member>,
     former: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Position::is_none")]
+    position: Position,
 }
 
 /// The replica that the rows belong to. Append fields with `#[serde(default)]`, never reorder.
@@ -289,9 +301,10 @@ impl StateFile {
         view_of(&self.db, self.tables)
     }
 
-    /// Changes rows durably without a command. For rows that no replica has used yet.
+    /// Gives the state to the replica of `config`, and changes rows durably without a command.
     pub(crate) fn amend(
         &self,
+        config: &StateConfig,
         progress: &mut AppliedProgress,
         change: impl FnOnce(&mut WriteBatch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
@@ -300,6 +313,7 @@ impl StateFile {
             change(&mut batch)?;
             progress.state_hash = batch.state_hash();
             drop(batch);
+            put_row(txn, IDENTITY, &identity_row(config, progress.level))?;
             put_progress(txn, progress)
         })
     }
@@ -351,21 +365,76 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
 /// # Errors
 /// [`OpenError::TooOld`] or [`OpenError::Format`] if it needs another program.
 pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
-    let read_level = || {
-        let file = disk.open(STATE, OpenMode::Existing).ok()?;
-        let rows = Commit::newest(&file, ReadFrom::Medium).ok()?.rows(CONSENSUS_NAME).ok()?;
-        let value = |row_key| {
-            let (_, stored) = rows.iter().find(|row| row.0 == row_key)?;
-            unseal_row(CONSENSUS_NAME, row_key, stored)
-        };
-        let IdentityRow { level, .. } = message_pack::decode(value(IDENTITY)?).ok()?;
+    let level = match read_own_rows(disk) {
         // A newer program may have changed the other row.
-        if level > FeatureLevel::NEWEST {
-            return Some(level);
-        }
-        Some(progress_of(message_pack::decode(value(PROGRESS)?).ok()?, level).level)
+        Ok((identity, _)) if identity.level > FeatureLevel::NEWEST => identity.level,
+        Ok((identity, Some(progress))) => progress_of(progress, identity.level).level,
+        _ => return Ok(()),
     };
-    read_level().map_or(Ok(()), |level| refuse_unsupported(disk, level))
+    refuse_unsupported(disk, level)
+}
+
+/// Reads the rows of this module at the last checkpoint, without opening the state.
+fn read_own_rows(disk: &dyn DiskIo) -> io::Result<(IdentityRow, Option<ProgressRow>)> {
+    let file = disk.open(STATE, OpenMode::Existing)?;
+    let rows = Commit::newest(&file, ReadFrom::Medium)?.rows(CONSENSUS_NAME)?;
+    let value = |row_key| {
+        let (_, stored) = rows.iter().find(|row| row.0 == row_key)?;
+        unseal_row(CONSENSUS_NAME, row_key, stored)
+    };
+    let identity = value(IDENTITY).and_then(|value| message_pack::decode(value).ok());
+    let progress = value(PROGRESS).and_then(|value| message_pack::decode(value).ok());
+    Ok((identity.ok_or_else(|| io::Error::other("its identity is damaged"))?, progress))
+}
+
+/// Returns whose state a directory holds and how far it has come, without opening it.
+pub(crate) fn read_head(disk: &dyn DiskIo) -> io::Result<(ReplicaIdentity, AppliedProgress)> {
+    let (IdentityRow { level, cluster_id, raft_id, .. }, progress) = read_own_rows(disk)?;
+    let progress = progress.ok_or_else(|| io::Error::other("its progress is damaged"))?;
+    Ok((ReplicaIdentity { cluster_id, raft_id }, progress_of(progress, level)))
+}
+
+/// What the last checkpoint of a replica says.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplicaSummary {
+    /// Its cluster.
+    pub cluster_id: uuid::Uuid,
+    /// Its incarnation, if it is a member.
+    pub incarnation: Option<uuid::Uuid>,
+    /// Its last applied entry.
+    pub applied: LogCursor,
+    /// The number of voters.
+    pub voters: usize,
+}
+
+/// Returns what the last checkpoint in a directory says, if it can be read. Blocking.
+pub fn summary_of(disk: &dyn DiskIo) -> Option<ReplicaSummary> {
+    let (ReplicaIdentity { cluster_id, raft_id }, progress) = read_head(disk).ok()?;
+    let own = progress.members.iter().find(|member| member.raft_id == raft_id);
+    Some(ReplicaSummary {
+        cluster_id,
+        incarnation: own.map(|own| own.incarnation),
+        applied: progress.cursor(),
+        voters: progress.conf_state.voters.len(),
+    })
+}
+
+/// Reads all pages of a state without opening it, and visits each intact row with its table, key and
+/// value. Returns the state hash, or `None` if a row is damaged.
+pub(crate) fn read_all_rows(
+    disk: &dyn DiskIo,
+    visit: crate::store::NamedRowVisitor<'_>,
+) -> io::Result<Option<u128>> {
+    let commit = Commit::newest(&open_as_stored(disk, STATE, u64::MAX)?, ReadFrom::Medium)?;
+    commit.check_internal_tables()?;
+    let (mut walk, mut hash) = (commit.walk(|name| name != CONSENSUS_NAME)?, Some(0_u128));
+    let mut take = |table: &str, row_key: &[u8], _: &[u8], value: Option<&[u8]>| {
+        hash =
+            hash.zip(value).map(|(hash, value)| hash.wrapping_add(row_hash(table, row_key, value)));
+        value.inspect(|value| visit(table, row_key, value));
+    };
+    while checkpoint::read_rows(&mut walk, &mut take)?.is_some() {}
+    Ok(hash)
 }
 
 fn refuse_unsupported(disk: &dyn DiskIo, level: FeatureLevel) -> Result<(), OpenError> {
@@ -412,6 +481,7 @@ pub(crate) fn put_progress(
         installed: progress.installed,
         members: progress.members.clone(),
         former: progress.former.clone(),
+        position: progress.position,
     };
     put_row(txn, PROGRESS, &row)
 }
@@ -438,6 +508,7 @@ fn progress_of(row: ProgressRow, level: FeatureLevel) -> AppliedProgress {
         former: row.former,
         installed: row.installed,
         members: row.members,
+        position: row.position,
         level: snapshot::level_of_file(level, state_hash),
     }
 }
@@ -731,7 +802,11 @@ mod tests {
             let state = StateFile::create(&config(&disk, TABLES)).unwrap();
             if has_rows {
                 let mut progress = get_progress(&state).unwrap();
-                state.amend(&mut progress, |batch| batch.put(FRUIT, b"a", b"b")).unwrap();
+                state
+                    .amend(&config(&disk, TABLES), &mut progress, |batch| {
+                        batch.put(FRUIT, b"a", b"b")
+                    })
+                    .unwrap();
             }
             state.write_durably(|txn| state.put_level(txn, FeatureLevel(level))).unwrap();
             drop(state);
@@ -871,7 +946,7 @@ mod tests {
             let state = match StateFile::open(&config(&disk, TABLES)) {
                 Ok((state, _)) => std::mem::ManuallyDrop::new(state),
                 Err(error) => {
-                    assert!(error.to_string().contains("docs/backup.md"), "{error}");
+                    assert!(error.to_string().contains("docs/recovery.md"), "{error}");
                     return DamageOutcome::Refused;
                 }
             };
@@ -1064,7 +1139,7 @@ mod tests {
         let size = disk.contents(STATE).unwrap().len();
         disk.damage(STATE, 0, &vec![0x55; size]);
         let Err(error) = StateFile::open(&config(&disk, TABLES)) else { panic!("opened garbage") };
-        assert!(error.to_string().contains("from a backup"), "{error}");
+        assert!(error.to_string().contains("ferrozone recover"), "{error}");
     }
 
     /// Rows of the released format, version 1, must decode forever.
@@ -1082,6 +1157,7 @@ mod tests {
             installed: false,
             members: vec![member()],
             former: vec![7],
+            position: Position::default(),
         };
 
         let bytes = message_pack::encode(&row);

@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
 use wire::message_pack;
+use wire::recovery::{LogCursor, Position};
 use wire::upgrade::FeatureLevel;
 
 use super::{
@@ -80,6 +81,7 @@ pub(crate) struct SnapshotHead {
     pub(crate) former: Vec<u64>,
     /// Bytes of the sender's state file. The receiver needs about as many.
     pub(crate) file_bytes: u64,
+    pub(crate) position: Position,
 }
 
 /// [`SnapshotHead`] as sent. Append fields with `#[serde(default)]`, never reorder.
@@ -98,6 +100,8 @@ struct HeadRow {
     members: Vec<Member>,
     file_bytes: u64,
     former: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Position::is_none")]
+    position: Position,
 }
 
 /// Returns the level of a state file or a snapshot with this format number and state hash. 0.3.0
@@ -122,6 +126,7 @@ impl SnapshotHead {
             members: self.members.clone(),
             file_bytes: self.file_bytes,
             former: self.former.clone(),
+            position: self.position,
         };
 
         let body = message_pack::encode(&row);
@@ -174,7 +179,13 @@ impl SnapshotHead {
             members: row.members,
             former: row.former,
             file_bytes: row.file_bytes,
+            position: row.position,
         })
+    }
+
+    /// Returns the last entry that it holds.
+    pub(crate) fn cursor(&self) -> LogCursor {
+        self.progress().cursor()
     }
 
     fn progress(&self) -> AppliedProgress {
@@ -187,6 +198,7 @@ impl SnapshotHead {
             level: self.level,
             members: self.members.clone(),
             former: self.former.clone(),
+            position: self.position,
         }
     }
 }
@@ -302,7 +314,7 @@ impl SnapshotReceiver {
     pub(crate) fn push(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         self.file.check_free_space(self.free_min)?;
         let sorter = self.sorter.as_mut().ok_or_else(|| damaged("bytes follow its end"))?;
-        let pushed = self.checker.push(&self.head, piece, &mut |record| sorter.push(record));
+        let pushed = self.checker.push(&self.head, piece, &mut |record, _| sorter.push(record));
         pushed.map_err(|error| self.file.explain(error))
     }
 

@@ -510,7 +510,7 @@ async fn a_replica_that_differs_from_most_ends_for_good() {
     let Err(refused) = net.open_again(WRONG) else { panic!("it came back") };
     let text = refused.to_string();
     assert!(matches!(refused, OpenError::Quarantined { raft_id: WRONG, .. }), "{text}");
-    assert!(text.contains("remove-peer") && text.contains("differ from those of most"), "{text}");
+    assert!(text.contains("is replaced") && text.contains("differ from those of most"), "{text}");
 
     let leader = net.leader_among(&[1, 2]).await;
     set(&net, &leader, "a", "without it").await.unwrap();

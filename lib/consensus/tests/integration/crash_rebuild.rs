@@ -1,4 +1,4 @@
-//! A sole voter on a simulated disk: its copy, its rebuild and its scrub, with damage and with a
+//! A sole voter on a simulated disk: its backup, its rebuild and its scrub, with damage and with a
 //! power cut at every operation.
 //!
 //! Each run of the group is a simulated node, so the end of its process does not end the test.
@@ -7,34 +7,71 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{COUNTER, REGISTER, Registers, propose, read};
-use consensus::{Group, GroupConfig, OfflineReplica, OpenError, Rows};
-use platform::disk::{DiskIo, OpenMode};
+use crate::common::{COUNTER, REGISTER, Registers, propose, read, recover, survey};
+use consensus::{
+    BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, Group, GroupConfig, GroupService,
+    OpenError, Rows, backup_end,
+};
+use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::task;
 use wire::group::{ProtectionInfo, ProtectionState};
+use wire::recovery::{DiskOffer, GroupReply, GroupRequest, ShowStamps};
 
 const STATE: &str = "state.redb";
-const COPY: &str = "state.copy";
+/// The directory of the backup. The group has none if it does not exist.
+const BACKUP: &str = "backup";
 const DISK_BYTES: u64 = 256 << 20;
 
-/// The number of registers that the copy of [`filled`] holds, and that the whole group holds.
-const COPIED: u64 = 100;
+/// The number of registers in the snapshot of [`filled`], in its whole backup, and in its group.
+const IN_SNAPSHOT: u64 = 100;
+const IN_BACKUP: u64 = 190;
 const REGISTERS: u64 = 200;
 
-/// Bytes of log for each register with which the log fills old segments, but is shorter than the
-/// state.
-const PADDING: usize = 3200;
-
 fn config(disk: &SimulatedDisk) -> GroupConfig {
+    let (backup, cluster_id) = (backup_dir(disk), uuid::Uuid::from_u128(77));
     GroupConfig {
+        backup: Some(backup).filter(|dir| backup_end(dir, cluster_id).is_some()),
+        stamps: Some(Arc::default()),
+        first_level: wire::upgrade::FeatureLevel::NEWEST,
         log_segment_bytes: 128 << 10,
         cache_bytes: 1 << 20,
         checkpoint_interval: Duration::from_secs(3600),
         disk_free_min_bytes: 1 << 20,
         reserve_bytes: 1 << 20,
-        ..GroupConfig::new("test", Arc::new(disk.clone()), uuid::Uuid::from_u128(77))
+        ..GroupConfig::new("test", Arc::new(disk.clone()), cluster_id)
+    }
+}
+
+fn backup_dir(disk: &SimulatedDisk) -> Arc<dyn DiskIo> {
+    Arc::new(disk.directory(BACKUP))
+}
+
+fn follower(disk: &SimulatedDisk, config: &GroupConfig) -> BackupFollower {
+    BackupFollower::new(BackupConfig {
+        name: BACKUP.to_owned(),
+        disk: backup_dir(disk),
+        cluster_id: config.cluster_id,
+        segment_bytes: config.log_segment_bytes,
+        free_min_bytes: config.disk_free_min_bytes,
+        scrub_interval: config.scrub_interval,
+    })
+}
+
+/// Does what a node does for the backup of its sole voter.
+async fn keep_backup(group: Group<Registers>, mut follower: BackupFollower) {
+    while follower.open().await.is_ok() {
+        let backup = Some(follower.status());
+        let disks = vec![DiskOffer { is_for_rebuild: true, backup, ..DiskOffer::default() }];
+        let shown = GroupRequest::ShowStamps(ShowStamps { disks, ..ShowStamps::default() });
+        let step = match group.serve(shown).await {
+            Ok(GroupReply::Verdict(it)) => follower.step(&group, (it.state_bytes, 0)).await.ok(),
+            _ => None,
+        };
+        if step != Some(BackupStep::More) {
+            tokio::time::sleep(BACKUP_INTERVAL).await;
+        }
     }
 }
 
@@ -65,8 +102,12 @@ async fn run_before_replay<T: Send + 'static, F: Future<Output = T> + Send>(
     config: GroupConfig,
     work: impl FnOnce(Group<Registers>) -> F + Send + 'static,
 ) -> Option<Result<T, OpenError>> {
+    let follower = disk.directory(BACKUP).exists().then(|| follower(disk, &config));
     let process = async move {
         let group = Group::open(config, Registers::new())?;
+        if let Some(follower) = follower {
+            task::spawn(keep_backup(group.clone(), follower));
+        }
         // Dropping the last handle would stop the group in order.
         std::mem::forget(group.clone());
         Ok(work(group).await)
@@ -100,48 +141,53 @@ async fn set(group: &Group<Registers>, number: u64) {
     propose(group, &format!("set r{number} {}", value(number))).await;
 }
 
-/// Returns the disk of a killed group. Its rows are in the copy, in old segments and in the live
-/// log. Its log has `padding` more bytes for each register that the copy lacks.
-async fn filled(padding: usize) -> SimulatedDisk {
+/// Returns the disk of a killed group. Its rows are in the backup's snapshot, in the backup's entries
+/// and in the live log.
+async fn filled() -> SimulatedDisk {
     let disk = SimulatedDisk::new(DISK_BYTES);
-    let first = GroupConfig { program: "earlier".to_owned(), ..config(&disk) };
     let fill = async |group: Group<Registers>| {
-        for number in 0..COPIED {
+        for number in 0..IN_SNAPSHOT {
             set(&group, number).await;
         }
-        for number in 0..24 {
-            propose(&group, &format!("set ballast{number} {}", "x".repeat(16_000))).await;
-        }
+        add_ballast(&group).await;
         group.shutdown().await;
     };
-    run(&disk, first, fill).await.unwrap().unwrap();
-    let copy = disk.contents(COPY).unwrap();
+    run(&disk, config(&disk), fill).await.unwrap().unwrap();
 
+    disk.directory(BACKUP).create().unwrap();
     let fill = async move |group: Group<Registers>| {
-        for number in COPIED..REGISTERS {
-            propose(&group, &format!("get r0 {}", "x".repeat(padding))).await;
+        until(&group, |protection| protection.state == ProtectionState::On).await;
+        for number in IN_SNAPSHOT..REGISTERS {
+            if number == IN_BACKUP {
+                tokio::time::sleep(3 * BACKUP_INTERVAL + Duration::from_millis(500)).await;
+            }
             set(&group, number).await;
         }
     };
     run(&disk, config(&disk), fill).await.unwrap().unwrap();
-    assert!(disk.contents(COPY).unwrap().len() > copy.len(), "an upgrade makes a new copy");
-    assert!(old_segments(&disk).len() >= 2);
     disk
 }
 
-fn old_segments(disk: &SimulatedDisk) -> Vec<String> {
-    disk.list().unwrap().into_iter().filter(|name| name.starts_with("old.")).collect()
+/// Logs more than a segment.
+async fn add_ballast(group: &Group<Registers>) {
+    for number in 0..24 {
+        propose(group, &format!("set ballast{number} {}", "x".repeat(16_000))).await;
+    }
+}
+
+/// Returns the path of the backup's last file of a kind.
+fn backup_file(disk: &SimulatedDisk, kind: &str) -> Option<String> {
+    let names = disk.directory(BACKUP).list().ok()?;
+    let name = names.iter().rfind(|name| name.starts_with(kind) && !name.ends_with(".new"))?;
+    Some(format!("{BACKUP}/{name}"))
+}
+
+fn snapshot(disk: &SimulatedDisk) -> Option<String> {
+    backup_file(disk, "snapshot")
 }
 
 fn duplicate(disk: &SimulatedDisk) -> SimulatedDisk {
-    let other = SimulatedDisk::new(DISK_BYTES);
-    for name in disk.list().unwrap() {
-        let file = other.open(&name, OpenMode::Fresh).unwrap();
-        file.write_at(0, &[&disk.contents(&name).unwrap()]).unwrap();
-        file.sync_all().unwrap();
-    }
-    other.sync_names().unwrap();
-    other
+    disk.image(0)
 }
 
 /// Returns the offsets of a register's value in a file.
@@ -178,13 +224,14 @@ async fn check(disk: &SimulatedDisk, count: u64) -> ProtectionInfo {
 
 /// Cuts the power at every `step`-th operation of a start that rebuilds the state.
 async fn cut_power_in_rebuild(step: usize) {
-    let damaged = filled(PADDING).await;
+    let damaged = filled().await;
     destroy_state(&damaged);
 
     for operations in (1..).step_by(step) {
         let disk = duplicate(&damaged);
+        let config = config(&disk);
         disk.crash_after(operations, operations);
-        let outcome = run(&disk, config(&disk), async |_| ()).await;
+        let outcome = run(&disk, config, async |_| ()).await;
         let is_complete = disk.cancel_crash();
 
         assert_eq!(check(&disk, REGISTERS).await.state, ProtectionState::On, "after {operations}");
@@ -197,49 +244,49 @@ async fn cut_power_in_rebuild(step: usize) {
     }
 }
 
-/// Cuts the power at every `step`-th operation of a run that makes a new copy.
-async fn cut_power_in_copy(step: usize) {
-    // The log is longer than the state, so the next run makes a copy.
-    let due = filled(25_000).await;
-    let last_copy = due.contents(COPY);
+/// Cuts the power at every `step`-th operation of a run that renews the snapshot.
+async fn cut_power_in_renewal(step: usize) {
+    let due = filled().await;
+    run(&due, config(&due), async |group| add_ballast(&group).await).await.unwrap().unwrap();
+    let last = snapshot(&due);
 
-    let mut copies = [0, 0];
+    let mut snapshots = [0, 0];
     for operations in (1..).step_by(step) {
         let disk = duplicate(&due);
         let acknowledged = Arc::new(AtomicU64::new(REGISTERS));
-        let (watched, count) = (disk.clone(), Arc::clone(&acknowledged));
+        let count = Arc::clone(&acknowledged);
         let write = async move |group: Group<Registers>| {
-            // Commands come while the copy is made and the old log is released.
-            while group.info().protection.state != ProtectionState::On
-                || watched.list().map_or(true, |names| names.iter().any(|n| n.starts_with("old.")))
-            {
-                set(&group, count.load(Ordering::SeqCst)).await;
+            for number in REGISTERS..REGISTERS + 12 {
+                set(&group, number).await;
                 count.fetch_add(1, Ordering::SeqCst);
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
         };
+        let config = config(&disk);
         disk.crash_after(operations, operations);
-        let outcome = run(&disk, config(&disk), write).await;
+        let outcome = run(&disk, config, write).await;
         let is_complete = disk.cancel_crash();
-        copies[usize::from(disk.contents(COPY) != last_copy)] += 1;
+        snapshots[usize::from(snapshot(&disk) != last)] += 1;
 
-        // Whichever copy is left must be enough, without the state.
+        // Whichever snapshot is left must be enough, without the state.
         destroy_state(&disk);
         let protection = check(&disk, acknowledged.load(Ordering::SeqCst)).await;
         assert_eq!(protection.rebuilds, 1, "after {operations}");
         if is_complete {
             outcome.unwrap().unwrap();
-            assert!(copies[0] > 0 && copies[1] > 0, "{copies:?}");
-            println!("cut the power at {operations} operations; last and new copies: {copies:?}");
+            assert!(snapshots[0] > 0 && snapshots[1] > 0, "{snapshots:?}");
+            println!(
+                "cut the power at {operations} operations; last and new snapshots: {snapshots:?}"
+            );
             break;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn power_cuts_in_a_rebuild_and_in_a_copy_lose_nothing() {
+async fn power_cuts_in_a_rebuild_and_in_a_renewal_lose_nothing() {
     cut_power_in_rebuild(71).await;
-    cut_power_in_copy(53).await;
+    cut_power_in_renewal(53).await;
 }
 
 mod slow {
@@ -249,14 +296,14 @@ mod slow {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_power_cut_anywhere_in_a_copy_leaves_the_state_protected() {
-        super::cut_power_in_copy(1).await;
+    async fn a_power_cut_anywhere_in_a_renewal_leaves_the_state_protected() {
+        super::cut_power_in_renewal(1).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replay_that_meets_a_damaged_row_skips_nothing() {
-    let disk = filled(PADDING).await;
+    let disk = filled().await;
     let delete = async |group: Group<Registers>| propose(&group, "del r7").await;
     run(&disk, config(&disk), delete).await.unwrap().unwrap();
 
@@ -274,7 +321,7 @@ async fn a_replay_that_meets_a_damaged_row_skips_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_command_that_meets_a_damaged_row_is_applied_after_the_rebuild() {
-    let disk = filled(PADDING).await;
+    let disk = filled().await;
     let running = disk.clone();
     let delete = async move |group: Group<Registers>| {
         damage_row(&running, STATE, 7);
@@ -288,29 +335,27 @@ async fn a_command_that_meets_a_damaged_row_is_applied_after_the_rebuild() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_normal_start_reads_neither_the_rows_of_the_copy_nor_the_old_log() {
-    let disk = filled(PADDING).await;
+async fn a_normal_start_does_not_read_the_rows_of_the_backup() {
+    let disk = filled().await;
     let before = check(&disk, REGISTERS).await;
-    disk.make_unreadable(COPY, 4096, 1 << 20);
-    old_segments(&disk).iter().for_each(|name| disk.make_unreadable(name, 0, 1 << 20));
+    disk.make_unreadable(&snapshot(&disk).unwrap(), 4096, 1 << 20);
     assert_eq!(check(&disk, REGISTERS).await, before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_scrub_finds_rot_below_the_page_cache() {
-    let healthy = filled(PADDING).await;
-    let old = old_segments(&healthy).remove(0);
-    let live = healthy.list().unwrap().into_iter().rfind(|name| name.starts_with("log.")).unwrap();
+    let healthy = filled().await;
+    let (rows, entries) = (snapshot(&healthy).unwrap(), backup_file(&healthy, "entries").unwrap());
 
-    for (name, number) in [(STATE, 7), (COPY, 7), (&old, COPIED + 1), (&live, REGISTERS - 4)] {
+    for (name, number) in [(STATE, 7), (&rows, 7), (&entries, IN_SNAPSHOT + 1)] {
         let disk = duplicate(&healthy);
         let (rotting, file, places) = (disk.clone(), name.to_owned(), places(&disk, name, number));
         let rot = async move |group: Group<Registers>| {
             until(&group, |protection| protection.scrubbed_ms.is_some()).await;
-            let copy = rotting.contents(COPY);
+            let last = snapshot(&rotting);
             places.into_iter().for_each(|at| rotting.rot(&file, at, b"V"));
             until(&group, |protection| {
-                protection.state == ProtectionState::On && rotting.contents(COPY) != copy
+                protection.state == ProtectionState::On && snapshot(&rotting) != last
             })
             .await;
             group.shutdown().await;
@@ -327,8 +372,8 @@ async fn a_scrub_finds_rot_below_the_page_cache() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_read_ends_a_voter_that_has_no_copy() {
-    let disk = filled(PADDING).await;
+async fn a_failed_read_ends_a_voter_that_has_no_backup() {
+    let disk = filled().await;
     let failing = disk.clone();
     let read_a_bad_sector = async move |group: Group<Registers>| {
         let used = DISK_BYTES - failing.space().unwrap().available;
@@ -348,14 +393,14 @@ async fn a_failed_read_ends_a_voter_that_has_no_copy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_space_gives_up_the_copy_before_any_command_is_refused() {
-    let disk = filled(PADDING).await;
+async fn short_space_gives_up_the_backup_before_any_command_is_refused() {
+    let disk = filled().await;
     let small = disk.clone();
     let fill = async move |group: Group<Registers>| {
         let used = DISK_BYTES - small.space().unwrap().available;
         small.set_capacity(used + (1 << 20) + 4096);
         until(&group, |protection| protection.state == ProtectionState::NoSpace).await;
-        assert!(small.contents(COPY).is_none() && old_segments(&small).is_empty());
+        assert!(small.directory(BACKUP).list().unwrap().is_empty());
         set(&group, REGISTERS).await;
 
         small.set_capacity(DISK_BYTES);
@@ -369,18 +414,19 @@ async fn short_space_gives_up_the_copy_before_any_command_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_state_that_cannot_be_rebuilt_is_kept_and_ends_no_second_process() {
-    let healthy = filled(PADDING).await;
+    let healthy = filled().await;
     let stop = async |group: Group<Registers>| group.shutdown().await;
     run(&healthy, config(&healthy), stop).await.unwrap().unwrap();
-    let old = old_segments(&healthy).remove(0);
+    let rows = snapshot(&healthy).unwrap();
     let live = healthy.list().unwrap().into_iter().rfind(|name| name.starts_with("log.")).unwrap();
 
-    for (name, number) in [(COPY, 8), (&old, COPIED + 1), (&live, REGISTERS - 4)] {
+    for (name, number) in [(&rows, 8), (&live, REGISTERS - 4)] {
         let disk = duplicate(&healthy);
         let (running, file) = (disk.clone(), name.to_owned());
         let meet = async move |group: Group<Registers>| {
             damage_row(&running, STATE, 7);
             damage_row(&running, &file, number);
+            running.remove(&backup_file(&running, "entries").unwrap()).unwrap();
             read(&group, "r7").await
         };
         assert!(run(&disk, uncached(&disk), meet).await.is_none());
@@ -397,7 +443,7 @@ async fn a_state_that_cannot_be_rebuilt_is_kept_and_ends_no_second_process() {
 
 #[tokio::test(start_paused = true)]
 async fn rebuilds_that_do_not_help_end_in_a_refusal() {
-    let disk = filled(PADDING).await;
+    let disk = filled().await;
     let mut ended = 0;
     let refusal = loop {
         let failing = disk.clone();
@@ -417,24 +463,23 @@ async fn rebuilds_that_do_not_help_end_in_a_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_copy_a_replay_stops_at_a_damaged_row_until_it_is_salvaged() {
-    let disk = filled(PADDING).await;
+async fn without_a_backup_a_replay_stops_at_a_damaged_row_until_it_is_recovered() {
+    let disk = filled().await;
     let write = async |group: Group<Registers>| {
         set(&group, REGISTERS).await;
         propose(&group, "set r7 acknowledged").await;
     };
     run(&disk, config(&disk), write).await.unwrap().unwrap();
-    disk.remove(COPY).unwrap();
+    disk.directory(BACKUP).move_to(None).unwrap();
     damage_row(&disk, STATE, 7);
 
     assert!(run(&disk, config(&disk), async |_| ()).await.is_none());
     let refusal = run(&disk, config(&disk), async |_| ()).await.unwrap().unwrap_err();
     assert!(matches!(refusal, OpenError::ReplayBlocked { .. }), "{refusal}");
 
-    let stopped = OfflineReplica::open::<Registers>(&config(&disk)).unwrap();
-    assert_eq!(stopped.lost().readable, [b"set r7 acknowledged"]);
-    // The salvage's own command may need the row too, and must not stop the replay again.
-    stopped.salvage(b"get r7".to_vec()).unwrap();
+    let (mut found, old, disk) = (survey(&config(&disk)), disk, SimulatedDisk::new(DISK_BYTES));
+    found.add_dir(&config(&old).disk).unwrap();
+    assert!(!recover(&found, &config(&disk)), "it says that the last command is lost");
 
     let look = async |group: Group<Registers>| {
         assert!(group.propose("set r7 refused".into()).await.is_err());
@@ -445,4 +490,30 @@ async fn without_a_copy_a_replay_stops_at_a_damaged_row_until_it_is_salvaged() {
         let found = run(&disk, config(&disk), look).await.unwrap().unwrap();
         assert_eq!(found, Some(value(REGISTERS)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn metadata_that_was_rolled_back_does_not_touch_its_backup() {
+    let disk = filled().await;
+    let old = duplicate(&disk);
+    let write = async |group: Group<Registers>| {
+        set(&group, REGISTERS).await;
+        tokio::time::sleep(3 * BACKUP_INTERVAL).await;
+    };
+    run(&disk, config(&disk), write).await.unwrap().unwrap();
+    let files = || {
+        let names = disk.directory(BACKUP).list().unwrap();
+        Vec::from_iter(names.iter().map(|name| disk.directory(BACKUP).contents(name)))
+    };
+
+    // It uses the same terms and indexes again.
+    let (before, mut follower) = (files(), follower(&disk, &config(&disk)));
+    let go_on = async move |group: Group<Registers>| {
+        add_ballast(&group).await;
+        for _ in 0..5 {
+            assert!(follower.step(&group, (0, 0)).await.is_err());
+        }
+    };
+    run(&old, config(&old), go_on).await.unwrap().unwrap();
+    assert!(files() == before);
 }

@@ -1,11 +1,11 @@
 //! Flips one byte anywhere in the log of a group without peers. Either the group starts with
-//! everything, or it is refused and salvage brings back everything before the damage.
+//! everything, or it is refused and a recovery brings back everything before the damage.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::common::{Registers, config, copy_dir, read};
-use consensus::{Group, GroupConfig, OfflineReplica, OpenError};
+use crate::common::{Registers, config, copy_dir, read, recover, survey};
+use consensus::{Group, GroupConfig};
 
 const REGISTERS: u64 = 120;
 
@@ -97,7 +97,7 @@ async fn what_the_state_holds_needs_no_log() {
 }
 
 #[tokio::test]
-async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
+async fn what_only_the_log_holds_is_recovered_up_to_the_damage() {
     let dir = tempfile::tempdir().unwrap();
     let killed = tempfile::tempdir().unwrap();
     let group = filled(dir.path()).await;
@@ -109,36 +109,26 @@ async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
     let mut refused = 0;
     for offset in offsets(killed.path()) {
         let copy = damaged_copy(killed.path(), offset);
-        let mut expected = REGISTERS;
-        let group = match Group::open(lazy(copy.path()), Registers::new()) {
-            Ok(group) => group,
+        let new = tempfile::tempdir().unwrap();
+        let (group, expected) = match Group::open(lazy(copy.path()), Registers::new()) {
+            Ok(group) => (group, REGISTERS..=REGISTERS),
             Err(error) => {
-                assert!(matches!(error, OpenError::NeedsSalvage { .. }), "byte {offset}: {error}");
-                assert!(error.to_string().contains("ferrozone cluster salvage"), "{error}");
+                assert!(error.to_string().contains("ferrozone recover"), "byte {offset}: {error}");
                 refused += 1;
 
-                let stopped = OfflineReplica::open::<Registers>(&lazy(copy.path())).unwrap();
-                assert!(stopped.damage().is_some());
-                expected = stopped.kept().count() as u64;
-                let lost = stopped.lost();
-                assert!(expected + lost.count.unwrap() >= REGISTERS, "byte {offset}: {lost:?}");
-                assert!(
-                    expected + lost.readable.len() as u64 + 1 >= REGISTERS,
-                    "byte {offset}: {lost:?}"
-                );
-
-                let aside = stopped.salvage(b"set after loss".to_vec()).unwrap();
-                assert!(
-                    aside.iter().all(|name| copy.path().join(name).exists()) && !aside.is_empty()
-                );
-                Group::open(lazy(copy.path()), Registers::new()).unwrap()
+                let mut found = survey(&lazy(new.path()));
+                found.add_dir(&lazy(copy.path()).disk).unwrap();
+                assert!(found.sound_replicas().is_empty() && recover(&found, &lazy(new.path())));
+                // The damage may lie in the record of the last command that begins before it.
+                let bytes = std::fs::read(segment(killed.path())).unwrap();
+                let before = bytes[..offset].windows(5).filter(|it| it == b"set r").count() as u64;
+                let group = Group::open(lazy(new.path()), Registers::new()).unwrap();
+                (group, before.saturating_sub(1)..=before)
             }
         };
 
-        assert_eq!(count(&group).await, expected, "byte {offset}");
-        if expected < REGISTERS {
-            assert_eq!(read(&group, "after").await.as_deref(), Some("loss"));
-        }
+        let count = count(&group).await;
+        assert!(expected.contains(&count), "byte {offset}: {count} is not in {expected:?}");
         group.shutdown().await;
     }
     assert!(refused > 20, "damage to what only the log holds is noticed");

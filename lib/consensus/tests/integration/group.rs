@@ -12,10 +12,8 @@ fn command(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Overwrites one row's stored bytes in the closed state file, as bit rot would. Removes the copy
-/// from which the state would be rebuilt.
+/// Overwrites one row's stored bytes in the closed state file, as bit rot would.
 fn rot(dir: &Path, table: &str, row_key: &[u8]) {
-    std::fs::remove_file(dir.join("state.copy")).unwrap();
     let path = dir.join("state.redb");
     let db = redb::Database::open(&path).unwrap();
     let mut txn = db.begin_write().unwrap();
@@ -270,7 +268,7 @@ async fn a_corrupt_counter_fails_only_the_commands_that_count_in_it() {
 }
 
 #[tokio::test]
-async fn damage_without_a_copy_is_refused_at_start_with_advice() {
+async fn damage_without_a_backup_is_refused_at_start_with_advice() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for count in 0..300 {
@@ -281,14 +279,12 @@ async fn damage_without_a_copy_is_refused_at_start_with_advice() {
     let refused = |what: &str, damage: &dyn Fn(&Path)| {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
-        std::fs::remove_file(copy.path().join("state.copy")).unwrap();
         damage(copy.path());
         let Err(error) = Group::open(config(copy.path()), Registers::new()) else {
             panic!("opened despite {what}")
         };
         let text = error.to_string();
-        let advice = if what.contains("log") { "ferrozone cluster salvage" } else { "backup" };
-        assert!(text.contains(advice), "{what}: {text}");
+        assert!(text.contains("ferrozone recover"), "{what}: {text}");
     };
 
     refused("a missing state", &|root| std::fs::remove_file(root.join("state.redb")).unwrap());

@@ -8,14 +8,14 @@ use crate::support::{key, listen, member};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::http::{
-    DatanodeStub, GATEWAY_PATH, GatewayStub, OM_PATH, OM_RELAY_PATH, OmStub, PEER_MESSAGES_PATH,
-    PEER_SNAPSHOT_PATH, PING_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH, SCM_RELAY_PATH,
-    ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router, gateway_router,
-    om_relay_router, om_router, scm_relay_router, scm_router,
+    DatanodeStub, GATEWAY_PATH, GatewayStub, NODE_PATH, NodeStub, OM_PATH, OM_RELAY_PATH, OmStub,
+    PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, PING_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH,
+    SCM_RELAY_PATH, ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router,
+    gateway_router, node_router, om_relay_router, om_router, scm_relay_router, scm_router,
 };
 use client::service::{
-    CallError, ChunkStream, DatanodeService, GatewayService, OmService, ReplicaStream, ScmService,
-    call_gateway, call_om, call_scm,
+    CallError, ChunkStream, DatanodeService, GatewayService, NodeService, OmService, ReplicaStream,
+    ScmService, call_gateway, call_node, call_om, call_scm,
 };
 use consensus::{PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::stream;
@@ -33,6 +33,7 @@ use wire::host::HostPort;
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::om::{OmReply, OmRequest, OpenSession};
+use wire::recovery::{NodeReply, NodeRequest, SurveyNode};
 use wire::scm::{ListRetirable, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
@@ -66,6 +67,13 @@ impl ScmService for CountingServices {
 impl GatewayService for CountingServices {
     async fn handle(&self, _: GatewayRequest) -> Result<GatewayReply, CallError> {
         Ok(self.note()?)
+    }
+}
+
+#[async_trait]
+impl NodeService for CountingServices {
+    async fn handle(&self, _: NodeRequest) -> Result<NodeReply, Failure> {
+        self.note()
     }
 }
 
@@ -147,6 +155,9 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
         GATEWAY_PATH => {
             let request = ExplainRefusal { request_id: "1A".to_owned() };
             drop(call_gateway(&GatewayStub::new(transport, peer), request).await);
+        }
+        NODE_PATH => {
+            drop(call_node(&NodeStub::new(transport, peer), SurveyNode { caller: None }).await)
         }
         WRITE_PATH => {
             let request = WriteBlock {
@@ -273,6 +284,7 @@ async fn start(services: &Arc<CountingServices>, receivers: Vec<HostPort>) -> Ho
         .merge(om_relay_router(services.clone(), verifier.clone()))
         .merge(scm_relay_router(services.clone(), verifier.clone()))
         .merge(gateway_router(services.clone(), verifier.clone()))
+        .merge(node_router(services.clone(), verifier.clone()))
         .merge(datanode_router(services.clone(), verifier.clone()))
         .merge(peer_router(vec![services.clone()], verifier));
     listen(listener, router);

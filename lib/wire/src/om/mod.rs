@@ -65,8 +65,10 @@ use crate::operator::{
     VolumeInfo, WhereKey,
 };
 use crate::reconcile::{
-    ConfirmRestore, GetReconciliation, ReconciliationStatus, StartReconciliation,
+    ConfirmRestore, GetReconciliation, HoldDeletion, OpenStore, ReconcileContainers,
+    ReconciliationStatus, StartReconciliation,
 };
+use crate::recovery::{GroupReply, GroupRequest};
 use crate::scm::DegradeDecision;
 use crate::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
@@ -172,6 +174,11 @@ service_calls! {
     once AdvanceCursor => (),
     read ListFailures => Vec<FailedDelivery>,
     once WatchChanges => WatchPage,
+
+    once GroupRequest => GroupReply,
+    once OpenStore => bool,
+    once HoldDeletion => (),
+    once ReconcileContainers => (),
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

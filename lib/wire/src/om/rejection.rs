@@ -164,6 +164,12 @@ pub enum Rejection {
     /// The session token was not made by this cluster for this access key.
     #[error("the session token is not valid")]
     InvalidToken,
+    /// The metadata was recovered, and no operator has opened the store yet.
+    #[error("the store is closed after a recovery, until `ferrozone recover --open`")]
+    Closed,
+    /// A version in a bucket with object lock must stay, because its lock may have been lost.
+    #[error("no version of this bucket is deleted until `ferrozone recover --confirm`")]
+    Unconfirmed,
 }
 
 /// What a quota limits.

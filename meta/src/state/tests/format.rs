@@ -417,7 +417,11 @@ fn all_commands() -> Vec<Command> {
         is_requested: true,
         gone: [ContainerId(2)].into(),
     };
-    let last = vec![command::NoteReconciliation { progress }.into()];
+    let last = vec![
+        command::NoteReconciliation { progress }.into(),
+        wire::reconcile::OpenStore {}.into(),
+        wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() }.into(),
+    ];
     [commands(), super::journal::apply_samples(&mut core), last].concat()
 }
 
@@ -474,6 +478,9 @@ fn samples() -> (String, String) {
         writeln!(commands_text, "{} = {shown:?}", hex::encode(&bytes)).unwrap();
         core.apply(command);
     }
+    // Consensus writes these rows.
+    let leader = [&b"l"[..], &7_u64.to_be_bytes()].concat();
+    core.store.write(|batch| batch.put(schema::HISTORY, &leader, &300_u64.to_le_bytes())).unwrap();
     (rows_text(core), commands_text)
 }
 

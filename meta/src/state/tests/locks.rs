@@ -135,6 +135,8 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         PauseLifecycle { is_paused: true }.into(),
         free_known_blocks(harness).into(),
         command::NoteSalvage { leases: Vec::new() }.into(),
+        wire::reconcile::OpenStore {}.into(),
+        wire::reconcile::HoldDeletion { doubt: String::new() }.into(),
         wire::reconcile::ConfirmRestore {}.into(),
         wire::operator::ConfirmTime {}.into(),
         command::SetEncryptionKey {
@@ -188,7 +190,12 @@ fn run(harness: &mut ModelHarness, attack: Attack) {
                     harness.workload.core.now_ms =
                         harness.workload.core.now_ms.max(harness.now_ms());
                 }
+                let is_hold = matches!(command, Command::HoldDeletion(_));
                 harness.workload.core.apply(command);
+                if is_hold {
+                    // The model knows no holds.
+                    harness.workload.core.apply(wire::reconcile::ConfirmRestore {});
+                }
                 harness.see_time();
                 harness.workload.refresh_bucket();
             }
@@ -421,4 +428,50 @@ fn a_locked_older_version_with_a_damaged_block_stays() {
         assert_eq!(core.apply(found.command), reply);
         assert_eq!(objects(&harness).len(), left);
     }
+}
+
+/// The entry that has locked a version may be among those that a recovery has lost.
+#[test]
+fn a_recovered_bucket_with_locks_deletes_no_version_until_the_confirmation() {
+    let mut harness = ModelHarness::new();
+    harness.step(Op::Versioning { is_enabled: true });
+    harness.step(Op::Lock { default: None });
+    harness.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: None });
+    let name = objects(&harness)[0].1.head.name();
+
+    let workload = &mut harness.workload;
+    workload.core.apply(command::InitDefaults { replication: Replication::One });
+    let restoration = consensus::Restoration { floor: 1 << 40, ..Default::default() };
+    workload.core.store.write(|batch| crate::state::restored::begin(batch, restoration)).unwrap();
+    let (session, mut sequence) = (workload.core.open_session(77), 0);
+    let (core, mut bucket) = (&mut workload.core, workload.bucket.clone());
+    let mut delete = |core: &mut super::TestState| loop {
+        sequence += 1;
+        let context = wire::om::WriteContext { session, sequence, acknowledged: 0 };
+        let version =
+            wire::om::DeletedVersion { name, bypasses_governance: false, judged_ms: None };
+        let (keys, versions) =
+            (vec![(key_name(0), wire::om::WriteCondition::None)], vec![Some(version)]);
+        let request = wire::om::DeleteKeys {
+            context,
+            bucket: bucket.clone(),
+            keys,
+            versions,
+            modified_ms: None,
+        };
+        match core.apply(request) {
+            Reply::Rejected(Rejection::StaleBucket(info)) => {
+                bucket.config_version = info.config_version
+            }
+            Reply::Rejected(rejection) => return Some(rejection),
+            Reply::Deleted(deleted) => return deleted.outcomes[0].clone().err(),
+            reply => panic!("{reply:?}"),
+        }
+    };
+
+    assert_eq!(delete(core), Some(Rejection::Closed));
+    core.apply(wire::reconcile::OpenStore {});
+    assert_eq!(delete(core), Some(Rejection::Unconfirmed));
+    core.apply(wire::reconcile::ConfirmRestore {});
+    assert_eq!(delete(core), None);
 }

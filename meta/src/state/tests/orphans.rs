@@ -93,9 +93,34 @@ fn a_salvage_keeps_orphans_until_it_is_confirmed() {
 }
 
 #[test]
+fn a_doubt_holds_all_deletion_until_it_is_confirmed() {
+    let (mut core, _) = with_loan();
+    core.apply(wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() });
+    core.apply(DropLeases { leases: vec![LeaseId(1)] });
+    core.apply(crate::state::command::EndSession { session: SessionId(1) });
+    core.work_off(false);
+    assert_eq!((core.apply(candidates(&[5])), core.hand_over()), (Reply::Worked(0), 0));
+
+    assert_eq!(core.apply(ConfirmRestore {}), Reply::Worked(1));
+    assert!(core.hand_over() > 0);
+}
+
+#[test]
 fn a_restore_lends_no_old_id_and_deletes_nothing_until_it_is_confirmed() {
     let (mut core, _) = with_loan();
-    core.store.write(|batch| OmState::restored(batch, 2_000_000)).unwrap();
+    core.store
+        .write(|batch| {
+            OmState::restored(
+                batch,
+                consensus::Restoration {
+                    now_ms: 2_000_000,
+                    floor: 2_000_000,
+                    is_open: true,
+                    ..Default::default()
+                },
+            )
+        })
+        .unwrap();
     let session = core.open_session(2);
     let context = WriteContext { session, sequence: 1, acknowledged: 1 };
     assert_eq!(

@@ -9,9 +9,17 @@ use super::{TestState, block_id};
 use crate::state::command::Command;
 use crate::state::{OmState, Reply};
 
-/// The rejections that no log has. The first needs 10,000 buckets, and `apply` never gives the others.
-const NOT_RECORDED: &[&str] =
-    &["TooManyBuckets", "NoSuchAccessKey", "DamagedRow", "EncryptionKeyDisabled", "InvalidToken"];
+/// The rejections that no log has. The first needs 10,000 buckets, and the last two a recovery. `apply`
+/// never gives the others.
+const NOT_RECORDED: &[&str] = &[
+    "TooManyBuckets",
+    "NoSuchAccessKey",
+    "DamagedRow",
+    "EncryptionKeyDisabled",
+    "InvalidToken",
+    "Closed",
+    "Unconfirmed",
+];
 
 /// Returns the name of the variant of an enum.
 fn variant(value: &impl std::fmt::Debug) -> String {

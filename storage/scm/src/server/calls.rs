@@ -547,6 +547,7 @@ impl ScmService for Scm {
             Q::TakeOrphanCandidates(_) => {
                 self.take_orphan_candidates(leader).await.map(A::TakeOrphanCandidates)
             }
+            Q::GroupRequest(request) => self.serve_group(request).await.map(A::GroupRequest),
             Q::GetRestoreUnconfirmed(_) => {
                 self.get_restore_unconfirmed().await.map(A::GetRestoreUnconfirmed)
             }

@@ -3,7 +3,7 @@
 //! * `calls`: the calls of OM and datanodes. `operator`, `coding`, `domains`, `checks` and
 //!   `restore` handle those about their topics.
 //! * `leader`: the memory of one term. `workers`, `monitor` and `token_keys` do its regular work.
-//! * `open`: starts a replica. `salvage`: repairs a stopped one. `status`: what operators see.
+//! * `open`: starts a replica. `status`: what operators see.
 //!   `visits`: goes through many containers.
 //!
 //! Invariants:
@@ -23,7 +23,6 @@ mod monitor;
 pub(crate) mod open;
 mod operator;
 mod restore;
-pub(crate) mod salvage;
 mod status;
 mod token_keys;
 mod visits;
@@ -74,6 +73,11 @@ impl Scm {
     /// Returns a backup of what this replica has applied, as a stream of bytes.
     pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
         self.group.backup(speed)
+    }
+
+    /// Returns the group as this replica sees it, even if it is no member.
+    pub fn group_info(&self) -> wire::group::GroupInfo {
+        self.group.info()
     }
 
     /// Follows which replica leads.

@@ -1,12 +1,12 @@
-//! Opens a replica of SCM, or creates one from a backup.
+//! Opens a replica of SCM, or looks at what is left of some.
 
-use std::io::Read;
 use std::sync::Arc;
 
-use consensus::{BackupInfo, Group, GroupConfig, LeaderTask, OpenError, RestoreError};
+use consensus::{Group, GroupConfig, GroupSurvey, LeaderTask, OpenError};
 use parking_lot::RwLock;
 use platform::task;
 use wire::clock::{Clock, SystemClock};
+use wire::ids::ClusterId;
 
 use super::leader::ScmLeader;
 use super::{Scm, workers};
@@ -54,15 +54,12 @@ impl Scm {
     }
 }
 
-/// Creates a fresh directory of SCM from a backup. Blocking.
-///
-/// # Errors
-/// Says what the operator can do.
-pub fn restore(config: &ScmConfig, file: &mut dyn Read) -> Result<BackupInfo, RestoreError> {
-    consensus::restore::<ScmState>(&group_config(config)?, file)
+/// Begins the survey from which SCM is recovered.
+pub fn survey(cluster: ClusterId) -> GroupSurvey {
+    GroupSurvey::new::<ScmState>("scm", cluster.0)
 }
 
-pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
+fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
     let disk = match &config.disk {
         Some(disk) => Arc::clone(disk),
         None => consensus::directory(&config.dir)?,

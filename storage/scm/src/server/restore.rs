@@ -6,8 +6,9 @@
 //!
 //! Not here: the rows and the rules of adoption (`state::restore`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::{GroupService, Priority, Rows, StoreError};
 use wire::ids::DatanodeId;
+use wire::recovery::{GroupReply, GroupRequest};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
 use wire::status::Failure;
 
@@ -16,12 +17,24 @@ use super::leader::ScmLeader;
 use crate::command::{AdoptReplicas, Command, FoundReplica};
 use crate::error::store_failure;
 use crate::schema::container;
-use crate::state::{is_unconfirmed, last_restore};
+use crate::state::{is_unconfirmed, last_restore, policy};
 
 /// Maximum number of replicas in a command. Each takes a few rows.
 const COMMAND_REPLICAS_MAX: usize = 64;
 
 impl Scm {
+    /// Answers a node about its stamps or backups. The erasure code decides how many are needed.
+    pub(crate) async fn serve_group(
+        &self,
+        mut request: GroupRequest,
+    ) -> Result<GroupReply, Failure> {
+        if let GroupRequest::ShowStamps(shown) = &mut request {
+            let code = policy(&self.view()?).ok().and_then(|it| it.code);
+            shown.parity = code.map_or(0, |code| code.parity().into());
+        }
+        self.group.serve(request).await
+    }
+
     /// Logs the reported replicas that are newer than the restored rows.
     pub(crate) async fn adopt(
         &self,

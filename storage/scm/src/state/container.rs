@@ -45,7 +45,7 @@ use crate::schema::{
 };
 
 /// The generation of a new container's replicas. A copy made later has a higher one.
-pub(crate) const FIRST_GENERATION: Generation = Generation(1);
+pub(super) const FIRST_GENERATION: Generation = Generation(1);
 
 /// Returns the minimum number of members of a new container. Two are enough for THREE,
 /// under-replicated at first.

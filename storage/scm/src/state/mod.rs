@@ -22,7 +22,7 @@ mod token_key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus::{Entry, Rows, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{Entry, Restoration, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::scm::{DegradeDecision, Lease};
 use wire::upgrade::FeatureLevel;
@@ -30,7 +30,7 @@ use wire::worker::PauseWorker;
 
 pub(crate) use self::changes::RowChanges;
 pub(crate) use self::coding::{find_serving, policy, related, serving};
-pub(crate) use self::container::{FIRST_GENERATION, address, locate, location, replicas_min};
+pub(crate) use self::container::{address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::deletion::{PASS_CONTAINERS_MAX, PURGE_MAX};
 pub(crate) use self::restore::{is_unconfirmed, last_restore};
@@ -66,6 +66,7 @@ pub(crate) struct ScmState {
 impl StateMachine for ScmState {
     type Reply = Reply;
     const TABLES: &'static [Table] = TABLES;
+    const HISTORY: Option<Table> = Some(crate::schema::HISTORY);
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
         let unknown = |_| StoreError::UnknownEntry { index: entry.index };
@@ -74,8 +75,8 @@ impl StateMachine for ScmState {
         Ok(reply)
     }
 
-    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-        restore::begin(batch, now_ms)
+    fn restored(batch: &mut WriteBatch<'_>, restoration: Restoration) -> Result<(), StoreError> {
+        restore::begin(batch, restoration)
     }
 }
 

@@ -16,7 +16,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use consensus::{Restoration, Rows, StoreError, WriteBatch};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation};
@@ -66,17 +66,23 @@ impl Command {
 }
 
 /// Prepares the rows of a backup for datanodes that are ahead of them.
-pub(super) fn begin(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+pub(super) fn begin(
+    batch: &mut WriteBatch<'_>,
+    restoration: Restoration,
+) -> Result<(), StoreError> {
+    let Restoration { now_ms, floor, .. } = restoration;
+    let is_confirmed = restoration.is_confirmed && !is_unconfirmed(batch)?;
+
     // No number grows faster than the time in milliseconds. A floor that follows the time is also
     // above the numbers of an earlier restore from the same backup.
     let mut highest = last_restore(batch)?.map_or(0, |restore| restore.floor);
     for name in [meta::CLOCK, meta::LAST_CONTAINER, meta::LAST_LEASE] {
         highest = highest.max(last_number(batch, name)?);
     }
-    let floor = if now_ms > highest { now_ms } else { highest + NUMBERS_SKIPPED };
+    let floor = if floor > highest { floor } else { highest + NUMBERS_SKIPPED };
 
     let last_container = ContainerId(last_number(batch, meta::LAST_CONTAINER)?);
-    save(batch, META, meta::RESTORE, &RestoreRow { floor, last_container, is_confirmed: false })?;
+    save(batch, META, meta::RESTORE, &RestoreRow { floor, last_container, is_confirmed })?;
     save(batch, META, meta::LAST_CONTAINER, &floor)?;
     save(batch, META, meta::LAST_LEASE, &floor)?;
     batch.delete(META, meta::DELETION_BATCH)?;

@@ -1,21 +1,33 @@
 //! Backups, the orders of a restored SCM, and the way of unlisted blocks to OM.
 
+use std::io::Write;
+use std::sync::Arc;
+
 use client::service::call_scm;
+use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
+use platform::disk::{BlockFile, block_file};
 use tempfile::TempDir;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::reconcile::{ConfirmRestore, TakeOrphanCandidates, UnlistedBlocks};
+use wire::recovery::Era;
 use wire::scm::{
     CheckBlocks, DatanodeAction, LogDeletions, RegisterDatanode, ReplicaCondition, ReplicaReport,
 };
 
-use crate::harness::{CLUSTER, TestScm, config, registration, replica};
+use crate::harness::{CLUSTER, TestScm, registration, replica};
 
 async fn backup_of(cluster: &TestScm) -> Vec<u8> {
     let pieces: Vec<_> = cluster.scm.backup(platform::scan::ScanSpeed::Full).collect().await;
     pieces.into_iter().flat_map(|piece| piece.unwrap()).collect()
+}
+
+fn file_with(bytes: &[u8]) -> Arc<dyn BlockFile> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).unwrap();
+    block_file(file)
 }
 
 #[tokio::test]
@@ -26,7 +38,9 @@ async fn a_backup_with_any_changed_or_missing_byte_does_not_verify() {
     let backup = backup_of(&cluster).await;
     cluster.scm.shutdown().await;
 
-    let verifies = |mut bytes: &[u8]| consensus::verify_backup("scm", &mut bytes).is_ok();
+    let verifies = |bytes: &[u8]| {
+        consensus::verify_backup("scm", file_with(bytes), 0..bytes.len() as u64).is_ok()
+    };
     assert!(verifies(&backup));
     assert!(!verifies(&[&backup[..], &[0]].concat()));
     for at in 0..backup.len() {
@@ -41,7 +55,13 @@ async fn a_restored_scm_outranks_the_lost_one_and_creates_no_empty_replica_of_wh
     let (old, new) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let lost = TestScm::of_three(old.path()).await;
     let container = lost.grant(Replication::Three, 1, &[]).await.unwrap().container;
-    scm::restore(&config(new.path()), &mut &backup_of(&lost).await[..]).unwrap();
+    let (backup, mut survey) = (backup_of(&lost).await, scm::survey(CLUSTER));
+    survey.add_file("backup", file_with(&backup), 0..backup.len() as u64).unwrap();
+    let era = Era { id: 7, floor: wire::clock::now_ms() };
+    let restoration = Restoration { now_ms: era.floor, floor: era.floor, ..Default::default() };
+    let voter = GroupConfig::new("scm", consensus::directory(new.path()).unwrap(), CLUSTER.0);
+    survey.plans()[0].build(&voter, era, &[], restoration).unwrap();
+    drop(voter);
     lost.scm.shutdown().await;
 
     let cluster = TestScm::open(new.path()).await;

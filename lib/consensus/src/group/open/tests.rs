@@ -12,7 +12,6 @@ use uuid::Uuid;
 use super::*;
 use crate::error::{LogError, StoreError};
 use crate::machine::Entry;
-use crate::marker::ReplicaMarkers;
 use crate::state::put_progress;
 use crate::state::snapshot::{ReceiverSlot, SnapshotHead, SnapshotReceiver, SnapshotSource};
 use crate::store::{Rows, Table, WriteBatch};
@@ -170,44 +169,6 @@ fn an_install_that_crashes_anywhere_opens_and_keeps_its_vote() {
 fn a_replica_that_never_heard_of_the_snapshots_term_does_not_fall_behind_it() {
     let vote = HardState { term: 2, vote: 3, ..HardState::default() };
     crash_everywhere(&vote, &HardState { term: SNAPSHOT_TERM, ..HardState::default() });
-}
-
-#[test]
-fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
-    let (notes, data) = (SimulatedDisk::new(1 << 20), SimulatedDisk::new(64 << 20));
-    let on = |data: &SimulatedDisk| GroupConfig {
-        marker: Some(ReplicaMarkers::new(Arc::new(notes.clone()))),
-        ..config(Arc::new(data.clone()))
-    };
-
-    // After a crash in between there is neither of them, or the directory alone.
-    for operations in 1.. {
-        data.crash_after(operations, operations);
-        let made = catch_unwind(AssertUnwindSafe(|| {
-            Machine::simulated(1, None).enter(|| recover::<NoopMachine>(&on(&data)))
-        }));
-        if data.cancel_crash() {
-            made.unwrap().unwrap();
-            break;
-        }
-    }
-
-    drop(recover::<NoopMachine>(&on(&data)).unwrap());
-    notes.crash(7);
-    drop(recover::<NoopMachine>(&on(&data)).unwrap());
-
-    let empty = SimulatedDisk::new(64 << 20);
-    let Err(refused) = recover::<NoopMachine>(&on(&empty)) else { panic!("it began anew") };
-    let text = refused.to_string();
-    assert!(
-        matches!(refused, OpenError::Wiped { raft_id: 2, .. }) && text.contains("add-node"),
-        "{text}"
-    );
-    assert_eq!(empty.contents("identity"), None, "nothing was made");
-
-    // Another id, or another incarnation, has not lived.
-    let next = GroupConfig { raft_id: 4, incarnation: Uuid::from_u128(9), ..on(&empty) };
-    drop(recover::<NoopMachine>(&next).unwrap());
 }
 
 #[test]

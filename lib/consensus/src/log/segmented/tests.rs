@@ -292,7 +292,7 @@ fn damage_below_a_synced_record_is_refused() {
     let Err(error) = SegmentedLog::open(config(dir.path())) else { panic!("opened a damaged log") };
     let text = error.to_string();
     assert!(
-        text.contains("says that it was durable") && text.contains("restore the directory"),
+        text.contains("says that it was durable") && text.contains("ferrozone recover"),
         "{text}"
     );
 }

@@ -52,7 +52,7 @@ fn survey_after(damage: &[(u64, u64)]) -> LogSurvey {
             &vec![0xa5; *length as usize],
         );
     }
-    LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap()
+    LogSurvey::read(&*config.disk, config.identity, (CHECKPOINT, 3)).unwrap()
 }
 
 #[test]
@@ -62,34 +62,16 @@ fn a_replica_with_peers_loses_nothing_below_its_checkpoint() {
     let damaged = survey_after(&[(CHECKPOINT + 1, 1)]);
     assert!(!damaged.is_lossless(false) && !damaged.is_lossless(true));
     assert_eq!((damaged.kept().count(), damaged.lost()), (0, Some(LAST - CHECKPOINT)));
-    assert_eq!(damaged.beyond().count() as u64, LAST - CHECKPOINT - 1);
+    assert_eq!(damaged.into_entries().len() as u64, LAST - CHECKPOINT - 1);
 }
 
 #[test]
 fn a_log_that_is_gone_has_lost_an_unknown_number_of_entries() {
     let (_, config, _) = killed();
     config.disk.remove("log.0000000000000001").unwrap();
-    let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+    let survey = LogSurvey::read(&*config.disk, config.identity, (CHECKPOINT, 3)).unwrap();
     assert_eq!(survey.lost(), None);
     assert!(!survey.is_lossless(true));
-}
-
-#[test]
-fn a_cut_log_gives_no_index_of_a_lost_entry_again() {
-    for is_gone in [false, true] {
-        let (disk, config, offsets) = killed();
-        match is_gone {
-            true => config.disk.remove("log.0000000000000001").unwrap(),
-            false => disk.damage("log.0000000000000001", offsets[CHECKPOINT as usize + 2], b"!"),
-        }
-
-        let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
-        survey.rebuild(&config, Some(b"made up".to_vec())).unwrap();
-        let log = SegmentedLog::open(config).unwrap();
-        let entries = log.entries(CHECKPOINT + 1, log.last_index() + 1, u64::MAX).unwrap();
-        let made_up = entries.iter().find(|entry| &entry.data[..] == b"made up").unwrap();
-        assert!(made_up.index > LAST, "{}", made_up.index);
-    }
 }
 
 #[test]
@@ -100,7 +82,7 @@ fn a_vote_that_may_be_lost_is_not_guessed() {
     for offset in &offsets[CHECKPOINT as usize - 1..] {
         disk.damage("log.0000000000000001", offset + 104 + 40, &[0xa5]);
     }
-    let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+    let survey = LogSurvey::read(&*config.disk, config.identity, (CHECKPOINT, 3)).unwrap();
     assert!(survey.is_lossless(true), "without peers a vote means nothing");
     assert!(!survey.is_lossless(false));
 }
@@ -112,8 +94,8 @@ fn the_new_log_keeps_vote_and_entries_whatever_step_a_crash_falls_on() {
         disk.damage("log.0000000000000001", offsets[7], b"!");
 
         disk.crash_after(operations, operations);
-        let made = LogSurvey::read(&config, (CHECKPOINT, 3))
-            .and_then(|survey| survey.rebuild(&config, None));
+        let made = LogSurvey::read(&*config.disk, config.identity, (CHECKPOINT, 3))
+            .and_then(|survey| survey.rebuild(&config));
         let is_over = disk.cancel_crash();
         if is_over {
             assert_eq!(made.unwrap(), ["damaged.0000000000000001"]);
@@ -122,9 +104,10 @@ fn the_new_log_keeps_vote_and_entries_whatever_step_a_crash_falls_on() {
         let log = match SegmentedLog::open(config.clone()) {
             Ok(log) => log,
             Err(_) => {
-                let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+                let survey =
+                    LogSurvey::read(&*config.disk, config.identity, (CHECKPOINT, 3)).unwrap();
                 assert!(survey.is_lossless(false), "after {operations}");
-                survey.rebuild(&config, None).unwrap();
+                survey.rebuild(&config).unwrap();
                 SegmentedLog::open(config.clone()).unwrap()
             }
         };

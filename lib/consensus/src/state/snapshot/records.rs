@@ -98,6 +98,9 @@ impl RowTotals {
     }
 }
 
+/// Takes the record of a row, and its table, key and value.
+type RecordVisitor<'v> = dyn FnMut(&[u8], (&str, &[u8], &[u8])) -> Result<(), SnapshotError> + 'v;
+
 /// Checks each row of a stream by its checksum, and all by their number and hash.
 #[derive(Default)]
 pub(crate) struct StreamChecker {
@@ -113,7 +116,7 @@ impl StreamChecker {
         &mut self,
         head: &SnapshotHead,
         piece: &[u8],
-        take: &mut dyn FnMut(&[u8]) -> Result<(), SnapshotError>,
+        take: &mut RecordVisitor<'_>,
     ) -> Result<(), SnapshotError> {
         self.partial.extend_from_slice(piece);
         while let Some(kind) = self.partial.first() {
@@ -123,7 +126,7 @@ impl StreamChecker {
                     let Some(row) = RowRecord::parse(&self.partial)? else { break };
                     let (table, value) = row.check(&head.tables)?;
                     self.totals.add(table, row.row_key, value);
-                    take(row.bytes)?;
+                    take(row.bytes, (table, row.row_key, value))?;
                     row.bytes.len()
                 }
                 KIND_END => {

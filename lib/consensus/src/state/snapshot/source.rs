@@ -60,6 +60,7 @@ impl SnapshotSource {
             conf_state: progress.conf_state,
             members: progress.members,
             former: progress.former,
+            position: progress.position,
             file_bytes: checkpoint.file_bytes,
         };
         let totals = RowTotals::default();
@@ -70,7 +71,8 @@ impl SnapshotSource {
         &self.head
     }
 
-    pub(crate) fn checkpoint(&self) -> &PinnedCheckpoint {
+    #[cfg(test)]
+    pub(super) fn checkpoint(&self) -> &PinnedCheckpoint {
         &self.checkpoint
     }
 

@@ -9,14 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    Entry, Group, GroupConfig, ReadView, Rows, StateMachine, StoreError, Table, WriteBatch,
+    Entry, Group, GroupConfig, GroupSurvey, ReadView, Restoration, Rows, StateMachine, StoreError,
+    Table, WriteBatch,
 };
+use wire::recovery::Era;
 
 pub(crate) const REGISTER: Table = Table::new(0, "register");
 pub(crate) const COUNTER: Table = Table::new(1, "counter");
+const HISTORY: Table = Table::new(2, "history");
 
 /// Commands: `set NAME VALUE` returns the entry's index, `get NAME` the value, `del NAME` whether
 /// there was one.
+#[derive(Default)]
 pub(crate) struct Registers {
     /// How many registers were set, by first letter, and are not written to the counters yet.
     counted: BTreeMap<u8, u64>,
@@ -26,7 +30,7 @@ pub(crate) struct Registers {
 
 impl Registers {
     pub(crate) fn new() -> Self {
-        Registers { counted: BTreeMap::new(), suffix: "" }
+        Self::default()
     }
 
     /// Returns a machine that applies commands differently from all others.
@@ -38,7 +42,8 @@ impl Registers {
 impl StateMachine for Registers {
     type Reply = String;
 
-    const TABLES: &'static [Table] = &[REGISTER, COUNTER];
+    const TABLES: &'static [Table] = &[REGISTER, COUNTER, HISTORY];
+    const HISTORY: Option<Table> = Some(HISTORY);
 
     fn apply(
         &mut self,
@@ -113,6 +118,16 @@ pub(crate) async fn propose(group: &Group<Registers>, command: &str) -> String {
 pub(crate) async fn read(group: &Group<Registers>, name: &str) -> Option<String> {
     let view = group.read().await.unwrap();
     view.get(REGISTER, name.as_bytes()).unwrap().map(|bytes| String::from_utf8(bytes).unwrap())
+}
+
+pub(crate) fn survey(config: &GroupConfig) -> GroupSurvey {
+    GroupSurvey::new::<Registers>(&config.name, config.cluster_id)
+}
+
+/// Makes a voter from the best that a survey has found. Returns whether it has all entries.
+pub(crate) fn recover(survey: &GroupSurvey, config: &GroupConfig) -> bool {
+    let era = Era { id: wire::random::u64(), floor: 1000 };
+    survey.plans()[0].build(config, era, &[], Restoration::default()).unwrap()
 }
 
 pub(crate) fn copy_dir(from: &Path, to: &Path) {

@@ -8,7 +8,7 @@ use wire::scm::{ContainerState, DegradeDecision};
 use super::*;
 use crate::command::{AdoptReplicas, BeginCoding, EndCoding, FoundReplica, RebuildShard};
 use crate::schema::{CodingPolicy, ReplicaState};
-use crate::state::{locate, restore};
+use crate::state::locate;
 
 const ORIGIN: ContainerId = ContainerId(1);
 const CODED: ContainerId = ContainerId(2);
@@ -197,7 +197,7 @@ fn adopt(index: u8) -> Command {
 #[test]
 fn a_backup_from_before_the_coding_adopts_the_shards_and_deletes_nothing() {
     let mut core = closed();
-    core.store.write(|batch| restore::begin(batch, 1_700_000_000_000)).unwrap();
+    super::restore::restore(&mut core, 1_700_000_000_000);
     core.apply_twice(&adopt(3));
     assert!(is_refused(&core.apply(&Command::ActivateContainer(CODED))));
 
@@ -211,7 +211,7 @@ fn a_backup_from_before_the_coding_adopts_the_shards_and_deletes_nothing() {
 #[test]
 fn shards_serve_at_once_if_the_backup_knows_nothing_of_their_origin() {
     let mut core = TestScmState::new();
-    core.store.write(|batch| restore::begin(batch, 1_700_000_000_000)).unwrap();
+    super::restore::restore(&mut core, 1_700_000_000_000);
     core.apply_twice(&adopt(1));
     core.apply_twice(&adopt(2));
     assert_eq!(served_by(&core), (2, vec![1, 2]));

@@ -30,8 +30,13 @@ fn backup() -> TestScmState {
     core
 }
 
+pub(super) fn restore(core: &mut TestScmState, now_ms: u64) {
+    let restoration = consensus::Restoration { now_ms, floor: now_ms, ..Default::default() };
+    core.store.write(|batch| restore::begin(batch, restoration)).unwrap();
+}
+
 fn restored(mut core: TestScmState, now_ms: u64) -> TestScmState {
-    core.store.write(|batch| restore::begin(batch, now_ms)).unwrap();
+    restore(&mut core, now_ms);
     core
 }
 

@@ -1,0 +1,199 @@
+//! `ferrozone recover`: brings a store back whose metadata is lost, damaged, or older than it was.
+//!
+//! It works on the files of a stopped node. Only `--open` and `--confirm` call a running one.
+//!
+//! Invariant: it reports and asks before it writes, and always names the next command.
+//!
+//! Not here: the recovery itself (`node::disk_set`).
+
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use admin_api::Refusal;
+use anyhow::Context;
+use clap::Args;
+use node::config::Config;
+use node::disk_set::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
+use node::{Endpoints, SetupError};
+use platform::disk::block_file;
+use wire::reconcile::{ConfirmRestore, GetReconciliation, OpenStore, OrphanHold};
+
+use crate::admin::CliContext;
+use crate::admin::reconcile;
+use crate::connection::ConnectionArgs;
+
+/// Arguments of `ferrozone recover`.
+#[derive(Debug, Args)]
+#[command(after_help = "Without --yes it reports what it found and asks. See docs/recovery.md.")]
+pub(crate) struct RecoverArgs {
+    /// The directories, as `ferrozone server` takes them [default: ./ferrozone-data].
+    #[arg(value_name = "DIR")]
+    directories: Vec<PathBuf>,
+    /// The node's configuration, if it has one.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Also use this backup, or the metadata in this directory. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    from: Vec<PathBuf>,
+    /// Go back to this backup, or to the metadata on this disk, even if there is newer metadata. May
+    /// be repeated.
+    #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    only: Vec<PathBuf>,
+    /// Report, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Declare that an absent disk or node will never run with its old metadata again. May be
+    /// repeated.
+    #[arg(long, value_name = "NAME")]
+    lost: Vec<String>,
+    /// Do not ask. On a single server this also declares the absent disks lost, unless later changes
+    /// are proven.
+    #[arg(long)]
+    yes: bool,
+    /// Admit clients, which a recovered store refuses at first.
+    #[arg(long)]
+    open: bool,
+    /// Confirm that the recovered metadata is the one to keep. The data of lost writes is then
+    /// deleted, and repair goes on.
+    #[arg(long, conflicts_with_all = ["from", "only", "dry_run", "lost", "yes", "open"])]
+    confirm: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
+    let config =
+        Config::load_with_directories(args.config.as_deref(), std::env::vars(), &args.directories)
+            .context(SetupError)?;
+    if args.confirm {
+        return confirm(&running_store(&args, &config)?).await;
+    }
+
+    let options = RecoveryOptions {
+        sources: args.from.iter().chain(&args.only).map(open_source).collect::<Result<_, _>>()?,
+        is_only: !args.only.is_empty(),
+        lost: args.lost.clone(),
+    };
+    let only_opens =
+        args.open && !args.dry_run && options.sources.is_empty() && options.lost.is_empty();
+    let mut recovery = match Recovery::survey(config.clone(), options).await {
+        Err(error) if error.is::<StoreInUse>() && only_opens => {
+            return open(&running_store(&args, &config)?).await;
+        }
+        Err(error) => return Err(Refusal::conflict(format!("{error:#}")).into()),
+        Ok(recovery) => recovery,
+    };
+
+    if !recovery.is_needed() {
+        let start = recovery.start_command();
+        if only_opens {
+            return Err(Refusal::conflict(format!(
+                "start the server first, then repeat this command: {start}"
+            ))
+            .into());
+        }
+        println!(
+            "There is nothing to recover, and nothing was changed. Start the server:\n  {start}"
+        );
+        if !args.from.is_empty() {
+            println!("To go back to a backup on purpose, name it with --only.");
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    loop {
+        println!("{}", recovery.report());
+        let command = recovery.command();
+        if args.dry_run {
+            println!("Nothing was changed. To recover:\n  {command}");
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !recovery.undeclared().is_empty() {
+            let message =
+                "nothing was changed. If what is absent will never run again, declare it lost";
+            return Err(Refusal::conflict(format!("{message}:\n  {command}")).into());
+        }
+        if !args.yes && !is_agreed()? {
+            return Err(Refusal::conflict(format!(
+                "nothing was changed. To recover:\n  {command}"
+            ))
+            .into());
+        }
+
+        if !recovery.needs_fetch() {
+            print!("{}", recovery.run(args.open, false).await?);
+            return Ok(ExitCode::SUCCESS);
+        }
+        println!("Fetching the backup, and looking again.\n");
+        recovery = recovery.fetch().await?;
+    }
+}
+
+fn open_source(path: &PathBuf) -> anyhow::Result<RecoverySource> {
+    let file = path.is_file().then(|| File::open(path).map(block_file)).transpose();
+    Ok(RecoverySource {
+        path: path.clone(),
+        file: file.with_context(|| format!("open {}", path.display()))?,
+    })
+}
+
+fn is_agreed() -> anyhow::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    print!("Type yes to recover: ");
+    std::io::stdout().flush()?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
+}
+
+/// Returns the admin API of the node. Of several disks, the newest file says where it listens.
+fn running_store(args: &RecoverArgs, config: &Config) -> anyhow::Result<CliContext> {
+    let written =
+        |disk: &&PathBuf| Endpoints::file(disk).metadata().and_then(|it| it.modified()).ok();
+    let newest = config.all_disks().max_by_key(written).cloned();
+    let files = match config.cluster.key_file {
+        Some(_) => ConnectionArgs::of_files(args.config.clone(), args.directories.first().cloned()),
+        None => ConnectionArgs::of_files(None, newest),
+    };
+    let api = files.admin_client()?;
+    Ok(CliContext { api, is_json: false })
+}
+
+async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
+    println!(
+        "{}",
+        match context.api.call(OpenStore {}).await?.was_awaited {
+            true =>
+                "The store is open. When you will find no better metadata, repeat this command with --confirm in place of --open.",
+            false => "The store was open already.",
+        }
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
+    let status = context.api.call(GetReconciliation {}).await?;
+    if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
+        println!("Comparing the metadata with the datanodes first.");
+        // Datanodes that are lost never answer, and one that returns later is adopted all the same.
+        reconcile::start(context, true).await?;
+    }
+
+    println!(
+        "{}",
+        match context.api.call(ConfirmRestore {}).await?.was_awaited {
+            true =>
+                "Confirmed. Repair goes on, and the data of lost writes is deleted after om.delete_grace. Follow it: ferrozone admin status",
+            false => "Nothing was waiting for a confirmation.",
+        }
+    );
+    if status.is_closed {
+        println!(
+            "The store is still closed. To admit clients, repeat this command with --open in place of --confirm."
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}

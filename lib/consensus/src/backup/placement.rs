@@ -1,0 +1,239 @@
+//! What a leader knows about automatic backups: which disks should keep one, and what they need.
+//!
+//! Backups add only what the voters lack. Voters and backups together lie on one disk more than the
+//! data may lose, and at least one of them lies on a data disk. A replica without peers also gets
+//! one on its own node, from which it rebuilds a damaged state.
+//!
+//! Nothing here is stored, because nodes repeat their offers every few seconds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use wire::clock::steady_ns;
+use wire::group::ProtectionState;
+use wire::recovery::{BackupStatus, DiskOffer, ShowStamps};
+use wire::status::Failure;
+
+use crate::peer::SnapshotStream;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// A node or a backup is forgotten after it has been silent for this long. That allows a restart.
+const SILENCE_NS_MAX: u64 = 60 * SECOND_NS;
+/// A backup does not count as current after its node has been silent for this long.
+const CURRENT_NS: u64 = 6 * SECOND_NS;
+/// How long a new leader of a cluster collects offers before it asks for new backups.
+const COLLECT_NS: u64 = 5 * SECOND_NS;
+/// How long a replica keeps its whole log after its start, until the backups have said what they need.
+const START_NS: u64 = 10 * SECOND_NS;
+/// The number of disks that three replicas may lose.
+const LOSSES_MIN: usize = 2;
+
+/// A snapshot that a backup is fetching.
+pub(crate) struct SnapshotTransfer {
+    pub(crate) pieces: SnapshotStream,
+    /// The number of pieces that were taken, and the last of them.
+    pub(crate) count: u64,
+    pub(crate) last: Option<Result<Bytes, Failure>>,
+}
+
+impl SnapshotTransfer {
+    pub(crate) fn new(pieces: SnapshotStream) -> Self {
+        Self { pieces: Box::pin(pieces.fuse()), count: 0, last: None }
+    }
+}
+
+#[derive(Default)]
+struct BackupReader {
+    /// The entry after which it needs the log.
+    needed_after: u64,
+    seen_ns: u64,
+    transfer: Option<(u64, Arc<tokio::sync::Mutex<SnapshotTransfer>>)>,
+}
+
+/// The automatic backups of a group.
+#[derive(Default)]
+pub(crate) struct BackupRegistry {
+    /// The disks of each node, and when it has offered them.
+    nodes: BTreeMap<String, (Vec<DiskOffer>, u64)>,
+    readers: BTreeMap<String, BackupReader>,
+    /// The term of the offers, and when the first one arrived.
+    since: (u64, u64),
+    /// Until when the whole log is kept.
+    keeps_all_until_ns: u64,
+}
+
+impl BackupRegistry {
+    /// Creates the registry of a replica that starts.
+    pub(crate) fn new(may_have_backups: bool) -> Self {
+        let keeps_all_until_ns = if may_have_backups { steady_ns() + START_NS } else { 0 };
+        Self { keeps_all_until_ns, ..Self::default() }
+    }
+
+    /// Takes the offer of a node, and returns those of its disks that should keep a backup.
+    pub(crate) fn assign(
+        &mut self,
+        offer: ShowStamps,
+        term: u64,
+        voters: usize,
+        is_alone: bool,
+    ) -> Vec<String> {
+        let ShowStamps { node: caller, disks, parity, .. } = offer;
+        let now_ns = steady_ns();
+        if self.since.0 != term {
+            self.since = (term, now_ns);
+        }
+        self.nodes.insert(caller.clone(), (disks, now_ns));
+        self.nodes.retain(|_, (_, seen_ns)| now_ns < *seen_ns + SILENCE_NS_MAX);
+
+        let all: Vec<(&str, &DiskOffer)> = (self.nodes.iter())
+            .flat_map(|(node, (disks, _))| disks.iter().map(|disk| (node.as_str(), disk)))
+            .collect();
+        let chosen = match caller.is_empty() || self.has_collected() {
+            true => choose(&all, LOSSES_MIN.max(parity as usize) + 1, voters, is_alone),
+            false => all.iter().copied().filter(|(_, disk)| disk.backup.is_some()).collect(),
+        };
+        let own = chosen.into_iter().filter(|(node, _)| *node == caller);
+        own.map(|(_, disk)| disk.name.clone()).collect()
+    }
+
+    /// Returns whether all nodes that run have had time to call this leader.
+    pub(crate) fn has_collected(&self) -> bool {
+        steady_ns() >= self.since.1 + COLLECT_NS
+    }
+
+    /// Returns all backups.
+    pub(crate) fn statuses(&self) -> Vec<BackupStatus> {
+        let now_ns = steady_ns();
+        let mut statuses = Vec::new();
+        for (disks, seen_ns) in self.nodes.values() {
+            for backup in disks.iter().filter_map(|disk| disk.backup.clone()) {
+                let is_current = backup.is_current && now_ns < seen_ns + CURRENT_NS;
+                statuses.push(BackupStatus { is_current, ..backup });
+            }
+        }
+        statuses
+    }
+
+    /// Returns the backup from which a replica without peers would rebuild its state.
+    pub(crate) fn for_rebuild(&self) -> Option<&BackupStatus> {
+        let mut disks = self.nodes.values().flat_map(|(disks, _)| disks);
+        disks.find(|disk| disk.is_for_rebuild)?.backup.as_ref()
+    }
+
+    /// Notes that a backup has all entries up to `index` durably.
+    pub(crate) fn note_reader(&mut self, name: &str, index: u64) {
+        let reader = self.readers.entry(name.to_owned()).or_default();
+        (reader.needed_after, reader.seen_ns) = (index, steady_ns());
+    }
+
+    /// Returns the transfer with this id. `begin` has the applied index and makes a new one.
+    pub(crate) fn transfer(
+        &mut self,
+        name: &str,
+        id: u64,
+        begin: Option<(u64, impl FnOnce() -> SnapshotTransfer)>,
+    ) -> Option<Arc<tokio::sync::Mutex<SnapshotTransfer>>> {
+        if let Some((applied, _)) = begin.as_ref().filter(|_| !self.readers.contains_key(name)) {
+            self.note_reader(name, *applied);
+        }
+        let reader = self.readers.get_mut(name)?;
+        reader.seen_ns = steady_ns();
+        if reader.transfer.as_ref().is_none_or(|(known, _)| *known != id) {
+            let (applied, begin) = begin?;
+            reader.needed_after = reader.needed_after.min(applied);
+            reader.transfer = Some((id, Arc::new(begin().into())));
+        }
+        reader.transfer.as_ref().map(|(_, transfer)| Arc::clone(transfer))
+    }
+
+    /// Returns the entries after which backups need the log. 0 stands for all that there is.
+    pub(crate) fn needs(&mut self) -> Vec<u64> {
+        let now_ns = steady_ns();
+        self.readers.retain(|_, reader| now_ns < reader.seen_ns + SILENCE_NS_MAX);
+        let at_start = (now_ns < self.keeps_all_until_ns).then_some(0);
+        self.readers.values().map(|reader| reader.needed_after).chain(at_start).collect()
+    }
+}
+
+/// Returns the disks that should keep a backup, if the metadata should lie on `copies` disks.
+fn choose<'a>(
+    all: &[(&'a str, &'a DiskOffer)],
+    copies: usize,
+    voters: usize,
+    is_alone: bool,
+) -> Vec<(&'a str, &'a DiskOffer)> {
+    let mut chosen: Vec<_> =
+        all.iter().copied().filter(|(_, disk)| is_alone && disk.is_for_rebuild).collect();
+    loop {
+        let is_chosen = |disk: &DiskOffer| chosen.iter().any(|(_, it)| std::ptr::eq(*it, disk));
+        let has_copy = |disk: &DiskOffer| disk.has_replica || is_chosen(disk);
+        let count = voters + chosen.iter().filter(|(_, disk)| !disk.has_replica).count();
+        if count >= copies && all.iter().any(|(_, disk)| disk.has_data && has_copy(disk)) {
+            return chosen;
+        }
+
+        // A disk keeps the backup that it has. A new one goes to a node without a copy.
+        let rank = |(node, disk): &(&str, &DiskOffer)| {
+            let state = disk.backup.as_ref().map(|backup| backup.state);
+            let is_working =
+                |state| matches!(state, ProtectionState::On | ProtectionState::Copying);
+            let on_node = all.iter().filter(|(other, disk)| other == node && has_copy(disk));
+            (state.is_some_and(|state| !is_working(state)), state.is_none(), on_node.count())
+        };
+        let free = all.iter().copied().filter(|(_, disk)| disk.has_data && !has_copy(disk));
+        let Some(next) = free.min_by_key(rank) else { return chosen };
+        chosen.push(next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the chosen disks. Each word is a node, and each letter a disk: `d` has data, `v` a
+    /// voter, `b` both, `k` keeps a backup already, and `f` is too full for one.
+    fn chosen(nodes: &str, copies: usize) -> Vec<String> {
+        let voters = nodes.matches(['v', 'b']).count();
+        let mut disks = Vec::new();
+        for (number, node) in nodes.split(' ').enumerate() {
+            for (at, kind) in node.chars().enumerate() {
+                let state = match kind {
+                    'k' => Some(ProtectionState::On),
+                    'f' => Some(ProtectionState::NoSpace),
+                    _ => None,
+                };
+                let offer = DiskOffer {
+                    name: format!("{number}.{at}"),
+                    has_data: kind != 'v',
+                    has_replica: "vb".contains(kind),
+                    is_for_rebuild: number == 0 && at + 1 == node.len(),
+                    backup: state.map(|state| BackupStatus { state, ..BackupStatus::default() }),
+                };
+                disks.push((number.to_string(), offer));
+            }
+        }
+        let all: Vec<_> = disks.iter().map(|(node, disk)| (node.as_str(), disk)).collect();
+        choose(&all, copies, voters, voters == 1).iter().map(|(_, it)| it.name.clone()).collect()
+    }
+
+    #[test]
+    fn backups_add_only_what_the_voters_lack() {
+        for (nodes, copies, expected) in [
+            ("b", 3, &["0.0"][..]),
+            ("vd", 3, &["0.1"]),
+            ("bb", 3, &[]),
+            ("bbbd", 3, &[]),
+            ("bbbbbddddd", 4, &[]),
+            ("vvvdddd", 3, &["0.3"]),
+            ("vvvddkd", 3, &["0.5"]),
+            ("vvvfddd", 3, &["0.4"]),
+            ("v v v d d d", 3, &["3.0"]),
+            ("bd b b dd", 5, &["3.0", "0.1"]),
+            ("v dd d", 3, &["0.0", "1.0", "2.0"]),
+        ] {
+            assert_eq!(chosen(nodes, copies), expected, "{nodes}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! A leader's answers to nodes: it judges their stamps, and gives their backups what they lack.
+//!
+//! Invariant: a stamp stops the group only if a quorum has confirmed this leader after the stamp
+//! arrived. A deposed leader lacks entries too.
+//!
+//! Not here: which disks keep backups (see `backup::placement`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use platform::scan::ScanSpeed;
+use serde_bytes::ByteBuf;
+use tokio::sync::oneshot;
+use wire::group::MemberRole;
+use wire::recovery::{GroupReply, GroupRequest, LogCursor, Position, ShowStamps, StampVerdict};
+use wire::status::{Failure, Status};
+
+use super::Group;
+use crate::backup::GroupService;
+use crate::backup::placement::SnapshotTransfer;
+use crate::error::ReadError;
+use crate::history::Judgement;
+use crate::machine::StateMachine;
+use crate::shared::DriverInput;
+
+#[async_trait]
+impl<M: StateMachine> GroupService for Group<M> {
+    async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure> {
+        match request {
+            GroupRequest::ShowStamps(shown) => {
+                self.judge_stamps(shown).await.map(GroupReply::Verdict)
+            }
+            GroupRequest::ReadLog { reader, after, snapshot_index } => {
+                self.read_log(reader, after, snapshot_index).await
+            }
+            GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent } => {
+                let speed = if is_urgent { ScanSpeed::Yielding } else { ScanSpeed::Background };
+                let begin = || SnapshotTransfer::new(self.backup(speed));
+                let shared = &self.handle.shared;
+                let applied = shared.applied_index.load(Ordering::Acquire);
+                let begin = (piece == 0).then_some((applied, begin));
+                let transfer = shared.backups.lock().transfer(&reader, transfer, begin);
+                next_piece(transfer, piece).await
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> Group<M> {
+    fn judge(&self, shown: Position) -> Result<Judgement, Failure> {
+        let judged = self.handle.shared.judge(shown);
+        judged.map_err(|error| Failure::new(error.status(), error.to_string()))
+    }
+
+    async fn judge_stamps(&self, shown: ShowStamps) -> Result<StampVerdict, Failure> {
+        let shared = &self.handle.shared;
+        if !wire::planted::alarm_without_barrier() {
+            self.confirm_leadership().await.map_err(|error| match error {
+                ReadError::NotLeader { .. } => Failure::not_leader(None),
+                error => Failure::new(Status::Retry, error.to_string()),
+            })?;
+        }
+
+        let status = self.status();
+        let mut verdict = StampVerdict {
+            position: status.position,
+            state_bytes: shared.state_bytes(),
+            parity: shown.parity,
+            ..StampVerdict::default()
+        };
+        let unapplied = status.applied_index + 1..=status.log_last_index;
+        for (name, position) in &shown.stamps {
+            match self.judge(*position)? {
+                Judgement::Contained | Judgement::Superseded => {}
+                Judgement::Late => verdict.late.push(name.clone()),
+                Judgement::Foreign if unapplied.contains(&position.index) => {
+                    return Err(Failure::new(Status::Retry, "the leader has not applied that yet"));
+                }
+                Judgement::Foreign => verdict.foreign.push(name.clone()),
+            }
+        }
+        shared.note_conflicts(&shown.node, &verdict.foreign);
+        // A stamp from a history that went back would stop the right one later.
+        if verdict.foreign.is_empty() && !shared.conflicts().is_empty() {
+            return Err(Failure::new(
+                Status::Retry,
+                "the metadata lacks what another node knows of",
+            ));
+        }
+
+        let members = self.info().members;
+        let voters = members.iter().filter(|info| info.role == MemberRole::Voter).count();
+        let is_alone = shared.alone.load(Ordering::Acquire);
+        let mut backups = shared.backups.lock();
+        let is_cluster = !shown.node.is_empty();
+        verdict.backup_disks = backups.assign(shown, status.term, voters, is_alone);
+        if is_cluster && !backups.has_collected() {
+            verdict.position = Position::default();
+        }
+        if is_alone {
+            shared.protection.set_backup(backups.for_rebuild());
+        }
+        Ok(verdict)
+    }
+
+    async fn read_log(
+        &self,
+        reader: String,
+        after: LogCursor,
+        snapshot_index: u64,
+    ) -> Result<GroupReply, Failure> {
+        let shared = &self.handle.shared;
+        let is_of_this_era = after.position.era == self.status().position.era;
+        match self.judge(after.position)? {
+            Judgement::Foreign => {
+                return Err(Failure::new(Status::Retry, "the backup is ahead of this replica"));
+            }
+            _ if !is_of_this_era => return Ok(GroupReply::Superseded),
+            _ if !shared.protection.is_replayable_after(snapshot_index) => {
+                return Ok(GroupReply::Gap);
+            }
+            _ => {}
+        }
+
+        shared.backups.lock().note_reader(&reader, after.index);
+        let (reply, entries) = oneshot::channel();
+        // An error means that the group has stopped, which drops the reply too.
+        let _ = self.handle.inbox.send(DriverInput::ReadLog(after, reply)).await;
+        entries.await.map_err(|_| Failure::new(Status::Retry, "the group has stopped"))
+    }
+}
+
+/// Returns a piece of a snapshot, which is the next one or the last one again.
+async fn next_piece(
+    transfer: Option<Arc<tokio::sync::Mutex<SnapshotTransfer>>>,
+    piece: u64,
+) -> Result<GroupReply, Failure> {
+    let unknown = || Failure::new(Status::NotFound, "the leader has changed during the snapshot");
+    let transfer = transfer.ok_or_else(unknown)?;
+    let mut transfer = transfer.lock().await;
+    if piece == transfer.count {
+        transfer.last = transfer.pieces.next().await;
+        transfer.count += 1;
+    }
+    if piece + 1 != transfer.count {
+        return Err(unknown());
+    }
+    Ok(GroupReply::Piece(transfer.last.clone().transpose()?.map(|bytes| ByteBuf::from(&bytes[..]))))
+}

@@ -1,0 +1,205 @@
+//! Carries out a plan: makes a state file from its base, and applies its entries. Everything here
+//! blocks.
+//!
+//! Invariant: the directory gets its identity last, so it never holds half a replica.
+
+use std::sync::Arc;
+
+use platform::disk::{DiskIo, OpenMode};
+use raft::eraftpb::{ConfState, Entry as RaftEntry, EntryType};
+use wire::recovery::{Era, Position};
+use wire::upgrade::FeatureLevel;
+
+use super::RecoveryPlan;
+use super::sources::BaseFile;
+use crate::backup::SnapshotReader;
+use crate::config::GroupConfig;
+use crate::error::{RestoreError, SnapshotError, StoreError};
+use crate::group::open::{create_log, open_reserve, state_config};
+use crate::machine::{Entry, Restoration, StateMachine};
+use crate::replica::ReplicaDir;
+use crate::state::snapshot::{ReceiverSlot, SnapshotReceiver};
+use crate::state::{AppliedProgress, STATE, STATE_NEW, StateConfig, StateFile, put_progress};
+use crate::store::WriteBatch;
+use crate::{history, level};
+
+/// The number of rows after which a replay makes a checkpoint, so that redb reuses freed pages.
+const CHECKPOINT_ROWS: u64 = 1 << 17;
+/// The maximum number of entries in one transaction.
+const TRANSACTION_ENTRIES_MAX: usize = 1024;
+/// Bytes of a state file that are copied at once.
+const COPY_BYTES: usize = 4 << 20;
+
+/// How a replay has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Replayed {
+    /// False if a damaged row has stopped it.
+    pub(crate) is_complete: bool,
+    /// Whether it has passed a change of membership.
+    pub(crate) has_changed_members: bool,
+}
+
+/// See [`RecoveryPlan::build`].
+pub(super) fn build<M: StateMachine + Default>(
+    plan: &RecoveryPlan,
+    config: &GroupConfig,
+    era: Era,
+    known: &[Position],
+    restoration: Restoration,
+) -> Result<bool, RestoreError> {
+    let replica = ReplicaDir::lock(&config.disk)?;
+    let own = state_config::<M>(config, &open_reserve(config)?);
+    let (state, mut progress) = match &plan.base.file {
+        BaseFile::State(from, identity) => {
+            copy_unless_moved(&**from, &*config.disk)?;
+            StateFile::open(&StateConfig { identity: *identity, ..own.clone() })?
+        }
+        BaseFile::Snapshot(..) => receive(plan, own.clone())?.finish()?.install()?,
+    };
+    let replayed = replay(plan, &state, &mut M::default(), &mut progress)?;
+    let restoration = match replayed.is_complete {
+        true => restoration,
+        false => Restoration { is_open: false, is_confirmed: false, ..restoration },
+    };
+
+    // The new replica is the only voter. The first start resets its log, because of the mark.
+    let (me, last, position) = (config.me(), progress.position, plan.position_in(era));
+    progress.former.extend(progress.members.iter().map(|old| old.raft_id));
+    progress.former.retain(|raft_id| *raft_id != me.raft_id);
+    progress = AppliedProgress {
+        applied_index: position.index,
+        applied_term: position.term,
+        conf_state: ConfState { voters: vec![me.raft_id], ..ConfState::default() },
+        members: vec![me],
+        installed: true,
+        level: progress.level.max(FeatureLevel::FIRST_RELEASE),
+        position,
+        ..progress
+    };
+    let begun = state.amend(&own, &mut progress, |batch| {
+        M::HISTORY.map_or(Ok(()), |table| history::supersede(batch, table, last, known))?;
+        M::restored(batch, restoration)
+    });
+    begun.map_err(SnapshotError::from)?;
+
+    // Closing writes once more.
+    state.database().close();
+    config.disk.open(STATE, OpenMode::Existing)?.sync_all()?;
+    create_log(config)?;
+    replica.write_identity(config.identity())?;
+    Ok(replayed.is_complete)
+}
+
+fn copy_unless_moved(from: &dyn DiskIo, to: &dyn DiskIo) -> std::io::Result<()> {
+    if to.list()?.iter().any(|name| name == STATE) {
+        return Ok(());
+    }
+    let (from, new) = (from.open(STATE, OpenMode::Existing)?, to.open(STATE_NEW, OpenMode::Fresh)?);
+    for offset in (0..from.length()?).step_by(COPY_BYTES) {
+        new.write_at(offset, &[&from.read_at(offset, COPY_BYTES)?])?;
+    }
+    new.sync_all()?;
+    to.rename(STATE_NEW, STATE)?;
+    to.sync_names()
+}
+
+/// Writes the rows of a plan's snapshot into a new state file.
+pub(crate) fn receive(
+    plan: &RecoveryPlan,
+    config: StateConfig,
+) -> Result<SnapshotReceiver, RestoreError> {
+    let BaseFile::Snapshot(file, bytes) = &plan.base.file else {
+        return Err(RestoreError::NoBackup);
+    };
+    let mut reader = SnapshotReader::open(Arc::clone(file), bytes.clone())?;
+    let mut receiver =
+        SnapshotReceiver::begin(config, &ReceiverSlot::default(), reader.head.clone(), 0)?;
+    while let Some(piece) = reader.next_piece()? {
+        receiver.push(&piece)?;
+    }
+    Ok(receiver)
+}
+
+/// Applies the entries of a plan to the rows of its base. Changes of membership have no effect.
+pub(crate) fn replay<M: StateMachine>(
+    plan: &RecoveryPlan,
+    state: &StateFile,
+    machine: &mut M,
+    progress: &mut AppliedProgress,
+) -> Result<Replayed, RestoreError> {
+    let failed = |error: StoreError| RestoreError::Snapshot(error.into());
+    state.view().and_then(|view| machine.recovered(&view)).map_err(failed)?;
+
+    let (mut replayed, mut rows) = (Replayed { is_complete: true, has_changed_members: false }, 0);
+    for (range, last) in &plan.steps {
+        let (mut entries, wanted) = (range.entries()?, progress.applied_index + 1..=*last);
+        entries.retain(|entry| wanted.contains(&entry.index));
+        if entries.len() != wanted.clone().count() {
+            return Err(RestoreError::EntryMissing { index: *wanted.start() });
+        }
+        replayed.has_changed_members |=
+            entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+
+        for entries in entries.chunks(TRANSACTION_ENTRIES_MAX) {
+            rows += apply(state, machine, progress, entries).map_err(failed)?;
+            if entries.last().is_some_and(|last| last.index > progress.applied_index) {
+                return Ok(Replayed { is_complete: false, ..replayed });
+            }
+            if rows >= CHECKPOINT_ROWS {
+                state.checkpoint().map_err(failed)?;
+                rows = 0;
+            }
+        }
+    }
+    Ok(replayed)
+}
+
+/// Applies entries in one transaction, up to the first one that needs a damaged row. Returns the
+/// number of rows that it wrote.
+fn apply<M: StateMachine>(
+    state: &StateFile,
+    machine: &mut M,
+    progress: &mut AppliedProgress,
+    entries: &[RaftEntry],
+) -> Result<u64, StoreError> {
+    let (txn, health, level) = (state.begin()?, state.database().health(), progress.level);
+    let mut batch = WriteBatch::new(&txn, M::TABLES, progress.state_hash).with_health(health);
+
+    for entry in entries {
+        let before = progress.position;
+        let is_command = !history::apply(&mut batch, M::HISTORY, &mut progress.position, entry)?
+            && !entry.data.is_empty()
+            && entry.get_entry_type() == EntryType::EntryNormal
+            && !level::apply(&mut progress.level, entry.index, &entry.data)?;
+        if is_command {
+            batch.begin_entry();
+            let RaftEntry { index, term, data, .. } = entry;
+            let command =
+                Entry { index: *index, term: *term, level: progress.level, command: data };
+            match machine.apply(&mut batch, command) {
+                Ok(_) => {}
+                Err(StoreError::Corrupt { .. }) => {
+                    batch.rollback_entry()?;
+                    // If all checksums fit, the machine refused the row the first time too.
+                    if health.has_damaged_rows() {
+                        progress.position = before;
+                        break;
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        (progress.applied_index, progress.applied_term) = (entry.index, entry.term);
+    }
+
+    machine.finish_batch(&mut batch)?;
+    progress.state_hash = batch.state_hash();
+    let rows = batch.written();
+    drop(batch);
+    if progress.level != level {
+        state.put_level(&txn, progress.level)?;
+    }
+    put_progress(&txn, progress)?;
+    txn.commit()?;
+    Ok(rows)
+}

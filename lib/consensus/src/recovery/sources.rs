@@ -1,0 +1,361 @@
+//! Reads what a recovery can use: *bases*, which have all rows at some entry, and *ranges* of entries
+//! without a gap. Everything here blocks, and nothing changes a file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use platform::disk::{BlockFile, DiskIo, OpenMode};
+use raft::eraftpb::{ConfState, Entry, EntryType};
+use uuid::Uuid;
+use wire::clock::UnixMs;
+use wire::group::Member;
+use wire::recovery::{LogCursor, Position};
+
+use crate::abort::with_causes;
+use crate::backup::SnapshotReader;
+use crate::backup::files::{BackupFile, ENTRIES, SNAPSHOT};
+use crate::error::{OpenError, RestoreError, SnapshotError};
+use crate::history;
+use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
+use crate::machine::{CommandSummary, StateMachine};
+use crate::members::Membership;
+use crate::notes::REPLAY_BLOCKED;
+use crate::quarantine::QUARANTINE_FILE;
+use crate::replica::IDENTITY;
+use crate::state::{AppliedProgress, STATE, check_level, read_all_rows, read_head};
+use crate::store::Table;
+
+/// What a survey needs to know about a group and its state machine.
+pub(crate) struct MachineFacts {
+    group: String,
+    cluster_id: Uuid,
+    history: Option<Table>,
+    pub(super) describe: fn(&[u8]) -> CommandSummary,
+    notable_row: fn(&str, &[u8], &[u8]) -> Option<String>,
+}
+
+impl MachineFacts {
+    pub(super) fn of<M: StateMachine>(group: &str, cluster_id: Uuid) -> Self {
+        let (group, history) = (group.to_owned(), M::HISTORY);
+        Self { group, cluster_id, history, describe: M::describe, notable_row: M::notable_row }
+    }
+
+    fn refuse_foreign(&self, disk: &dyn DiskIo, found: Uuid) -> Result<(), OpenError> {
+        if found == self.cluster_id {
+            return Ok(());
+        }
+        let [found, expected] = [found, self.cluster_id].map(|id| format!("cluster {id}"));
+        Err(OpenError::Foreign { dir: PathBuf::from(disk.name()), found, expected })
+    }
+}
+
+/// Where the rows of a base are.
+pub(crate) enum BaseFile {
+    State(Arc<dyn DiskIo>, ReplicaIdentity),
+    Snapshot(Arc<dyn BlockFile>, Range<u64>),
+}
+
+/// A state file or a snapshot that was read from end to end.
+pub(crate) struct Base {
+    pub(super) name: String,
+    pub(crate) file: BaseFile,
+    pub(super) cursor: LogCursor,
+    pub(super) history: BTreeMap<Vec<u8>, u64>,
+    pub(super) notable: BTreeSet<String>,
+    pub(super) voters: Vec<Member>,
+    /// Whether all its rows are known to be right.
+    pub(super) is_intact: bool,
+    /// Its raft id, if it is the state of a replica that can start.
+    pub(super) voter: Option<u64>,
+    pub(super) taken_ms: Option<UnixMs>,
+    /// Bytes of a state file with its rows, and of the runs in which they are sorted.
+    pub(super) state_bytes: u64,
+    pub(super) sort_bytes: u64,
+}
+
+impl Base {
+    fn new(
+        name: &str,
+        file: BaseFile,
+        cursor: LogCursor,
+        all: &[Member],
+        roles: &ConfState,
+    ) -> Self {
+        let voters = all.iter().filter(|member| roles.voters.contains(&member.raft_id));
+        Self {
+            name: name.to_owned(),
+            file,
+            cursor,
+            history: BTreeMap::new(),
+            notable: BTreeSet::new(),
+            voters: voters.cloned().collect(),
+            is_intact: true,
+            voter: None,
+            taken_ms: None,
+            state_bytes: 0,
+            sort_bytes: 0,
+        }
+    }
+
+    pub(super) fn state_dir(&self) -> Option<&Arc<dyn DiskIo>> {
+        if let BaseFile::State(disk, _) = &self.file { Some(disk) } else { None }
+    }
+
+    fn note_row(&mut self, facts: &MachineFacts, table: &str, row_key: &[u8], value: &[u8]) {
+        if facts.history.is_some_and(|history| history.name() == table) {
+            self.history.extend(history::index_of(value).map(|index| (row_key.to_vec(), index)));
+        }
+        self.notable.extend((facts.notable_row)(table, row_key, value));
+    }
+
+    pub(super) fn of_snapshot(
+        facts: &MachineFacts,
+        name: &str,
+        file: Arc<dyn BlockFile>,
+        bytes: Range<u64>,
+    ) -> Result<Self, RestoreError> {
+        let mut reader = SnapshotReader::open(Arc::clone(&file), bytes.clone())?;
+        if reader.group != facts.group {
+            return Err(RestoreError::Group { found: reader.group, expected: facts.group.clone() });
+        }
+        let head = &reader.head;
+        if head.cluster_id != facts.cluster_id {
+            return Err(SnapshotError::Foreign { found: head.cluster_id }.into());
+        }
+
+        let (sort_bytes, file) = (bytes.end - bytes.start, BaseFile::Snapshot(file, bytes));
+        let mut base = Self {
+            taken_ms: Some(reader.taken_ms),
+            state_bytes: head.file_bytes,
+            sort_bytes,
+            ..Self::new(name, file, head.cursor(), &head.members, &head.conf_state)
+        };
+        reader.check(u64::MAX, &mut |table, row_key, value| {
+            base.note_row(facts, table, row_key, value)
+        })?;
+        Ok(base)
+    }
+
+    fn of_state(
+        facts: &MachineFacts,
+        disk: &Arc<dyn DiskIo>,
+        (identity, progress): &(ReplicaIdentity, AppliedProgress),
+    ) -> std::io::Result<Self> {
+        let file = BaseFile::State(Arc::clone(disk), *identity);
+        let AppliedProgress { members, conf_state, .. } = progress;
+        let mut base = Self::new(&disk.name(), file, progress.cursor(), members, conf_state);
+        base.state_bytes = disk.open(STATE, OpenMode::Existing)?.length()?;
+        let hash = read_all_rows(&**disk, &mut |table, row_key, value| {
+            base.note_row(facts, table, row_key, value);
+        })?;
+
+        let names = disk.list()?;
+        let has = |wanted: &str| names.iter().any(|name| name == wanted);
+        base.is_intact = hash == Some(progress.state_hash) && !has(QUARANTINE_FILE);
+
+        // A replica without peers also starts with damaged rows.
+        let is_alone = Membership::new(conf_state.clone(), members, &[]).is_alone(identity.raft_id);
+        let checkpoint = (progress.applied_index, progress.applied_term);
+        let has_log = progress.installed
+            || LogSurvey::read(&**disk, *identity, checkpoint)
+                .is_ok_and(|it| it.is_lossless(is_alone));
+        let is_usable = base.is_intact || (is_alone && hash.is_none() && !has(REPLAY_BLOCKED));
+        base.voter = (has_log && is_usable && has(IDENTITY)).then_some(identity.raft_id);
+        Ok(base)
+    }
+}
+
+/// An entry that a plan must know: the id of a leader, or the last entry of a term or of the
+/// committed part.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogMark {
+    pub(super) index: u64,
+    pub(super) term: u64,
+    pub(super) leader: Option<u64>,
+}
+
+enum RangeFile {
+    Segments(ReplicaIdentity),
+    Backup(BackupFile),
+}
+
+/// Entries without a gap.
+pub(crate) struct LogRange {
+    pub(super) name: String,
+    disk: Arc<dyn DiskIo>,
+    file: RangeFile,
+    /// The entry before the first one, and its term if that is known.
+    after: (u64, Option<u64>),
+    /// A position in the same history.
+    anchor: Position,
+    /// By index. The last entry is among them.
+    pub(super) marks: Vec<LogMark>,
+    /// The last entry that is known to be committed.
+    pub(super) committed: u64,
+    /// When the last command was logged.
+    pub(super) time_ms: Option<UnixMs>,
+    pub(super) notable: BTreeSet<String>,
+    pub(super) bytes: u64,
+}
+
+impl LogRange {
+    /// Describes entries, of which there must be one.
+    fn new(
+        facts: &MachineFacts,
+        (disk, file): (&Arc<dyn DiskIo>, RangeFile),
+        entries: &[Entry],
+        (term_before, anchor): (Option<u64>, Position),
+        commit: u64,
+    ) -> Self {
+        let mut range = Self {
+            name: disk.name(),
+            disk: Arc::clone(disk),
+            file,
+            after: (entries[0].index - 1, term_before),
+            anchor,
+            marks: Vec::new(),
+            committed: commit.min(entries[entries.len() - 1].index),
+            time_ms: None,
+            notable: BTreeSet::new(),
+            bytes: 0,
+        };
+        for (at, Entry { index, term, data, .. }) in entries.iter().enumerate() {
+            let leader = history::leader_of(data);
+            let ends_term = entries.get(at + 1).is_none_or(|next| next.term != *term);
+            if leader.is_some() || ends_term || *index == commit {
+                range.marks.push(LogMark { index: *index, term: *term, leader });
+            }
+            let summary = (facts.describe)(data);
+            range.time_ms = summary.time_ms.or(range.time_ms);
+            range.notable.extend(summary.notable);
+            range.bytes += data.len() as u64;
+        }
+        range
+    }
+
+    /// Returns the term and the index of its last entry.
+    pub(super) fn last(&self) -> (u64, u64) {
+        self.marks.last().map_or((0, 0), |mark| (mark.term, mark.index))
+    }
+
+    /// Returns whether it has the entry after `end`, in the same history as far as that shows.
+    pub(super) fn continues(&self, end: LogCursor) -> bool {
+        if !(self.after.0..self.last().1).contains(&end.index) {
+            return false;
+        }
+        // Entries of one term follow one another, whatever was before them.
+        let next = self.marks.iter().find(|mark| mark.index >= end.index).map(|mark| mark.term);
+        let term = if end.index == self.after.0 { self.after.1.or(next) } else { next };
+
+        let Position { era, leader, term: led_term, .. } = end.position;
+        let is_other =
+            |other: Option<u64>, term| term == led_term && other.is_some_and(|it| it != leader);
+        let anchor = Some(self.anchor).filter(|anchor| !anchor.is_none());
+        let is_fork = self.marks.iter().any(|mark| is_other(mark.leader, mark.term))
+            || anchor.is_some_and(|it| it.era != era || is_other(Some(it.leader), it.term));
+        term == Some(end.term) && (end.position.is_none() || !is_fork)
+    }
+
+    /// Reads its entries again. There may be others before and after them.
+    pub(crate) fn entries(&self) -> Result<Vec<Entry>, RestoreError> {
+        Ok(match &self.file {
+            RangeFile::Segments(identity) => {
+                let survey = LogSurvey::read(&*self.disk, *identity, (0, 0));
+                survey.map_err(OpenError::from)?.into_entries()
+            }
+            RangeFile::Backup(file) => {
+                backup_entries(&*self.disk, file)?.map_or(Vec::new(), |it| it.2)
+            }
+        })
+    }
+}
+
+/// Returns the cluster, the entry before the first one and the entries of a file of a backup.
+fn backup_entries(
+    disk: &dyn DiskIo,
+    file: &BackupFile,
+) -> std::io::Result<Option<(Uuid, LogCursor, Vec<Entry>)>> {
+    let frames = file.frames(disk)?;
+    let Some((cluster_id, after)) = frames.first().map(|it| (it.cluster_id, it.after)) else {
+        return Ok(None);
+    };
+    let logged = frames.into_iter().flat_map(|frame| frame.entries);
+    let entries = logged.zip(after.index + 1..).map(|(logged, index)| {
+        let mut entry = Entry { index, term: logged.term, ..Entry::default() };
+        match logged.data {
+            Some(data) => entry.data = data.into_vec().into(),
+            None => entry.set_entry_type(EntryType::EntryConfChangeV2),
+        }
+        entry
+    });
+    Ok(Some((cluster_id, after, entries.collect::<Vec<_>>())).filter(|it| !it.2.is_empty()))
+}
+
+/// Reads a replica's directory or an automatic backup. What cannot be used is added to `problems`.
+pub(super) fn read_dir(
+    facts: &MachineFacts,
+    disk: &Arc<dyn DiskIo>,
+    problems: &mut Vec<String>,
+) -> Result<(Vec<Base>, Vec<LogRange>), OpenError> {
+    let (mut bases, mut ranges) = (Vec::new(), Vec::new());
+    let mut note = |name: &str, error: &dyn std::error::Error| {
+        problems.push(format!("{}/{name} cannot be used: {}", disk.name(), with_causes(error)));
+    };
+
+    // A replica.
+    check_level(&**disk)?;
+    let head = read_head(&**disk);
+    if let Ok((identity, _)) = &head {
+        facts.refuse_foreign(&**disk, identity.cluster_id)?;
+    }
+    let anchor = head.as_ref().map_or(Position::default(), |(_, progress)| progress.position);
+    match head.and_then(|head| Base::of_state(facts, disk, &head)) {
+        Ok(base) => bases.push(base),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        Err(error) => note(STATE, &error),
+    }
+    if let Some(identity) = identity_of_log(&**disk) {
+        facts.refuse_foreign(&**disk, identity.cluster_id)?;
+        match LogSurvey::read(&**disk, identity, (0, 0)) {
+            Ok(survey) => {
+                let (commit, terms) = (survey.commit(), survey.base_terms.clone());
+                for entries in survey.into_entries().chunk_by(|a, b| a.index + 1 == b.index) {
+                    let before = (terms.get(&(entries[0].index - 1)).copied(), anchor);
+                    let file = (disk, RangeFile::Segments(identity));
+                    ranges.push(LogRange::new(facts, file, entries, before, commit));
+                }
+            }
+            Err(error) => note("log.*", &error),
+        }
+    }
+
+    // An automatic backup.
+    for file in BackupFile::list(&**disk, SNAPSHOT).unwrap_or_default() {
+        let read = || {
+            let file = disk.open(&file.name, OpenMode::Existing)?;
+            let bytes = 0..file.length()?;
+            Base::of_snapshot(facts, &disk.name(), file, bytes)
+        };
+        match read() {
+            Ok(base) => bases.push(base),
+            Err(RestoreError::Snapshot(SnapshotError::Foreign { found })) => {
+                facts.refuse_foreign(&**disk, found)?;
+            }
+            Err(error) => note(&file.name, &error),
+        }
+    }
+    for file in BackupFile::list(&**disk, ENTRIES).unwrap_or_default() {
+        match backup_entries(&**disk, &file) {
+            Ok(Some((cluster_id, after, entries))) if cluster_id == facts.cluster_id => {
+                let (file, before) =
+                    ((disk, RangeFile::Backup(file)), (Some(after.term), after.position));
+                ranges.push(LogRange::new(facts, file, &entries, before, u64::MAX));
+            }
+            Ok(_) => {}
+            Err(error) => note(&file.name, &error),
+        }
+    }
+    Ok((bases, ranges))
+}

@@ -1,0 +1,265 @@
+//! Positions in the history of OM and SCM, the stamps in which disks keep them, and the calls by
+//! which nodes show stamps, keep automatic backups and prepare a recovery.
+//!
+//! Not here: the reasons (docs/design/0048), the files (docs/formats/recovery.md).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::call::service_calls;
+use crate::clock::UnixMs;
+use crate::group::{GroupInfo, ProtectionState};
+use crate::host::HostPort;
+use crate::ids::ClusterId;
+
+/// A part of a store's life. One begins with the founding, and another with each recovery.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Era {
+    /// A random number.
+    pub id: u64,
+    /// The number above which the era gives ids. It is 0 in the first era, and higher in each later
+    /// one.
+    pub floor: u64,
+}
+
+/// An entry in the history of a group. Metadata that was rolled back uses terms and indexes again,
+/// but never the id of a leader. The default stands for no entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The era in which it was logged.
+    pub era: Era,
+    /// The random id that its leader logged after its election.
+    pub leader: u64,
+    /// Its term.
+    pub term: u64,
+    /// Its index.
+    pub index: u64,
+}
+
+impl Position {
+    /// Returns whether it stands for no entry.
+    pub const fn is_none(&self) -> bool {
+        self.index == 0
+    }
+
+    /// Returns a key by which the later of two positions is the greater.
+    pub const fn rank(&self) -> (u64, u64, u64) {
+        (self.era.floor, self.term, self.index)
+    }
+}
+
+/// A position, with the directory that proves that it was committed.
+pub type NamedPosition = (String, Position);
+
+/// What a disk knows about how far the metadata has come. Arrays have OM first and SCM second.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The store.
+    pub cluster: ClusterId,
+    /// A committed position of each group.
+    pub positions: [Position; 2],
+    /// When the node learned of them.
+    pub time_ms: UnixMs,
+    /// The time by which object locks ended then.
+    pub lock_ms: UnixMs,
+    /// The newest positions that a recovery has found, until its leaders have accepted the stamp.
+    pub replaced: [Position; 2],
+    /// Whether it was written by an orderly shutdown.
+    pub is_final: bool,
+}
+
+/// A call about the history of OM or SCM, which both answer alike.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupRequest {
+    /// Answered by [`GroupReply::Verdict`].
+    ShowStamps(ShowStamps),
+    /// Asks for the committed entries after the end of a backup. The leader keeps them meanwhile.
+    ReadLog {
+        /// A name of the backup that no other one has.
+        reader: String,
+        /// The last entry that it has durably.
+        after: LogCursor,
+        /// The index of its snapshot.
+        snapshot_index: u64,
+    },
+    /// Asks for a piece of a snapshot, which begins with piece 0. The last request may be repeated.
+    ReadSnapshot {
+        /// As in [`Self::ReadLog`].
+        reader: String,
+        /// A random number, the same for all pieces.
+        transfer: u64,
+        /// The number of the piece.
+        piece: u64,
+        /// Whether the reader has no usable snapshot yet.
+        is_urgent: bool,
+    },
+}
+
+/// The answer to a [`GroupRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupReply {
+    /// What the leader says about stamps.
+    Verdict(StampVerdict),
+    /// The next entries. There are none if the backup has all.
+    Entries(Vec<LoggedEntry>),
+    /// The log does not continue the backup, so it needs a new snapshot.
+    Gap,
+    /// The backup is from before a recovery.
+    Superseded,
+    /// The bytes of a piece, or `None` after the last one.
+    Piece(Option<ByteBuf>),
+}
+
+/// A node shows a leader what its disks know, and offers them for automatic backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowStamps {
+    /// The node's name. It is empty for a single server.
+    pub node: String,
+    /// The positions of this group that the node's disks, voters and backups have.
+    pub stamps: Vec<NamedPosition>,
+    /// Its working disks.
+    pub disks: Vec<DiskOffer>,
+    /// The number of parity shards of the erasure code. SCM knows it better.
+    pub parity: u32,
+}
+
+/// A disk that could keep an automatic backup of a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskOffer {
+    /// The name under which operators see it.
+    pub name: String,
+    /// Whether it has a datanode.
+    pub has_data: bool,
+    /// Whether it has a replica of the group.
+    pub has_replica: bool,
+    /// Whether its node's replica would rebuild its state from a backup here, if it had no peers.
+    pub is_for_rebuild: bool,
+    /// Its backup, if it keeps one.
+    pub backup: Option<BackupStatus>,
+}
+
+/// The state of an automatic backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupStatus {
+    /// The disk that keeps it.
+    pub disk: String,
+    /// Whether it is usable, or why it is not.
+    pub state: ProtectionState,
+    /// When its snapshot was begun, if it has one.
+    pub taken_ms: Option<UnixMs>,
+    /// The index of that snapshot.
+    pub snapshot_index: u64,
+    /// Whether it is usable, and had all entries a few seconds ago.
+    pub is_current: bool,
+}
+
+/// The answer to [`ShowStamps`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampVerdict {
+    /// The newest committed position.
+    pub position: Position,
+    /// The names of the stamps that are not in the history. The group has stopped if there are any.
+    pub foreign: Vec<String>,
+    /// The names of the stamps that prove a greater loss than a recovery has reported.
+    pub late: Vec<String>,
+    /// The names of the node's disks that should keep a backup.
+    pub backup_disks: Vec<String>,
+    /// The size of the state file in bytes.
+    pub state_bytes: u64,
+    /// From OM: the time by which object locks end.
+    pub lock_ms: UnixMs,
+    /// As [`ShowStamps::parity`].
+    pub parity: u32,
+}
+
+/// The last entry of a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogCursor {
+    /// Its index.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// Its position, or an earlier one if its leader has not logged an id before it.
+    pub position: Position,
+}
+
+/// A committed entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedEntry {
+    /// Its term.
+    pub term: u64,
+    /// Its bytes. `None` for a change of membership.
+    pub data: Option<ByteBuf>,
+}
+
+service_calls! {
+    /// A request to a node and the type of its answer. It needs no leader.
+    trait NodeCall;
+    /// All requests to a node.
+    enum NodeRequest;
+    /// All answers of a node.
+    enum NodeReply;
+    read SurveyNode => NodeSurvey,
+    once FenceNode => (),
+    read ListBackupFiles => Vec<String>,
+    read ReadBackupFile => ByteBuf,
+}
+
+/// Asks a node what it holds of the metadata.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SurveyNode {
+    /// Where the caller listens. A recovery finds the nodes without a voter by their calls.
+    pub caller: Option<HostPort>,
+}
+
+/// The answer to [`SurveyNode`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSurvey {
+    /// The node's name.
+    pub node: String,
+    /// The newest stamp of its disks.
+    pub stamp: Stamp,
+    /// What it holds of OM and of SCM.
+    pub groups: [GroupHoldings; 2],
+}
+
+/// What a node holds of one group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupHoldings {
+    /// As [`ShowStamps::stamps`].
+    pub stamps: Vec<NamedPosition>,
+    /// Its running replicas.
+    pub replicas: Vec<GroupInfo>,
+    /// The disks with a usable automatic backup, each with its end and the time of that.
+    pub backups: Vec<(String, Position, UnixMs)>,
+    /// Whether nothing on the node shows that the group has ever had an election.
+    pub is_unused: bool,
+}
+
+/// Has a node write the stamp of a recovery to its disks, and stop its replicas of earlier eras.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FenceNode {
+    /// The stamp.
+    pub stamp: Stamp,
+}
+
+/// Asks for the names of the files of an automatic backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListBackupFiles {
+    /// The disk, as in [`GroupHoldings::backups`].
+    pub disk: String,
+    /// `om` or `scm`.
+    pub group: String,
+}
+
+/// Asks for the next bytes of a file of an automatic backup. There are none at its end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadBackupFile {
+    /// The backup.
+    pub backup: ListBackupFiles,
+    /// The file's name.
+    pub name: String,
+    /// The first byte.
+    pub offset: u64,
+}

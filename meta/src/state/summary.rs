@@ -1,0 +1,61 @@
+//! What the report of a recovery says about rows and commands.
+
+use consensus::CommandSummary;
+
+use crate::state::command::Command;
+use crate::state::schema::{BUCKET, BucketRow, decode};
+
+/// Returns the name of the bucket in a row, if it has object lock.
+pub(crate) fn locked_bucket(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
+    let row: BucketRow =
+        (table == BUCKET.name()).then(|| decode(BUCKET, row_key, value).ok())??;
+    let name = row_key.rsplit(|byte| *byte == 0).next().filter(|_| row.settings.lock.is_some())?;
+    Some(String::from_utf8_lossy(name).into_owned())
+}
+
+/// Describes a command. Its change is what a client would have to repeat.
+pub(crate) fn describe(command: &[u8]) -> CommandSummary {
+    let Some((stamp, command)) = Command::decode(command) else { return CommandSummary::default() };
+    let notable = match &command {
+        Command::CreateBucket(body) => body.options.lock.as_ref().map(|_| body.name.to_string()),
+        Command::SetObjectLock(body) => Some(body.bucket.name.to_string()),
+        _ => None,
+    };
+    CommandSummary { time_ms: Some(stamp.wall_ms), change: change_of(command), notable }
+}
+
+fn change_of(command: Command) -> Option<String> {
+    Some(match command {
+        Command::CommitKey(body) => format!("write of s3://{}/{}", body.bucket.name, body.key),
+        Command::CopyKey(body) => format!("copy to s3://{}/{}", body.bucket.name, body.key),
+        Command::CompleteUpload(body) => {
+            format!("multipart upload of s3://{}/{}", body.bucket.name, body.key)
+        }
+        Command::DeleteKeys(body) => {
+            let keys: Vec<String> = body
+                .keys
+                .iter()
+                .map(|(key, _)| format!("s3://{}/{key}", body.bucket.name))
+                .collect();
+            format!("deletion of {}", keys.join(", "))
+        }
+        Command::CreateBucket(body) => format!("creation of bucket {}", body.name),
+        Command::DeleteBucket(body) => format!("deletion of bucket {}", body.bucket.name),
+        Command::PutBucketConfig(body) => {
+            format!("change of a setting of bucket {}", body.bucket.name)
+        }
+        Command::DeleteBucketConfig(body) => {
+            format!("removal of a setting of bucket {}", body.bucket.name)
+        }
+        Command::SetObjectLock(body) => {
+            format!("change of the object lock of bucket {}", body.bucket.name)
+        }
+        Command::ChangeSettings(body) => {
+            format!("change of the lock, ACL or tags of s3://{}/{}", body.bucket.name, body.key)
+        }
+        Command::EditEntities(_) | Command::ChangeAccount(_) => {
+            "change of an account, a user, an access key or a policy".to_owned()
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,252 @@
+//! Runs the automatic backups that the leaders have asked this node's disks to keep.
+//!
+//! Invariants:
+//! * A disk gets the store's keys before it gets a backup.
+//! * A backup from before a recovery is set aside, never deleted.
+//!
+//! Not here: choosing the disks, and keeping a backup current (`consensus`).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+
+use consensus::{BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupConfig};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use platform::disk::DiskIo;
+use platform::fs;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use wire::clock::{self, UnixMs};
+use wire::group::ProtectionState;
+use wire::recovery::{BackupStatus, DiskOffer, Position, StampVerdict};
+use wire::status::{Failure, Status};
+
+use super::disk::Disk;
+use super::holdings::{self, backup_dir};
+use super::stamps::GroupLeader;
+use super::survey::on_disk;
+use super::{DiskSet, POLL_INTERVAL};
+use crate::config::Group;
+use crate::role_config;
+
+/// A backup is deleted after the leader has not asked for it in this many rounds, about a minute.
+const UNWANTED_ROUNDS_MAX: u32 = 30;
+/// How long a start waits for its first backups. Those of a new store take a moment.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The automatic backup of one group on one disk.
+pub(super) struct DiskBackup {
+    group: Group,
+    dir: PathBuf,
+    pub(super) io: Arc<dyn DiskIo>,
+    follower: tokio::sync::Mutex<BackupFollower>,
+    /// Its state, and its end with the time of that.
+    pub(super) status: Mutex<(BackupStatus, Option<(Position, UnixMs)>)>,
+    /// See [`BackupFollower::step`]. `None` until both leaders have accepted the node's stamps.
+    room_bytes: Mutex<Option<(u64, u64)>>,
+    unwanted_rounds: AtomicU32,
+    is_set_aside: AtomicBool,
+    wakeup: Notify,
+}
+
+/// A backup with its worker.
+pub(super) type RunningBackup = (Arc<DiskBackup>, AbortOnDropHandle<()>);
+
+impl DiskSet {
+    /// Returns the working disks as the leader of a group should know them.
+    pub(super) fn backup_offers(&self, group: Group) -> Vec<DiskOffer> {
+        // A server that is starting may have fewer voters than it will have in a moment.
+        let disks =
+            self.working_disks().into_iter().filter(|_| self.has_started.load(Ordering::Relaxed));
+        let replicas = self.voters(group).all();
+        let offer = |disk: Arc<Disk>| DiskOffer {
+            name: disk.name(),
+            has_data: !disk.is_for_metadata,
+            has_replica: replicas.values().any(|it| it.disk.id == disk.id && it.is_running()),
+            is_for_rebuild: self.is_for_rebuild(&disk)
+                && replicas.values().any(|it| it.is_running()),
+            backup: disk.backup(group).map(|backup| backup.status.lock().0.clone()).or_else(|| {
+                let (name, state) = (disk.name(), ProtectionState::Failed);
+                let has_refused = disk.has_refused_backup.load(Ordering::Relaxed);
+                has_refused.then(|| BackupStatus { disk: name, state, ..BackupStatus::default() })
+            }),
+        };
+        disks.map(offer).collect()
+    }
+
+    /// Returns whether a sole voter on this node rebuilds its state from a backup on this disk.
+    pub(super) fn is_for_rebuild(&self, disk: &Disk) -> bool {
+        self.config.has_one_directory() || (self.config.has_one_voter() && !disk.is_for_metadata)
+    }
+
+    /// Starts the worker of a backup. It only reads until the leaders have accepted the stamps.
+    pub(super) fn start_backup(self: &Arc<Self>, disk: &Disk, group: Group, io: Arc<dyn DiskIo>) {
+        let follower = BackupFollower::new(BackupConfig {
+            name: disk.name(),
+            disk: io.clone(),
+            cluster_id: self.cluster.id.0,
+            segment_bytes: role_config::segment_bytes(&self.config, group),
+            free_min_bytes: GroupConfig::DISK_FREE_MIN_BYTES,
+            scrub_interval: self.config.om.state_scrub_interval.0,
+        });
+        let backup = Arc::new(DiskBackup {
+            group,
+            dir: backup_dir(&disk.path, group),
+            io,
+            status: Mutex::new((follower.status(), None)),
+            follower: follower.into(),
+            room_bytes: Mutex::default(),
+            unwanted_rounds: AtomicU32::new(0),
+            is_set_aside: AtomicBool::new(false),
+            wakeup: Notify::new(),
+        });
+        let worker = AbortOnDropHandle::new(disk.workers.start(self, BackupWorker(backup.clone())));
+        disk.backups.lock()[group.index()] = Some((backup, worker));
+    }
+
+    /// Starts the backups that the leaders ask for, and deletes those that they have long not.
+    pub(super) async fn assign_backups(self: &Arc<Self>, verdicts: &[StampVerdict; 2]) {
+        for disk in self.working_disks() {
+            for (group, verdict) in Group::ALL.into_iter().zip(verdicts) {
+                if let Err(error) = self.assign_backup(&disk, group, verdict).await {
+                    let (disk, error) = (disk.name(), format!("{error:#}"));
+                    tracing::info!(disk, error, "its automatic backup was not changed");
+                }
+            }
+        }
+    }
+
+    async fn assign_backup(
+        self: &Arc<Self>,
+        disk: &Arc<Disk>,
+        group: Group,
+        verdict: &StampVerdict,
+    ) -> anyhow::Result<()> {
+        let is_wanted = verdict.backup_disks.contains(&disk.name());
+        disk.backups.lock()[group.index()]
+            .take_if(|(it, _)| it.is_set_aside.load(Ordering::Acquire));
+        if is_wanted && disk.backup(group).is_none() {
+            // If this fails, the leader chooses another disk.
+            disk.has_refused_backup.store(true, Ordering::Relaxed);
+            if !self.config.has_one_directory() {
+                self.share_files(disk).await?;
+            }
+            let dir = backup_dir(&disk.path, group);
+            self.start_backup(disk, group, on_disk(move || Ok(fs::open_own_dir(&dir)?)).await?);
+            disk.has_refused_backup.store(false, Ordering::Relaxed);
+        }
+        let Some(backup) = disk.backup(group) else { return Ok(()) };
+
+        // A sole voter needs room for the state that it rebuilds.
+        let kept_bytes = if self.config.has_one_directory() && self.voters(group).all().len() == 1 {
+            verdict.state_bytes
+        } else {
+            0
+        };
+        if backup.room_bytes.lock().replace((verdict.state_bytes, kept_bytes)).is_none() {
+            backup.wakeup.notify_one();
+        }
+
+        let rounds = if is_wanted { 0 } else { backup.unwanted_rounds.load(Ordering::Relaxed) + 1 };
+        backup.unwanted_rounds.store(rounds, Ordering::Relaxed);
+        let (status, end) = backup.status.lock().clone();
+        if rounds > UNWANTED_ROUNDS_MAX && (status.is_current || end.is_none()) {
+            disk.backups.lock()[group.index()] = None;
+            self.stamps.known[group.index()].remove(&backup.io.name());
+            tracing::info!(dir = %backup.dir.display(), "deleting a backup that is no longer needed");
+            on_disk(move || holdings::delete(&backup.dir)).await?;
+        }
+        Ok(())
+    }
+
+    fn all_backups(&self) -> Vec<Arc<DiskBackup>> {
+        let of_disk = |disk: Arc<Disk>| Group::ALL.map(|group| disk.backup(group));
+        self.working_disks().into_iter().flat_map(of_disk).flatten().collect()
+    }
+
+    /// Takes the first rounds of a single server, so that a new store is protected when it serves.
+    pub(super) async fn protect_new_store(self: &Arc<Self>) {
+        let deadline = Instant::now() + START_TIMEOUT;
+        let is_copying =
+            |it: &Arc<DiskBackup>| it.status.lock().0.state == ProtectionState::Copying;
+        while self.keep_stamps(false).await.is_ok() && Instant::now() < deadline {
+            let backups = self.all_backups();
+            if self.stamps.newest.lock().positions[0].is_none() || backups.iter().any(is_copying) {
+                sleep(POLL_INTERVAL).await;
+            } else {
+                // The leader learns of the backups.
+                let _ = self.keep_stamps(false).await;
+                return;
+            }
+        }
+    }
+
+    /// Stops the workers of the backups, and gives each the last entries.
+    pub(super) async fn finish_backups(&self) {
+        let backups = self.all_backups();
+        self.working_disks().iter().for_each(|disk| *disk.backups.lock() = Default::default());
+        let finish = async |backup: Arc<DiskBackup>| {
+            let mut follower = backup.follower.lock().await;
+            if backup.room_bytes.lock().is_some() && follower.open().await.is_ok() {
+                // What it lacks is fetched after the next start.
+                let _ = follower.follow(&GroupLeader(&self.links, backup.group)).await;
+            }
+        };
+        join_all(backups.into_iter().map(finish)).await;
+    }
+}
+
+struct BackupWorker(Arc<DiskBackup>);
+
+impl Worker for BackupWorker {
+    type Owner = DiskSet;
+
+    fn spec(&self, _: &DiskSet) -> Spec {
+        let essential = Some("the metadata would survive less than the data");
+        Spec { essential, ..Spec::new("automatic-backups", "steps", BACKUP_INTERVAL) }
+    }
+
+    async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
+        let backup = &self.0;
+        if backup.is_set_aside.load(Ordering::Acquire) {
+            return Ok(Progress::done(0));
+        }
+        let mut follower = backup.follower.lock().await;
+        let room_bytes = *backup.room_bytes.lock();
+        let step = match room_bytes {
+            Some(room) => follower.step(&GroupLeader(&set.links, backup.group), room).await,
+            None => follower.open().await.map(|()| BackupStep::Rest),
+        };
+
+        let known = &set.stamps.known[backup.group.index()];
+        if step == Ok(BackupStep::Superseded) {
+            let dir = backup.dir.clone();
+            let aside = on_disk(move || holdings::set_aside(&dir, clock::now_ms())).await;
+            let aside =
+                aside.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))?;
+            tracing::info!(dir = %aside.display(), "a backup from before a recovery was set aside");
+            known.remove(&backup.io.name());
+            backup.is_set_aside.store(true, Ordering::Release);
+            return Ok(Progress::done(1));
+        }
+
+        let end = follower.end();
+        if std::mem::replace(&mut *backup.status.lock(), (follower.status(), end)).1 != end {
+            end.inspect(|(position, _)| known.set(&backup.io.name(), *position));
+        }
+        match step {
+            Ok(step) => Ok(Progress { has_more: step == BackupStep::More, ..Progress::done(1) }),
+            Err(failure) if failure.status == Status::Internal => Err(failure),
+            // Status reports a group without a leader.
+            Err(_) => Ok(Progress::done(0)),
+        }
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.0.wakeup)
+    }
+}

@@ -1,0 +1,205 @@
+//! What a recovery tells the operator: what it found, what is lost, and the next command.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use jiff::Timestamp;
+use wire::clock::UnixMs;
+
+use super::{GroupFindings, Recovery};
+use crate::config::{Group, Role};
+use crate::disk_set::{recover_command, server_command};
+
+/// Maximum number of lost changes, and of buckets, that are listed.
+const LISTED_MAX: usize = 100;
+
+fn time_text(time_ms: Option<UnixMs>) -> String {
+    let time = time_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
+    time.map_or("an unknown time".to_owned(), |time| {
+        time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
+    })
+}
+
+fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| name.as_ref().to_owned())).join(", ")
+}
+
+const fn contents(group: Group) -> &'static str {
+    match group {
+        Group::Om => "buckets, keys and users",
+        Group::Scm => "containers",
+    }
+}
+
+impl GroupFindings {
+    /// Returns the time up to which it is recovered.
+    pub(super) fn time_ms(&self) -> Option<UnixMs> {
+        let fetched = self.to_fetch.as_ref().map(|it| it.3);
+        fetched.or_else(|| self.survey.time_of(self.plan.as_ref()?))
+    }
+
+    fn source_text(&self) -> String {
+        match (&self.to_fetch, &self.plan) {
+            (None, Some(plan)) => {
+                list([plan.source()].into_iter().chain(plan.logs()).collect::<BTreeSet<_>>())
+            }
+            (fetched, _) => format!("the backup on {}", fetched.as_ref().map_or("", |it| &it.1)),
+        }
+    }
+}
+
+impl Recovery {
+    /// Returns what was found, up to which time it can be recovered, and what is lost. Blocking.
+    pub fn report(&self) -> String {
+        let here = self.local.found.iter().filter(|at| !at.is_empty());
+        let mut text =
+            format!("Found\n  disks: {}\n", list(here.map(|at| at.path.display().to_string())));
+        if let Some(remote) = &self.remote {
+            let _ = writeln!(
+                text,
+                "  other nodes: {}",
+                list(remote.surveys.values().map(|it| &it.node))
+            );
+        }
+        if !self.absent.is_empty() {
+            let _ = writeln!(text, "  absent: {}", list(&self.absent));
+        }
+        for (path, why) in &self.local.unreadable {
+            let _ = writeln!(text, "  {} cannot be read: {why}", path.display());
+        }
+        for findings in &self.groups {
+            let _ = writeln!(text, "  {}: in {}", contents(findings.group), findings.source_text());
+            findings.survey.problems.iter().for_each(|problem| text += &format!("  {problem}\n"));
+        }
+
+        let om = &self.groups[0];
+        let time = time_text(om.time_ms());
+        let _ = writeln!(text, "\nThe store can be recovered up to {time}.");
+        text += &self.loss_text(om);
+        if self.groups[1].lost().is_some() {
+            text += "The list of containers is incomplete too. The datanodes make up for that.\n";
+        }
+        if self.groups.iter().flat_map(|it| &it.plan).any(|plan| !plan.is_intact()) {
+            text +=
+                "Some rows may be damaged. A change that needs one is lost, with all after it.\n";
+        }
+        if !self.absent.is_empty() {
+            let _ =
+                writeln!(text, "{} If you can bring that back, do so instead.", self.absent_text());
+        }
+
+        text += "\nWhatever was changed after that time is undone:\n  * A key that was written is \
+                 missing or has its old content. A key that was deleted is back.\n  * An access key \
+                 that was revoked works again. Repeat all later revocations before you open the store.\n  \
+                 * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
+        let locked = om.plan.as_ref().map(|plan| plan.notable()).unwrap_or_default();
+        if !locked.is_empty() {
+            let names = list(locked.iter().take(LISTED_MAX));
+            let _ = writeln!(
+                text,
+                "  * Object locks that were set are gone. Repeat them too, in: {names}"
+            );
+        }
+        text
+    }
+
+    fn loss_text(&self, om: &GroupFindings) -> String {
+        let mut text = match om.lost() {
+            None => "No disk that is here knows of a later change.\n".to_owned(),
+            Some((name, known)) => {
+                let stamps = self.stamps().into_iter().filter(|(_, it)| it.positions[0] == *known);
+                let until = stamps.map(|(_, stamp)| stamp.time_ms).min();
+                let until = until
+                    .map_or(String::new(), |ms| format!(", up to about {}", time_text(Some(ms))));
+                let count = known
+                    .index
+                    .checked_sub(om.end().index)
+                    .filter(|it| *it > 0 && known.era == om.end().era);
+                let count =
+                    count.map_or("Later".to_owned(), |count| format!("At least {count} later"));
+                format!("{count} log entries are lost{until}. {name} knows of them.\n")
+            }
+        };
+        let changes = om.plan.as_ref().filter(|_| om.to_fetch.is_none());
+        let changes =
+            changes.map(|plan| om.survey.changes_after(plan, LISTED_MAX)).unwrap_or_default();
+        if !changes.is_empty() {
+            text += "These lost changes can still be read. Repeat them if you need them:\n";
+            changes.iter().for_each(|change| text += &format!("  {change}\n"));
+        }
+        text
+    }
+
+    pub(super) fn absent_text(&self) -> String {
+        match self.absent.is_empty() {
+            true => "Nothing is absent.".to_owned(),
+            false => format!("What is absent could know more: {}.", list(&self.absent)),
+        }
+    }
+
+    /// Returns the refusal of sources that cannot be merged, each with the time that it reaches.
+    pub(super) fn fork_text(
+        &self,
+        group: Group,
+        best: (String, Option<UnixMs>),
+        others: Vec<(String, Option<UnixMs>)>,
+    ) -> String {
+        let lines = [best].into_iter().chain(others);
+        let lines: String =
+            lines.map(|(name, ms)| format!("  {name}, up to {}\n", time_text(ms))).collect();
+        format!(
+            "the metadata of {} went on in different ways, which cannot be merged. Nothing was \
+             changed.\n{lines}Choose the disk or the backup with the metadata to keep: {} --only PATH",
+            contents(group),
+            recover_command(&self.config)
+        )
+    }
+
+    /// Returns the command that carries the recovery out.
+    pub fn command(&self) -> String {
+        let flag = if self.options.is_only { "--only" } else { "--from" };
+        let sources =
+            self.options.sources.iter().map(|it| format!(" {flag} {}", it.path.display()));
+        let lost = self.options.lost.iter().map(String::as_str).chain(self.undeclared());
+        let flags: String = sources.chain(lost.map(|name| format!(" --lost {name}"))).collect();
+        format!("{}{flags} --yes", recover_command(&self.config))
+    }
+
+    /// Returns the command that starts the node.
+    pub fn start_command(&self) -> String {
+        server_command(&self.config)
+    }
+
+    /// Returns the steps that follow a recovery.
+    pub(super) fn next_steps(&self, is_open: bool) -> String {
+        let recover = recover_command(&self.config);
+        let mut steps = vec![match self.config.is_cluster() {
+            true => format!(
+                "Start this node. The other meta nodes join it by themselves:\n     {}",
+                self.start_command()
+            ),
+            false => format!("Start the server:\n     {}", self.start_command()),
+        }];
+        for disk in &self.local.absent {
+            steps.push(format!(
+                "Mount an empty disk at {disk}, and run:\n     ferrozone disk replace {disk}"
+            ));
+        }
+        if !self.config.has_role(Role::Gateway) {
+            steps.push(
+                "Restart one gateway, so that only the present root key is valid.".to_owned(),
+            );
+        }
+        if !is_open {
+            steps.push(format!(
+                "The store is closed to all but the root user. Repeat lost changes of access and \
+                 locks, then admit clients:\n     {recover} --open"
+            ));
+        }
+        steps.push(format!(
+            "`ferrozone admin damage` names the keys that cannot be read. When you will find no \
+             better metadata, let repair and deletion go on:\n     {recover} --confirm"
+        ));
+        steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")).collect()
+    }
+}

@@ -1,0 +1,332 @@
+//! Finds and reads what a recovery can use: the node's disks, the other nodes, and what the operator
+//! names. Nothing here writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use async_trait::async_trait;
+use client::http::{Verifier, node_router, serve};
+use client::service::NodeService;
+use consensus::GroupSurvey;
+use parking_lot::Mutex;
+use platform::disk::DiskIo;
+use platform::{fs, task};
+use tokio::time::sleep;
+use wire::clock::UnixMs;
+use wire::cluster_key::ClusterKey;
+use wire::group::GroupInfo;
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+use wire::recovery::{NodeReply, NodeRequest, Position, Stamp, SurveyNode};
+use wire::status::{Failure, Status};
+
+use super::{RecoveryOptions, RecoverySource, StoreInUse};
+use crate::backup_file;
+use crate::config::{Config, DATANODE_NAME, Group};
+use crate::disk_set::holdings::read_stamp;
+use crate::disk_set::list::names_in;
+use crate::disk_set::nodes::{NodeSurveys, OtherNodes};
+use crate::disk_set::note::{self, FoundNote};
+use crate::disk_set::survey::{Findings, key_directory, on_each, refuse_mistakes};
+use crate::identity::ClusterIdentity;
+use crate::listeners::{Certificates, bind};
+
+/// What the directory begins with in which a recovery makes a replica.
+pub(super) const STAGING_PREFIX: &str = "recovering-";
+/// What the directory begins with into which it fetches a backup from another node.
+pub(super) const FETCHED_PREFIX: &str = "fetched-";
+/// How long a recovery listens for other nodes. Without a leader, each calls every five seconds.
+const LISTEN_DURATION: Duration = Duration::from_secs(8);
+
+type OpenDirs = BTreeMap<PathBuf, Arc<dyn DiskIo>>;
+
+/// The directories of the node, locked.
+pub(super) struct LocalDisks {
+    pub(super) cluster: ClusterIdentity,
+    /// The directory with the store's keys.
+    pub(super) key_dir: PathBuf,
+    /// The directories that can be read, in the order of the configuration.
+    pub(super) found: Vec<Findings>,
+    pub(super) stamps: BTreeMap<PathBuf, Stamp>,
+    pub(super) note: Option<FoundNote>,
+    /// The paths of the known disks that are not here.
+    pub(super) absent: BTreeSet<String>,
+    /// The directories that cannot be read, each with the reason.
+    pub(super) unreadable: BTreeMap<PathBuf, String>,
+    read_only: Vec<PathBuf>,
+    /// The open directories of replicas, backups and datanodes. They hold the locks.
+    pub(super) open: OpenDirs,
+}
+
+impl LocalDisks {
+    pub(super) async fn lock(config: &Config) -> anyhow::Result<Self> {
+        let mut unreadable = BTreeMap::new();
+        let examine = |path: PathBuf| (path.clone(), move || Findings::of(&path));
+        let found = on_each(config.all_disks().cloned().map(examine), &mut unreadable).await;
+        refuse_mistakes(&found)?;
+
+        let lock = |findings: &Findings| {
+            let path = findings.path.clone();
+            (path.clone(), move || lock_disk(&path))
+        };
+        let mut open = BTreeMap::new();
+        for locked in on_each(found.iter().map(lock), &mut unreadable).await {
+            open.extend(locked?);
+        }
+        let found: Vec<_> =
+            found.into_iter().filter(|it| !unreadable.contains_key(&it.path)).collect();
+
+        // Only the key tells which store is meant.
+        let lists = || found.iter().filter_map(|findings| findings.list.as_ref());
+        let key_dir = key_directory(config, &found, lists().next().is_some())?;
+        let file = Config { data_dir: key_dir.clone(), ..config.clone() }.cluster_file();
+        let cluster =
+            ClusterIdentity::load(&file).context("a recovery needs the store's cluster.json")?;
+        if let Some(other) = found.iter().find(|at| at.cluster.is_some_and(|id| id != cluster.id)) {
+            bail!("{} is not the key of the store on {}", file.display(), other.path.display());
+        }
+
+        let ids: BTreeSet<_> = lists().map(|file| file.disk).collect();
+        let known =
+            lists().max_by_key(|file| file.list.epoch).into_iter().flat_map(|it| &it.list.paths);
+        let absent = known.filter(|(id, _)| !ids.contains(id)).map(|(_, path)| path);
+        let absent =
+            absent.chain(unreadable.keys()).map(|path| path.display().to_string()).collect();
+
+        let read = |findings: &Findings| {
+            let (path, id) = (findings.path.clone(), cluster.id);
+            (path.clone(), move || Ok(read_stamp(&path, id).map(|stamp| (path, stamp))))
+        };
+        let stamps =
+            on_each(found.iter().map(read), &mut unreadable).await.into_iter().flatten().collect();
+        let paths = found.iter().map(|at| at.path.clone());
+        let read_only = paths.filter(|path| fs::current().is_read_only(path)).collect();
+        let note = note::read(config, cluster.id, &ids).await;
+        Ok(Self { cluster, key_dir, found, stamps, note, absent, unreadable, read_only, open })
+    }
+
+    /// Returns whether a directory can be changed. A disk that fails often becomes read-only.
+    pub(super) fn is_writable(&self, dir: &Path) -> bool {
+        !self.read_only.iter().any(|disk| dir.starts_with(disk))
+    }
+}
+
+/// Locks all directories on a disk that a server would. Blocking.
+fn lock_disk(disk: &Path) -> anyhow::Result<Result<OpenDirs, StoreInUse>> {
+    let mut dirs = vec![disk.to_owned(), disk.join(DATANODE_NAME)];
+    dirs.retain(|dir| fs::exists(&dir.join("lock")));
+    for group in Group::ALL {
+        dirs.extend(metadata_in(disk, group)?);
+    }
+
+    let mut open = OpenDirs::new();
+    for dir in dirs {
+        let io = fs::open_dir_to_read(&dir)?;
+        if !io.lock()? {
+            return Ok(Err(StoreInUse(dir.display().to_string())));
+        }
+        open.insert(dir, io);
+    }
+    Ok(Ok(open))
+}
+
+/// Returns whether a directory of this name holds a replica or a backup of a group.
+pub(super) fn is_of_group(name: &str, group: Group) -> bool {
+    let name =
+        ["backup-", FETCHED_PREFIX].iter().fold(name, |it, prefix| it.trim_start_matches(prefix));
+    let (name, number) = name.split_once('.').unwrap_or((name, "1"));
+    name == group.name() && number.parse::<u64>().is_ok()
+}
+
+/// Returns the directories in `dir` that hold metadata of a group. Blocking.
+fn metadata_in(dir: &Path, group: Group) -> anyhow::Result<Vec<PathBuf>> {
+    let mut dirs = Vec::new();
+    for name in names_in(dir)?.iter().filter(|name| is_of_group(name, group)) {
+        dirs.extend(with_staged(&dir.join(name))?);
+    }
+    Ok(dirs)
+}
+
+/// Returns a directory, unless it is empty, and those that an interrupted recovery has left in it.
+fn with_staged(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let names = names_in(dir)?;
+    let staged =
+        names.iter().filter(|name| name.starts_with(STAGING_PREFIX)).map(|name| dir.join(name));
+    let has_files = names.iter().any(|name| fs::is_file(&dir.join(name)));
+    Ok(staged.chain(has_files.then(|| dir.to_owned())).collect())
+}
+
+/// Reads all metadata of a group. Returns that, and with `--only` what that has named.
+pub(super) async fn read(
+    group: Group,
+    local: &LocalDisks,
+    remote: Option<&Remote>,
+    options: &RecoveryOptions,
+) -> anyhow::Result<(GroupSurvey, Option<GroupSurvey>)> {
+    let name_of = |dir: &Path| dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let is_own = |dir: &&PathBuf| {
+        let dir = if name_of(dir).starts_with(STAGING_PREFIX) {
+            dir.parent().unwrap_or(dir)
+        } else {
+            dir
+        };
+        is_of_group(&name_of(dir), group) && local.found.iter().all(|it| it.path != dir)
+    };
+    let own: Vec<_> = local.open.keys().filter(is_own).cloned().collect();
+
+    // A disk on another node stands for what was fetched from it.
+    let is_remote = |it: &&RecoverySource| remote.is_some_and(|remote| remote.has_disk(&it.path));
+    let mut sources: Vec<_> = options.sources.iter().filter(|it| !is_remote(it)).cloned().collect();
+    if options.is_only && sources.len() < options.sources.len() {
+        let fetched = own.iter().filter(|dir| name_of(dir).starts_with(FETCHED_PREFIX));
+        sources.extend(fetched.map(|path| RecoverySource { path: path.clone(), file: None }));
+    }
+
+    let (cluster, is_only) = (local.cluster.id, options.is_only);
+    let read = move || {
+        // The named sources come first, so that a wrong one is refused at once.
+        let mut named = new_survey(group, cluster);
+        for source in &sources {
+            add_source(&mut named, group, source).with_context(|| {
+                format!("{} cannot be used, and nothing was changed", source.path.display())
+            })?;
+        }
+        let (mut all, chosen) =
+            if is_only { (new_survey(group, cluster), Some(named)) } else { (named, None) };
+        for dir in own {
+            all.add_dir(&fs::open_dir_to_read(&dir)?)?;
+        }
+        Ok((all, chosen))
+    };
+    task::spawn_blocking(read).await?
+}
+
+fn new_survey(group: Group, cluster: ClusterId) -> GroupSurvey {
+    match group {
+        Group::Om => meta::survey(cluster),
+        Group::Scm => scm::survey(cluster),
+    }
+}
+
+/// Adds what a source has of a group. Blocking.
+fn add_source(
+    survey: &mut GroupSurvey,
+    group: Group,
+    source: &RecoverySource,
+) -> anyhow::Result<()> {
+    let RecoverySource { path, file } = source;
+    if let Some(file) = file {
+        return match survey.add_file(
+            &path.display().to_string(),
+            file.clone(),
+            backup_file::part(&**file, group)?,
+        ) {
+            // It is the separate backup of the other group.
+            Err(consensus::RestoreError::Group { .. }) => Ok(()),
+            added => added.map_err(|error| {
+                anyhow!(error).context("it is damaged, cut short or not of this store")
+            }),
+        };
+    }
+    if !fs::is_dir(path) {
+        bail!("it is no file, no directory, and no disk of a node that answers");
+    }
+
+    // What was set aside of a mount point lies inside it.
+    let mut names = path.iter().rev().take(2).filter_map(|name| name.to_str());
+    let of_group = names.find_map(|name| Group::ALL.into_iter().find(|it| is_of_group(name, *it)));
+    let dirs = match of_group {
+        Some(found) if found == group => with_staged(path)?,
+        Some(_) => Vec::new(),
+        None => metadata_in(path, group)?,
+    };
+    dirs.iter().try_for_each(|dir| Ok(survey.add_dir(&fs::open_dir_to_read(dir)?)?))
+}
+
+/// The other nodes of a cluster, as far as they answer.
+pub(super) struct Remote {
+    pub(super) nodes: Arc<OtherNodes>,
+    pub(super) surveys: NodeSurveys,
+}
+
+/// Collects the addresses of the nodes that call.
+#[derive(Default)]
+struct Callers(Mutex<BTreeSet<HostPort>>);
+
+#[async_trait]
+impl NodeService for Callers {
+    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
+        if let NodeRequest::SurveyNode(SurveyNode { caller }) = request {
+            self.0.lock().extend(caller);
+        }
+        Err(Failure::new(Status::Retry, "this node is being recovered"))
+    }
+}
+
+impl Remote {
+    /// Asks the known nodes, and those that call meanwhile. `None` for a single server.
+    pub(super) async fn survey(
+        config: &Config,
+        cluster: &ClusterIdentity,
+    ) -> anyhow::Result<Option<Self>> {
+        let (key, tls) =
+            (ClusterKey::new(cluster.id, cluster.key()?), Certificates::internal_of(config)?);
+        let Some(nodes) = OtherNodes::of(config, &key, tls.clone())? else { return Ok(None) };
+
+        let listener = bind("internal.address", config.internal.address).await;
+        let listener = listener.context(StoreInUse("this node's internal port".to_owned()))?;
+        let callers = Arc::new(Callers::default());
+        let router = node_router(callers.clone(), Verifier::of_node(key, vec![nodes.own.clone()]));
+        let _ = serve(listener, tls, router, sleep(LISTEN_DURATION)).await;
+
+        let callers = std::mem::take(&mut *callers.0.lock());
+        let remote = Self { surveys: nodes.survey_with(callers).await, nodes };
+        let leads = |group| {
+            let serves = |info: &GroupInfo| {
+                info.leader == Some(info.raft_id) && info.recovery.conflicts.is_empty()
+            };
+            remote.replicas(group).find(|(_, info)| serves(info)).map(|(node, _)| node.to_owned())
+        };
+        if let (Some(node), Some(_)) = (leads(Group::Om), leads(Group::Scm)) {
+            bail!(
+                "the store serves, and {node} leads it, so nothing was changed. Start this node: a \
+                 replica that is lost or damaged is replaced. To go back to a backup, stop all meta \
+                 nodes first"
+            );
+        }
+        Ok(Some(remote))
+    }
+
+    /// Returns the running replicas of a group, each with its node.
+    pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = (&str, &GroupInfo)> {
+        self.surveys.values().flat_map(move |survey| {
+            survey.groups[group.index()].replicas.iter().map(|info| (survey.node.as_str(), info))
+        })
+    }
+
+    /// Returns the automatic backups of a group that may be used: address, disk, end and time.
+    pub(super) fn backups(
+        &self,
+        group: Group,
+        options: &RecoveryOptions,
+    ) -> Vec<(HostPort, String, Position, UnixMs)> {
+        let mut backups = Vec::new();
+        for (address, survey) in &self.surveys {
+            for (disk, end, time_ms) in &survey.groups[group.index()].backups {
+                if !options.is_only || options.sources.iter().any(|it| it.path == Path::new(disk)) {
+                    backups.push((address.clone(), disk.clone(), *end, *time_ms));
+                }
+            }
+        }
+        backups
+    }
+
+    fn has_disk(&self, name: &Path) -> bool {
+        let mut backups =
+            self.surveys.values().flat_map(|it| &it.groups).flat_map(|it| &it.backups);
+        backups.any(|(disk, ..)| Path::new(disk) == name)
+    }
+}

@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from harness.admin import admin
 from harness.clients import body_of, client_of, keys_of, pattern
 from harness.damage import flip, last_written
 from harness.server import SMALL_SIZES
@@ -19,10 +20,10 @@ def name_of(number):
 
 
 def filled(make_server):
-    # The first start ends with a checkpoint, for the backup.
+    # The start ends with a checkpoint, and the keys' container must be newer.
     server = make_server(SMALL_SIZES).start()
-    server.stop()
-    server.start()
+    admin(server, "container", "close", "1")
+    wait_until("the next container", lambda: "lease granted lease=2" in server.log())
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
     for number in range(KEYS):

@@ -510,7 +510,7 @@ def server_on_volumes(tmp_path, request):
 def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volumes, fault, number):
     server = server_on_volumes
     assert "Any one disk may fail" in server.out_path.read_text()
-    assert "survives the loss of one disk at a time" in server.status()["summary"]
+    assert "1 without a stop, 2 without a loss" in server.status()["summary"]
     left = server.disks[number + 1 :] + server.disks[:number]
     with Writers(server) as writers:
         writers.wait_for_more(60)
@@ -541,7 +541,7 @@ def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault)
 
     print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
     check(server, writers.bodies)
-    assert "survives the loss of one disk at a time" in server.status()["summary"]
+    assert "1 without a stop, 2 without a loss" in server.status()["summary"]
     assert "the server restarts" not in server.log()
 
 

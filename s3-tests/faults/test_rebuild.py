@@ -141,7 +141,7 @@ def test_a_damaged_row_does_not_make_the_replay_refuse_commits(make_server, tabl
     server.start()
     store.check()
     store.write(1)
-    assert store.metric("rebuilds", "om") == 1
+    wait_until("the rebuild", lambda: store.metric("rebuilds", "om") == 1)
     assert "rebuilt after damage 1 time" in admin(server, "status")
     assert is_healthy(server)
 
@@ -156,12 +156,16 @@ def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_warns(make_
     assert not server.try_start(), "acknowledged keys would answer 404"
     assert server.process.returncode == UNUSABLE and "ferrozone recover" in server.log()
     said = server.recover("--yes", "--open").stdout
-    lost = re.findall(r"write of s3://box/(\S+)", said)
-    assert "Some rows may be damaged" in said and len(lost) >= 5, said
+    assert "Some rows may be damaged" in said and "less is recovered" in said, said
 
+    # Only the writes since the last checkpoint are undone, and the store stays closed.
     server.start()
-    store.bodies = {key: body for key, body in store.bodies.items() if key not in lost}
-    store.check()
+    is_kept = lambda key: (
+        Raw(server.address).request("GET", f"/box/{key}").body == store.bodies[key]
+    )
+    kept = [is_kept(key) for key in store.bodies]
+    assert 5 <= kept.count(False) < len(kept), kept
+    assert "store_closed" in [problem["code"] for problem in problems(server)]
     assert any("protection of its state file is off" in p["what"] for p in problems(server))
 
 
@@ -211,10 +215,14 @@ def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tm
         assert not unprotected() and list(server.data.glob("backup-om/snapshot.*"))
 
         # Writes are refused below 64 MiB, and the backups go before that.
-        stat = os.statvfs(disk)
-        with open(disk / "filler", "wb") as filler:
-            os.posix_fallocate(filler.fileno(), 0, stat.f_bavail * stat.f_frsize - 64 * MIB - PAGE)
-        wait_until("a warning for OM and for SCM", lambda: len(unprotected()) == 2)
+        def fill_and_count():
+            stat = os.statvfs(disk)
+            with open(disk / "filler", "ab") as filler:
+                more = max(1, stat.f_bavail * stat.f_frsize - 64 * MIB - PAGE)
+                os.posix_fallocate(filler.fileno(), filler.tell(), more)
+            return len(unprotected())
+
+        wait_until("a warning for OM and for SCM", lambda: fill_and_count() == 2)
         assert all("too little free space" in problem["what"] for problem in unprotected())
         assert not list(server.data.glob("backup-*/*.*"))
         store.check()

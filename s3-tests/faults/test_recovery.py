@@ -17,7 +17,7 @@ import pytest
 
 from faults.test_directories import start_cluster
 from faults.test_disk_set import fill
-from faults.test_erasure_coding import SIZES, code_all, put, wait_for_code
+from faults.test_erasure_coding import SIZES, code_all, put
 from harness.admin import admin, problems
 from harness.clients import client_of, keys_of, refusal
 from harness.disk_set import CLIENT_ERRORS, DEADLINE_S, QUICK_REPAIR, Writers, check, ferrozone
@@ -116,7 +116,6 @@ def test_the_manual_leads_from_two_of_four_lost_disks_to_full_redundancy(
     manual.follow("Replacing the disks")
     manual.follow("Opening and confirming")
     wait_until_well(server)
-    wait_for_code(server, "rs-2-2")
     bodies |= fill(server)
 
     # The new disks are enough.

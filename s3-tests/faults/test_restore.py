@@ -272,11 +272,11 @@ def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_serv
     server.start()
     check_bodies(server, bodies)
 
-    # The backups stay as they are while the operator may still need them.
-    wait_until("the warning", lambda: problem_about(server, "is overdue"))
-    assert backups() == kept
+    # The old backups stay while the operator may still need them.
+    wait_until("new backups", lambda: len(backups()) > len(kept) + 1)
+    assert backups()[:2] == kept
     confirm(server)
-    wait_until("the next backup", lambda: backups() != kept and is_healthy(server))
+    wait_until("the next backup", lambda: kept[0] not in backups() and is_healthy(server))
 
 
 @pytest.mark.slow

@@ -178,7 +178,7 @@ fn group(group: &GroupInfo) -> String {
 fn protection(info: &ProtectionInfo) -> Option<String> {
     let mut text = match (info.state, info.copied_ms) {
         (ProtectionState::HasPeers, _) => return None,
-        (_, Some(copied_ms)) => format!("protected by a copy of {}", time(copied_ms)),
+        (_, Some(copied_ms)) => format!("protected by a backup of {}", time(copied_ms)),
         (_, None) => "protection is off".to_owned(),
     };
     if let Some(scrubbed_ms) = info.scrubbed_ms {

@@ -62,7 +62,6 @@ bugs! {
     failed_event_dropped "an event that its target has not accepted counts as delivered",
     changed_datanode_unmarked "the containers of a datanode that falls silent are not judged again",
     old_voter_leads "a voter that lacks a stamp of its node campaigns, and is followed",
-    alarm_without_barrier "a leader judges stamps without asking a quorum whether it still leads",
     stamp_ahead_of_commit "a stamp names the entry after the last committed one",
     wiped_voter_returns "an empty directory takes its configured raft id without asking",
     recovery_skips_fence "a recovery leaves the stamps of the other disks and nodes as they are",

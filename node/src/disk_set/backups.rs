@@ -168,7 +168,7 @@ impl DiskSet {
         self.working_disks().into_iter().flat_map(of_disk).flatten().collect()
     }
 
-    /// Takes the first rounds of a single server, so that a new store is protected when it serves.
+    /// Takes the first rounds of a single server or a sole voter, so that a new store is protected when it serves.
     pub(super) async fn protect_new_store(self: &Arc<Self>) {
         let deadline = Instant::now() + START_TIMEOUT;
         let is_copying =

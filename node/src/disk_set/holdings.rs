@@ -24,7 +24,7 @@ use super::only_copy::is_empty;
 use crate::config::{DATANODE_NAME, Group};
 
 /// The name of the stamp's file.
-pub(super) const STAMP_NAME: &str = "stamp";
+const STAMP_NAME: &str = "stamp";
 /// What the directories begin with into which metadata is set aside.
 pub(super) const REPLACED_PREFIX: &str = "replaced-";
 /// Bytes of each of the stamp's two pages.
@@ -88,7 +88,7 @@ pub(super) fn backup_dir(dir: &Path, group: Group) -> PathBuf {
 }
 
 /// Returns the directory of a disk's stamp. It lies with the objects, which may be mounted apart.
-pub(super) fn stamp_dir(dir: &Path) -> PathBuf {
+fn stamp_dir(dir: &Path) -> PathBuf {
     let datanode = dir.join(DATANODE_NAME);
     if fs::exists(&datanode.join(IDENTITY_NAME)) { datanode } else { dir.to_owned() }
 }

@@ -327,7 +327,9 @@ impl DiskSet {
             return Err(refusal);
         }
 
-        if !self.config.is_cluster() {
+        let is_alone =
+            |replica: &Arc<Replica>| replica.info().is_some_and(|it| it.members.len() == 1);
+        if !self.config.is_cluster() || self.links.om_voters.all().values().any(is_alone) {
             self.protect_new_store().await;
         }
 

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
 use platform::fs;
 
-use super::holdings::{STAMP_NAME, is_beside_metadata, stamp_dir};
+use super::holdings::is_beside_metadata;
 use super::list::{LIST_NAME, REPLACE_NAME};
 use crate::config::{Config, DATANODE_NAME, Group, Role};
 use crate::files::write_unless_disk_full;
@@ -30,21 +30,24 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     // The first start makes the datanode last. With a list, the metadata may be on other disks.
     let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
     if (has_run || has_datanode) && !fs::exists(&dir.join(LIST_NAME)) {
-        let lost = "If the data is lost, run `ferrozone recover` (docs/recovery.md)";
-        parts.extend([Group::Om, Group::Scm].map(|group| (dir.join(group.name()), lost)));
+        let lost = format!("If it is lost, run: ferrozone recover {}", config.arguments());
+        parts.extend(Group::ALL.map(|group| (dir.join(group.name()), lost.clone())));
     }
     if has_run && config.has_role(Role::Datanode) {
-        let lost =
-            "If the disk is lost, so are the objects on it, because backups hold only metadata";
-        parts.push((dir.join(DATANODE_NAME), lost));
+        let part = dir.join(DATANODE_NAME);
+        let lost = format!(
+            "If the disk is lost, so are the objects on it, because backups hold only metadata. To \
+             begin anew without it, make it an empty directory and run `ferrozone disk replace {}`",
+            part.display()
+        );
+        parts.push((part, lost));
     }
 
     if let Some((part, lost)) = parts.iter().find(|(part, _)| is_empty(part)) {
         bail!(
             "{0} is missing or empty, and this server has kept data there. If it lies on a disk of \
              its own, mount that disk. If om.dir, scm.dir or datanode.dirs named it, start with \
-             that setting for advice. {lost}. To begin anew without it, make it an empty \
-             directory and run `ferrozone disk replace {0}`",
+             that setting for advice. {lost}",
             part.display()
         );
     }
@@ -52,14 +55,6 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     // A permission counts for one start.
     let permissions = parts.iter().map(|(part, _)| part.join(REPLACE_NAME));
     for file in permissions.filter(|file| fs::exists(file)) {
-        // Metadata that begins anew is behind every stamp and backup.
-        if !file.starts_with(dir.join(DATANODE_NAME)) {
-            let _ = fs::current().remove_file(&stamp_dir(dir).join(STAMP_NAME));
-            let backups = Group::ALL.map(|group| super::holdings::backup_dir(dir, group));
-            for backup in backups.iter().filter(|backup| fs::is_dir(backup)) {
-                super::holdings::set_aside(backup, wire::clock::now_ms())?;
-            }
-        }
         fs::current().remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
     }
     Ok(())

@@ -92,7 +92,11 @@ impl BackupRegistry {
             .collect();
         let chosen = match caller.is_empty() || self.has_collected() {
             true => choose(&all, LOSSES_MIN.max(parity as usize) + 1, voters, is_alone),
-            false => all.iter().copied().filter(|(_, disk)| disk.backup.is_some()).collect(),
+            false => {
+                let is_certain =
+                    |it: &DiskOffer| it.backup.is_some() || (is_alone && it.is_for_rebuild);
+                all.iter().copied().filter(|(_, disk)| is_certain(disk)).collect()
+            }
         };
         let own = chosen.into_iter().filter(|(node, _)| *node == caller);
         own.map(|(_, disk)| disk.name.clone()).collect()

@@ -56,12 +56,10 @@ impl<M: StateMachine> Group<M> {
 
     async fn judge_stamps(&self, shown: ShowStamps) -> Result<StampVerdict, Failure> {
         let shared = &self.handle.shared;
-        if !wire::planted::alarm_without_barrier() {
-            self.confirm_leadership().await.map_err(|error| match error {
-                ReadError::NotLeader { .. } => Failure::not_leader(None),
-                error => Failure::new(Status::Retry, error.to_string()),
-            })?;
-        }
+        self.confirm_leadership().await.map_err(|error| match error {
+            ReadError::NotLeader { .. } => Failure::not_leader(None),
+            error => Failure::new(Status::Retry, error.to_string()),
+        })?;
 
         let status = self.status();
         let mut verdict = StampVerdict {
@@ -94,9 +92,11 @@ impl<M: StateMachine> Group<M> {
         let voters = members.iter().filter(|info| info.role == MemberRole::Voter).count();
         let is_alone = shared.alone.load(Ordering::Acquire);
         let mut backups = shared.backups.lock();
-        let is_cluster = !shown.node.is_empty();
+        // Other nodes get no stamp before all have had time to show theirs.
+        let is_own =
+            shown.node.is_empty() || (is_alone && shown.disks.iter().any(|it| it.has_replica));
         verdict.backup_disks = backups.assign(shown, status.term, voters, is_alone);
-        if is_cluster && !backups.has_collected() {
+        if !is_own && !backups.has_collected() {
             verdict.position = Position::default();
         }
         if is_alone {

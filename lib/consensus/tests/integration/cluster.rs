@@ -536,3 +536,33 @@ async fn a_difference_that_no_majority_settles_is_told_by_both() {
     assert_eq!(counts(), [3, 3], "each once");
     assert_eq!(net.ended(), []);
 }
+
+#[tokio::test]
+async fn a_deposed_leader_raises_no_alarm_about_a_newer_stamp() {
+    use consensus::GroupService;
+    use wire::recovery::{GroupReply, GroupRequest, ShowStamps};
+
+    let net =
+        TestCluster::with(3, |config| config.first_level = wire::upgrade::FeatureLevel::NEWEST);
+    let old = net.leader().await;
+    set(&net, &old, "a", "old").await.unwrap();
+    let rest = others(&[1, 2, 3], id(&old));
+
+    // Only the others get ticks, so it still believes that it leads.
+    net.isolate(id(&old));
+    let new = loop {
+        rest.iter().for_each(|raft_id| _ = net.group(*raft_id).tick());
+        net.round().await;
+        let mut groups = rest.iter().map(|raft_id| net.group(*raft_id));
+        if let Some(new) = groups.find(|it| it.status().position.term > old.status().term) {
+            break new;
+        }
+    };
+    assert!(old.status().is_leader);
+
+    let stamps = vec![("disk".to_owned(), new.status().position)];
+    let shown = GroupRequest::ShowStamps(ShowStamps { stamps, ..ShowStamps::default() });
+    let answer = net.during(old.serve(shown)).await;
+    assert!(!matches!(answer, Ok(GroupReply::Verdict(_))), "{answer:?}");
+    assert!(old.info().recovery.conflicts.is_empty());
+}

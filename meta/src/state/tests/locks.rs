@@ -443,6 +443,9 @@ fn a_recovered_bucket_with_locks_deletes_no_version_until_the_confirmation() {
     workload.core.apply(command::InitDefaults { replication: Replication::One });
     let restoration = consensus::Restoration { floor: 1 << 40, ..Default::default() };
     workload.core.store.write(|batch| crate::state::restored::begin(batch, restoration)).unwrap();
+    let view = workload.core.store.view();
+    consensus::StateMachine::recovered(&mut workload.core.state, &view).unwrap();
+    drop(view);
     let (session, mut sequence) = (workload.core.open_session(77), 0);
     let (core, mut bucket) = (&mut workload.core, workload.bucket.clone());
     let mut delete = |core: &mut super::TestState| loop {

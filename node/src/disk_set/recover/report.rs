@@ -54,7 +54,7 @@ impl Recovery {
         let here = self.local.found.iter().filter(|at| !at.is_empty());
         let mut text =
             format!("Found\n  disks: {}\n", list(here.map(|at| at.path.display().to_string())));
-        if let Some(remote) = &self.remote {
+        if let Some(remote) = self.remote.as_ref().filter(|it| !it.surveys.is_empty()) {
             let _ = writeln!(
                 text,
                 "  other nodes: {}",

@@ -84,7 +84,6 @@ def test_lint(mode):
         ("mode=distributed", "/mode"),
         ("cluster.meta.replicas=2", "/cluster/meta/replicas"),
         ("cluster.datanode.replicas=2", "/cluster/datanode/replicas"),
-        ("cluster.meta.replaced={3}", "no meta pod with this number"),
         ("cluster.datanode.decommissioned={2}", "take it off the list"),
         ("mode=cluster", "cannot use the tag latest"),
         ("server.storage.size=20", "/server/storage/size"),
@@ -248,8 +247,7 @@ def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
         printed = run(f"{UPGRADE} --set {change}", fails=True)
         assert "restart ferrozone-meta-1 while ferrozone-meta-0 is not ready" in printed
 
-    # The cluster can be mended: by a replacement, if the highest pod is down, or by a stop.
-    run(f"{UPGRADE} --set 'cluster.meta.replaced={{0}}'")
+    # The cluster can be mended if the highest pod is down, or by a stop.
     report(down=2)
     run(f"{UPGRADE} --set config.om.cache=32MiB --dry-run=server")
     report(down=0)
@@ -259,7 +257,7 @@ def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
 
 def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
     run = no_kubelet.run
-    values = "cluster.datanode.replicas=5,cluster.meta.replaced={1}"
+    values = "cluster.datanode.replicas=5"
     run(f"{INSTALL} --set '{values}'")
     wait_for(no_kubelet, "persistentvolumeclaims", 11)
 
@@ -267,14 +265,12 @@ def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
         for change, message in [
             ("cluster.datanode.replicas=4", "leaves out ferrozone-datanode-4"),
             ("cluster.datanode.replicas=3,cluster.datanode.decommissioned={4}", "datanode-3"),
-            ("cluster.meta.replaced={2}", "must begin with {1}"),
             ("cluster.meta.replicas=5", "must stay 3"),
             ("mode=server", "mode cannot be changed"),
         ]:
             assert message in run(f"{command} --set '{change}'", fails=True)
 
     check_refusals(UPGRADE)
-    assert "must begin" in run(f"{UPGRADE} --set-json 'cluster.meta.replaced=[]'", fails=True)
     run("helm uninstall ferrozone")
     check_refusals(f"{INSTALL} --set '{values}'")
     run(f"{INSTALL} --set '{values}'")
@@ -282,9 +278,6 @@ def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
     # The ways out that the messages name.
     run(f"{UPGRADE} --set 'cluster.datanode.replicas=3,cluster.datanode.decommissioned={{3,4}}'")
     run(f"{UPGRADE} --set-json 'cluster.datanode.replicas=5,cluster.datanode.decommissioned=[]'")
-    run(f"{UPGRADE} --set 'cluster.meta.replaced={{1,2}}'")
-    run("kubectl annotate configmap ferrozone ferrozone/replaced-")
-    run(f"{UPGRADE} --set 'cluster.meta.replaced={{1}}'")
     run("helm uninstall ferrozone\nkubectl delete pvc --all --wait=false")
     run(f"{INSTALL} --set cluster.meta.replicas=5")
 
@@ -418,12 +411,8 @@ def test_a_cluster(namespace):
     namespace.follow("Add or remove a datanode")
     namespace.follow("Replace a datanode's volume")
 
-    # A meta pod refuses an empty volume. Its replacement restarts no other pod.
+    # The replacement of a meta pod's volumes restarts no other pod.
     namespace.kubelet.stopped.clear()
-    namespace.run("kubectl delete pvc data-ferrozone-meta-1 --wait=false")
-    namespace.run("kubectl delete pod ferrozone-meta-1")
-    log = namespace.kubelet.log
-    wait_until("the refusal", lambda: "must not begin anew" in log("ferrozone-meta-1"), DEADLINE_S)
     namespace.follow("Replace a meta pod's volumes")
     assert {pod for pod, _ in namespace.kubelet.stopped} == {"ferrozone-meta-1"}
     namespace.put(objects, "after the replacement")

@@ -58,9 +58,6 @@ cluster:
   meta:
     # 3 or 5. This cannot be changed after the install.
     replicas: 3
-    # The numbers of the pods whose volumes were lost, in the order in which that happened. Only
-    # append to this list. See "Replace a meta pod's volumes" in docs/kubernetes.md.
-    replaced: []
     storage:
       size: 10Gi
       className: ""

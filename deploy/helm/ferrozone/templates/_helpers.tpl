@@ -52,7 +52,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{/*
 A checksum of all values whose change restarts a component's pods. Takes the root context and the
-component. It leaves out cluster.meta.replaced, because no voter may restart while another is lost.
+component.
 */}}
 {{- define "ferrozone.checksum" -}}
 {{- $values := (first .).Values }}

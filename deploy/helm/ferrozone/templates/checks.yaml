@@ -5,12 +5,6 @@
 {{- end }}
 
 {{- $cluster := .Values.cluster }}
-{{- range $cluster.meta.replaced }}
-{{- if ge (int .) (int $cluster.meta.replicas) }}
-{{- fail (printf "cluster.meta.replaced has %v, but there is no meta pod with this number" .) }}
-{{- end }}
-{{- end }}
-
 {{- $decommissioned := toStrings $cluster.datanode.decommissioned }}
 {{- range $decommissioned }}
 {{- if lt (int .) (int $cluster.datanode.replicas) }}
@@ -48,11 +42,6 @@
 {{- if and $voters (ne $voters (toString $cluster.meta.replicas)) }}
 {{- fail (printf "cluster.meta.replicas must stay %s, because the cluster was made with these voters" $voters) }}
 {{- end }}
-{{- end }}
-
-{{- $replaced := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "annotations" "ferrozone/replaced" "" }}
-{{- if and $claims.meta $replaced (not (hasPrefix (print $replaced ",") (print (join "," $cluster.meta.replaced) ","))) }}
-{{- fail (printf "cluster.meta.replaced must begin with {%s}, because a place in this list gives a member its raft id. Only append to it. If the last number was a mistake and that pod still has its volumes, run `kubectl annotate configmap %s ferrozone/replaced-` and upgrade without that number" $replaced $name) }}
 {{- end }}
 
 {{- range $claims.datanode }}

@@ -56,7 +56,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long)]
     open: bool,
     /// Confirm that the recovered metadata is the one to keep. The data of lost writes is then
-    /// deleted, and repair goes on.
+    /// deleted.
     #[arg(long, conflicts_with_all = ["from", "only", "dry_run", "lost", "yes", "open"])]
     confirm: bool,
 }
@@ -186,7 +186,7 @@ async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
         "{}",
         match context.api.call(ConfirmRestore {}).await?.was_awaited {
             true =>
-                "Confirmed. Repair goes on, and the data of lost writes is deleted after om.delete_grace. Follow it: ferrozone admin status",
+                "Confirmed. The data of lost writes is deleted after om.delete_grace. Follow it: ferrozone admin status",
             false => "Nothing was waiting for a confirmation.",
         }
     );

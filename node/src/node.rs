@@ -65,7 +65,7 @@ pub struct Node {
     console_task: Option<ServerTask>,
     console_location: Option<ConsoleLocation>,
     admin_task: ServerTask,
-    space_history: Option<JoinHandle<()>>,
+    gateway_workers: Vec<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
     backup_schedule: Option<JoinHandle<()>>,
     /// The upgrade of an old store, on a node that has no gateway to wait for it.
@@ -175,7 +175,7 @@ impl Node {
             console_task,
             console_location,
             admin_task,
-            space_history: None,
+            gateway_workers: Vec::new(),
             draining,
             stop_guard,
         };
@@ -225,7 +225,11 @@ impl Node {
             let gateway = s3::open_gateway(config, cluster, root, roles, readiness, shared).await?;
             self.gateway.set(&gateway);
             let history = SpaceHistory(roles.scm.clone());
-            self.space_history = Some(roles.workers.start(&self.gateway, history));
+            self.gateway_workers.push(roles.workers.start(&self.gateway, history));
+            if config.is_cluster() {
+                let keeper = s3::RootKeyKeeper::new(cluster, root);
+                self.gateway_workers.push(roles.workers.start(&roles.om, keeper));
+            }
 
             let tls = self.certificates.s3.clone();
             let serve = |listener| task::spawn(gateway.serve(listener, tls, draining.clone()));
@@ -282,7 +286,7 @@ impl Node {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
         drop(self.upgrade);
-        worker::stop(self.space_history.into_iter().chain(self.backup_schedule).collect()).await;
+        worker::stop(self.gateway_workers.into_iter().chain(self.backup_schedule).collect()).await;
         if let Some(task) = self.s3_task {
             task.await.context("gateway task")?.context("serve S3")?;
         }

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::service::{CallError, OmService};
+use client::failover::OmClient;
+use client::service::{CallError, OmService, call_om};
 use client::session::Session;
 use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
 use platform::open_files;
+use platform::worker::{Progress, Spec, Worker};
 use wire::names::BucketName;
 use wire::om::{
     Authority, CreateBucket, KeyOrigin, NewBucketOptions, PutUser, Rejection, RetainAccessKeys,
-    Secret, UserId, UserInfo,
+    Secret, SignV2, SignedV2, UserId, UserInfo,
 };
-use wire::status::Status;
+use wire::operator::GetGroup;
+use wire::status::{Failure, Status};
 
 use crate::config::Config;
 use crate::identity::{ClusterIdentity, Credentials};
@@ -22,7 +25,7 @@ use crate::roles::Roles;
 use crate::upgrade::Upgrade;
 use crate::vault::Vault;
 
-/// Time between two attempts to reach an OM that has no leader yet.
+/// Time between two attempts to reach an OM that has no leader yet, and between two looks at its era.
 const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until OM has a leader, then opens the gateway. `shared` has the settings that come from
@@ -42,7 +45,7 @@ pub(crate) async fn open_gateway(
     Upgrade::new(config, roles.backups()).run().await;
 
     readiness.wait_for("the root user");
-    match put_root_user(cluster, root, &session).await {
+    match put_root_user(root_user(cluster), root, &*roles.om).await {
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
                 "the disk is full: keys that were changed in the configuration or removed from it \
@@ -101,18 +104,75 @@ pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
 
 /// Registers the root user with OM, and drops all other keys that a configuration has given it.
 async fn put_root_user(
-    cluster: &ClusterIdentity,
+    user: UserInfo,
     root: &Credentials,
-    session: &Session,
+    om: &dyn OmService,
 ) -> Result<(), CallError> {
     let put = PutUser {
-        user: root_user(cluster),
+        user,
         access_key: root.access_key.clone(),
         secret: Secret(root.secret_key.clone()),
         origin: KeyOrigin::Configuration,
     };
-    session.call(put).await?;
-    session.call(RetainAccessKeys { access_keys: vec![root.access_key.clone()] }).await
+    call_om(om, put).await?;
+    call_om(om, RetainAccessKeys { access_keys: vec![root.access_key.clone()] }).await
+}
+
+/// Registers the root user again after each recovery of a cluster whose gateway has kept running. The
+/// recovered metadata may have a root key that was replaced since.
+pub(crate) struct RootKeyKeeper {
+    user: UserInfo,
+    /// `None` once another gateway has replaced them.
+    root: Option<Credentials>,
+    /// What OM signs with the registered secret, and the floor of the era in which it last did.
+    seen: Option<(SignedV2, u64)>,
+}
+
+impl RootKeyKeeper {
+    pub(crate) fn new(cluster: &ClusterIdentity, root: &Credentials) -> Self {
+        Self { user: root_user(cluster), root: Some(root.clone()), seen: None }
+    }
+
+    /// Returns whether it has registered the key again.
+    async fn step(&mut self, om: &OmClient) -> Result<bool, CallError> {
+        let Some(root) = &self.root else { return Ok(false) };
+        let access_key = root.access_key.clone();
+        let signed =
+            match call_om(om, SignV2 { access_key, string_to_sign: String::new(), token: None })
+                .await
+            {
+                Err(CallError::Rejected(_)) => None,
+                signed => Some(signed?),
+            };
+
+        // The era is read second, so a recovery is never taken for another gateway's work.
+        let floor = call_om(om, GetGroup {}).await?.recovery.era_floor;
+        match (&mut self.seen, signed) {
+            (Some((_, seen_floor)), _) if floor > *seen_floor => {
+                put_root_user(self.user.clone(), root, om).await?;
+                *seen_floor = floor;
+                return Ok(true);
+            }
+            (Some((seen, _)), Some(signed)) if signed.signature == seen.signature => {}
+            (None, Some(signed)) => self.seen = Some((signed, floor)),
+            _ => self.root = None,
+        }
+        Ok(false)
+    }
+}
+
+impl Worker for RootKeyKeeper {
+    type Owner = OmClient;
+
+    fn spec(&self, _: &OmClient) -> Spec {
+        let essential = Some("a recovery would bring back an old root key");
+        Spec { essential, is_quiet: true, ..Spec::new("root-key", "renewals", OM_RETRY_INTERVAL) }
+    }
+
+    async fn turn(&mut self, om: &Arc<OmClient>) -> Result<Progress, Failure> {
+        // Status reports an OM that does not answer, and the next turn tries again.
+        Ok(Progress::done(self.step(om).await.unwrap_or(false).into()))
+    }
 }
 
 async fn create_buckets(

@@ -96,6 +96,16 @@ class Store:
 
         wait_until(f"a scrub of {group}", is_scrubbed, 60)
 
+    def wait_for_backup_scrub(self, damaged):
+        """Waits until a file of a backup is replaced, or a whole scrub has found nothing."""
+        note, ends = damaged.parent / "scrub.done", set()
+
+        def is_scrubbed():
+            ends.add(note.read_text() if note.exists() else "")
+            return not damaged.exists() or len(ends - {""}) > 2
+
+        wait_until(f"a scrub of {damaged.parent.name}", is_scrubbed, 120)
+
 
 def overwrite(path, offset, data):
     with open(path, "r+b") as file:
@@ -118,10 +128,11 @@ def killed_before_a_checkpoint(server):
     directory = server.data / "om"
     while True:
         store.write(1)
-        # A full segment brings a checkpoint.
-        segments = set(directory.glob("log.*"))
-        while segments <= set(directory.glob("log.*")):
-            store.write(1)
+        # A full segment brings a checkpoint. Many more writes would take a second loan.
+        for _ in range(2):
+            segments = set(directory.glob("log.*"))
+            while segments >= set(directory.glob("log.*")):
+                store.write(1)
 
         before = json.loads(admin(server, "om", "members", "--json"))["applied_index"]
         store.write(5)
@@ -147,7 +158,7 @@ def test_a_damaged_row_does_not_make_the_replay_refuse_commits(make_server, tabl
 
 
 @pytest.mark.slow
-def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_warns(make_server):
+def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_names_the_losses(make_server):
     server = make_server(SMALL_SIZES)
     store = killed_before_a_checkpoint(server)
     damage_rows(server, "loan")
@@ -156,16 +167,15 @@ def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_warns(make_
     assert not server.try_start(), "acknowledged keys would answer 404"
     assert server.process.returncode == UNUSABLE and "ferrozone recover" in server.log()
     said = server.recover("--yes", "--open").stdout
-    assert "Some rows may be damaged" in said and "less is recovered" in said, said
+    lost = re.findall(r"write of s3://box/(\S+)", said)
+    assert len(lost) >= 5 and "less is recovered" not in said, said
 
-    # Only the writes since the last checkpoint are undone, and the store stays closed.
+    # A lost write may have replaced an older one, so the named ones are repeated.
     server.start()
-    is_kept = lambda key: (
-        Raw(server.address).request("GET", f"/box/{key}").body == store.bodies[key]
-    )
-    kept = [is_kept(key) for key in store.bodies]
-    assert 5 <= kept.count(False) < len(kept), kept
-    assert "store_closed" in [problem["code"] for problem in problems(server)]
+    for key in lost:
+        assert Raw(server.address).request("GET", f"/box/{key}").body != store.bodies[key]
+        store.request("PUT", f"/box/{key}", body=store.bodies[key])
+    store.check()
     assert any("protection of its state file is off" in p["what"] for p in problems(server))
 
 
@@ -344,15 +354,12 @@ def test_every_acknowledged_key_reads_after_each_random_damage(make_server, dama
                 server.start()
             store.check()
             store.wait_for_scrubs(group, scrubs[group])
+            if target in ("snapshot", "entries"):
+                store.wait_for_backup_scrub(path)
         except AssertionError as error:
             raise AssertionError(f"{what}: {error}") from error
         assert "panicked" not in server.log(), f"{what}\n{server.log()[-3000:]}"
         outcomes[target, moment, what_followed(server.log())] += 1
-
-        # A known fault (docs/limitations.md): only a start finds damage in the log before the copy.
-        if (target, moment) == ("live log", "while running"):
-            server.stop()
-            server.start()
 
     store.check()
     assert is_healthy(server)

@@ -18,6 +18,7 @@ import pytest
 from faults.test_directories import start_cluster
 from faults.test_disk_set import fill
 from faults.test_erasure_coding import SIZES, code_all, put
+from faults.test_restore import stored
 from harness.admin import admin, problems
 from harness.clients import client_of, keys_of, refusal
 from harness.disk_set import CLIENT_ERRORS, DEADLINE_S, QUICK_REPAIR, Writers, check, ferrozone
@@ -44,6 +45,20 @@ def wait_until_well(server):
 def check_all(server, bodies):
     check(server, bodies)
     assert keys_of(client_of(server), "box") == sorted(bodies)
+
+
+def replicas(server, key):
+    blocks = json.loads(admin(server, "where", f"s3://box/{key}", "--json"))["blocks"]
+    return [each for block in blocks[:1] for each in block["replicas"] if each["state"] == "valid"]
+
+
+def holders(server, key):
+    """Returns the working disks that have a replica or a shard of the key's first block."""
+    return {each["node"] for each in replicas(server, key) if each["liveness"] == "live"}
+
+
+def middle_sized(bodies):
+    return next(key for key, body in bodies.items() if len(body) == 70_000)
 
 
 def recovers(server, *words):
@@ -102,9 +117,9 @@ def test_the_manual_leads_from_two_of_four_lost_disks_to_full_redundancy(
     make_disk_server, tmp_path, manual
 ):
     server = four_disks(make_disk_server, tmp_path)
-    bodies = put(server, SIZES, "coded", **ENCRYPTED)
+    coded = put(server, SIZES, "coded", **ENCRYPTED)
     code_all(server, "rs-2-2")
-    bodies |= fill(server)
+    bodies = coded | fill(server)
     server.kill()
 
     wipe(server.disks[:2])
@@ -113,7 +128,11 @@ def test_the_manual_leads_from_two_of_four_lost_disks_to_full_redundancy(
     check_all(server.start(), bodies)
     assert {"store_closed", "restore_unconfirmed"} <= codes(server)
 
+    # Repair does not wait for the confirmation.
     manual.follow("Replacing the disks")
+    wait_until("all shards", lambda: len(holders(server, max(coded))) == 4, DEADLINE_S)
+    wait_until("all replicas", lambda: len(holders(server, middle_sized(bodies))) >= 3, DEADLINE_S)
+    assert "restore_unconfirmed" in codes(server)
     manual.follow("Opening and confirming")
     wait_until_well(server)
     bodies |= fill(server)
@@ -150,7 +169,9 @@ def test_disks_that_die_under_load_cost_no_key(make_disk_server, tmp_path, count
         s3 = client_of(server.start())
         assert set(keys_of(s3, "box")) >= set(bodies | writers.bodies)
         # Three replicas may lie on three lost disks.
-        check(server, bodies | writers.bodies if lost < 3 else bodies)
+        left = set(map(str, disks[lost:]))
+        is_left = lambda key: lost < 3 or any(it["node"] in left for it in replicas(server, key))
+        check(server, bodies | {key: body for key, body in writers.bodies.items() if is_left(key)})
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
@@ -239,10 +260,12 @@ def test_the_copy_of_a_running_server_names_every_key_that_it_cannot_read(
     server = make_disk_server(5).start()
     bodies, disks = fill(server), [tmp_path / f"copy{number}" for number in range(5)]
     with Writers(server) as writers:
-        # The voters on the last disks know keys whose data the first ones lack.
+        # The names are copied in order, so each voter knows keys whose data its disk lacks.
         for source, target in zip(server.disks, disks):
-            writers.wait_for_more(30)
-            subprocess.run(["cp", "-a", source, target], stderr=subprocess.DEVNULL)
+            target.mkdir()
+            for each in sorted(source.iterdir()):
+                writers.wait_for_more(30 if each.name.startswith("om") else 0)
+                subprocess.run(["cp", "-a", each, target], stderr=subprocess.DEVNULL)
     server.stop()
 
     other = make_disk_server(disks, "other")
@@ -256,7 +279,7 @@ def test_the_copy_of_a_running_server_names_every_key_that_it_cannot_read(
             check(other, {key: writers.bodies[key]})
         except CLIENT_ERRORS:
             unreadable.add(key)
-    print(f"{len(unreadable)} keys cannot be read")
+    assert unreadable
 
     named = lambda: set(re.findall(r"key\d+", admin(other, "damage")))
     wait_until("their names", lambda: unreadable <= named(), DEADLINE_S)
@@ -267,6 +290,31 @@ def test_the_copy_of_a_running_server_names_every_key_that_it_cannot_read(
         return all(len(each) == 5 and len(set(each)) == 1 for each in ends)
 
     wait_until("all voters", have_caught_up, DEADLINE_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", ["its rows differ from those of most voters\n", ""])
+def test_a_voter_that_differed_is_set_aside_and_no_block_is_freed(make_disk_server, reason):
+    server = make_disk_server().start()
+    bodies, disk = fill(server), server.disks[0]
+    server.stop()
+
+    # The tests of consensus show that such a voter leaves this note. A crash may leave it empty.
+    (disk / "om" / "unsound").write_text(reason)
+    check_all(server.start(), bodies)
+    wait_until("its files", lambda: list(disk.glob("replaced-*/om/state.redb")), DEADLINE_S)
+    assert any(f"om on {disk} had other rows" in each["what"] for each in problems(server))
+
+    key = middle_sized(bodies)
+    gone = {key: bodies.pop(key)}
+    client_of(server).delete_object(Bucket="box", Key=key)
+    is_stored = lambda: any(stored(each, gone) for each in server.disks)
+    with pytest.raises(AssertionError):
+        wait_until("several delete graces", lambda: not is_stored(), 8)
+    recovers(server, "--confirm")
+    wait_until("the space", lambda: not is_stored(), DEADLINE_S)
+    wait_until_well(server)
+    check_all(server, bodies)
 
 
 def test_after_going_back_to_a_backup_the_store_is_closed(make_disk_server, tmp_path, manual):

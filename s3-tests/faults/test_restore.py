@@ -7,13 +7,15 @@ import json
 import shutil
 import subprocess
 import threading
+import time
 
 import pytest
 
 from harness.admin import admin, is_healthy, problems, run
-from harness.clients import body_of, client_of, keys_of, pattern
+from harness.clients import body_of, client_of, keys_of, pattern, refusal
 from harness.cluster import Cluster
 from harness.damage import flip
+from harness.disk_set import CLIENT_ERRORS
 from harness.server import SMALL_SIZES, binary, merged
 from harness.waiting import wait_until
 
@@ -361,8 +363,8 @@ def test_an_om_never_begins_anew_beside_its_data(make_server):
 def make_cluster(tmp_path):
     made = []
 
-    def make(datanodes, config):
-        roles = ["meta"] + ["datanode"] * datanodes + ["gateway"]
+    def make(datanodes, config, gateways=1):
+        roles = ["meta"] + ["datanode"] * datanodes + ["gateway"] * gateways
         made.append(Cluster(tmp_path / "cluster", config, roles=roles))
         return made[-1].start()
 
@@ -433,8 +435,12 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     assert len({block_of(cluster, key)["container"] for key in old}) > 1
     for node in staying:
         admin(cluster, "datanode", "recommission", node.name)
+
+    # The restored SCM shall make no copies, so that each replica that it lists is an adopted one.
     backup = cluster.directory / "cluster.backup"
+    admin(cluster, "workers", "pause", "repair")
     admin(cluster, "backup", str(backup))
+    admin(cluster, "workers", "resume", "repair")
 
     # Afterwards blocks are deleted, all containers move, and new ones are opened.
     for name in numbered("brief", 3):
@@ -497,6 +503,7 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     new = put(s3, ["new"])
     assert stored(cluster.data, late | deleted) == set(late | deleted)
 
+    admin(cluster, "workers", "resume", "repair")
     recover_meta(cluster, "--confirm")
     wait_until("the space", lambda: not stored(cluster.data, late | deleted), DEADLINE_S)
     wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
@@ -528,3 +535,27 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     wait_until("the adoption", lambda: holders(cluster, "key") == [target], DEADLINE_S)
     wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
     check_bodies(cluster, bodies)
+
+
+@pytest.mark.slow
+def test_a_root_key_that_was_replaced_does_not_come_back_with_a_backup(make_cluster):
+    cluster = make_cluster(1, SMALL_SIZES, gateways=2)
+    old, backup = client_of(cluster), cluster.directory / "cluster.backup"
+    admin(cluster, "backup", str(backup))
+
+    # The other gateway keeps running with the old key.
+    gateway, keys = cluster.of_role("gateway")[0], ("NEWROOTKEY", "new-root-secret-key")
+    kill(gateway)
+    cluster.environment |= dict(zip(("FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD"), keys))
+    start(cluster, gateway)
+    time.sleep(3)
+    restore_cluster(cluster, backup)
+
+    def is_admitted():
+        with contextlib.suppress(*CLIENT_ERRORS):
+            return client_of(cluster, *keys).create_bucket(Bucket="box")
+
+    wait_until("the present key", is_admitted, DEADLINE_S)
+    wait_until("the old key's end", lambda: refusal(old.list_buckets)[0] == 403)
+    time.sleep(3)
+    assert is_admitted() and refusal(old.list_buckets)[0] == 403

@@ -80,7 +80,7 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
         problems.push(warning(
             ProblemCode::RestoreUnconfirmed,
             "the metadata was recovered, and that is not confirmed. Until it is, no space is freed, \
-             nothing is repaired, and neither lifecycle rules nor replication run",
+             no damaged replica is replaced in place, and neither lifecycle rules nor replication run",
             "start all datanodes, because containers may count as missing until then. See which \
              keys are lost: ferrozone admin damage. Then run ferrozone recover DIR... --confirm, \
              which deletes the data of the writes that were lost",

@@ -204,6 +204,10 @@ pub(crate) async fn lose_disks(run: &Rc<Run>, lost: &[DiskSlot]) {
         let operator = cluster.disks.mounts.machine(1, &cluster.network);
         operator.enter(|| allow_replacement(&disk.path())).expect("the disk is empty");
     }
+    if lost.len() < 3 {
+        // Repair runs meanwhile.
+        sleep(Duration::from_secs(40)).await;
+    }
     confirm(run).await;
     keys.check(run, before, lost).await;
     if lost.len() < 3 || !has_voter {

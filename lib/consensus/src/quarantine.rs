@@ -25,9 +25,17 @@ const REASON_BYTES_MAX: usize = 1024;
 pub(crate) const OUTVOTED: &str = "differ from those of most voters";
 
 /// Returns whether the replica in a directory ended because a majority had other rows. That majority
-/// may be wrong. Blocking.
-pub fn is_outvoted(disk: &dyn DiskIo) -> bool {
-    matches!(refuse(disk, 0), Err(OpenError::Quarantined { why, .. }) if why.ends_with(OUTVOTED))
+/// may be wrong. A note whose reason is missing or cannot be read counts too. Blocking.
+///
+/// # Errors
+/// If the directory cannot be listed.
+pub fn is_outvoted(disk: &dyn DiskIo) -> io::Result<bool> {
+    let has_note = disk.list()?.iter().any(|name| name == QUARANTINE_FILE);
+    let has_other_reason = || match refuse(disk, 0) {
+        Err(OpenError::Quarantined { why, .. }) => !why.is_empty() && !why.ends_with(OUTVOTED),
+        _ => false,
+    };
+    Ok(has_note && !has_other_reason())
 }
 
 /// Records durably that the replica is wrong.

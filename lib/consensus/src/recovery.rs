@@ -122,6 +122,9 @@ impl GroupSurvey {
             history: base.history.clone(),
             build: self.build,
         };
+        let is_used = |range: &LogRange| {
+            is_used(range) && base.blocked_index.is_none_or(|index| range.last().1 < index)
+        };
         loop {
             let next = || self.ranges.iter().filter(|it| is_used(it) && it.continues(plan.end));
             let is_ahead = |range: &&Arc<LogRange>| range.committed > plan.end.index;

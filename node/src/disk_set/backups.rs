@@ -33,7 +33,8 @@ use super::{DiskSet, POLL_INTERVAL};
 use crate::config::Group;
 use crate::role_config;
 
-/// A backup is deleted after the leader has not asked for it in this many rounds, about a minute.
+/// A backup is deleted after the leader has not asked for it in this many rounds, about a minute. The
+/// leader asks for it until the voters and the other backups are enough and current.
 const UNWANTED_ROUNDS_MAX: u32 = 30;
 /// How long a start waits for its first backups. Those of a new store take a moment.
 const START_TIMEOUT: Duration = Duration::from_secs(2);

@@ -350,11 +350,12 @@ impl VoterKeeper {
                 continue;
             }
             let dir = replica.dir.clone();
-            let read = move || {
-                Ok(platform::fs::is_dir(&dir)
-                    && consensus::is_outvoted(&*platform::fs::current().open_dir(&dir)?))
+            let read = move || match platform::fs::current().metadata(&dir) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+                _ => Ok(consensus::is_outvoted(&*platform::fs::current().open_dir(&dir)?)?),
             };
-            let is_outvoted = on_disk(read).await.unwrap_or(false);
+            // It is read again in the next step. Until then, `discard` keeps its files.
+            let Ok(is_outvoted) = on_disk(read).await else { continue };
             if is_outvoted {
                 let (group, disk) = (self.voters.group.name(), replica.disk.name());
                 let doubt = format!(
@@ -442,8 +443,9 @@ impl VoterKeeper {
         // A leader that has gone back in time does not know the newer members.
         set.show_stamps(CALL_TIMEOUT).await?;
         let raft_id = replica.member.raft_id;
-        let is_kept =
-            is_of_earlier_era(replica, group) || self.outvoted.remove(&raft_id) == Some(true);
+        let may_be_outvoted =
+            self.outvoted.remove(&raft_id).unwrap_or(replica.bulkhead.is_stopped());
+        let is_kept = is_of_earlier_era(replica, group) || may_be_outvoted;
         replica.close().await;
         self.voters.remove(raft_id);
         set.stamps.known[self.voters.group.index()].remove(&replica.dir.display().to_string());

@@ -27,7 +27,8 @@
 //! * `membership`: adds and replaces voters. `nodes`: asks and answers the other nodes.
 //! * `holdings`: what a disk holds of the metadata. `stamps`, `backups`: keep that current.
 //! * `recover`: continues from it when the metadata has lost its majority or gone back in time.
-//! * here: the start, the watch over each disk, replacing one, and the shutdown.
+//! * `ready`: waits until the node can serve. `watch`: takes failed disks out, and new ones in.
+//! * here: the start and the shutdown.
 //!
 //! Not here: the reasons (docs/design/0032 and 0048).
 
@@ -39,22 +40,23 @@ mod membership;
 mod nodes;
 mod note;
 mod only_copy;
+mod ready;
 mod recover;
 mod stamps;
 mod survey;
 mod voters;
+mod watch;
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
 use client::failover::{OmClient, ScmClient};
-use client::service::{Datanodes, call_om, call_scm};
+use client::service::Datanodes;
 use consensus::{OpenError, ReplicaConfig};
 use futures_util::future::join_all;
 use meta::{OmConfig, SharedClock};
@@ -64,27 +66,22 @@ use platform::worker::{self, Workers};
 use scm::ScmConfig;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
-use wire::block::Replication;
 use wire::domain::{DiskSetStatus, UnusedDisk};
-use wire::group::{GroupInfo, Member, MemberRole};
+use wire::group::Member;
 use wire::host::HostPort;
-use wire::ids::ContainerId;
-use wire::operator::{
-    DatanodeChange, ListDatanodes, PAGE_MAX, RaiseReplication, SetDatanode, SetDefaultReplication,
-};
 
 use self::disk::Disk;
 use self::holdings::{FoundBackup, FoundReplica, Holdings};
-use self::list::{DiskList, LIST_NAME, ListFile, REPLACE_NAME, replica_dir};
+use self::list::{DiskList, LIST_NAME, ListFile, replica_dir};
 pub use self::list::{allow_replacement, directories_of};
-use self::membership::{VOTERS, VoterKeeper};
+use self::membership::VoterKeeper;
 pub(crate) use self::nodes::{NodeEndpoint, NodeSurveys, OtherNodes};
 pub use self::recover::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
 use self::stamps::{GuardedScm, NodeStamps, SHORT_TIMEOUT, StampKeeper};
 pub(crate) use self::survey::Survey;
-use self::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
+use self::survey::on_disk;
 pub(crate) use self::voters::Voters;
 use self::voters::{INCOMPLETE, RETIRED, Replica, Service};
 use crate::config::{Config, Group};
@@ -97,15 +94,8 @@ use crate::role_config;
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for a datanode or a replica.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the start waits for the datanodes. One that recovers longer joins when it is done.
-const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the start waits for new voters. After that the server serves with fewer, and says so.
-const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the start checks whether what it waits for has happened.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A directory is no longer watched for a replacement after it has hung this often, because each
-/// time leaves a thread behind.
-const HANGS_MAX: usize = 64;
 
 /// How the roles on the disks reach one another, and other nodes.
 #[derive(Clone)]
@@ -311,245 +301,6 @@ impl DiskSet {
 
         readiness.wait_for("the datanode");
         self.start_datanode(disk).await
-    }
-
-    /// Waits until the node can take writes, and until they survive the loss of a disk if it has
-    /// several.
-    pub(crate) async fn wait_ready(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
-        let mut refusals = self.refusals.1.lock().take().context("the node was started twice")?;
-        tokio::select! {
-            biased;
-            Some(refusal) = refusals.recv() => return Err(refusal),
-            ready = self.wait_for_roles(readiness) => ready?,
-        }
-        refusals.close();
-        if let Ok(refusal) = refusals.try_recv() {
-            return Err(refusal);
-        }
-
-        let is_alone =
-            |replica: &Arc<Replica>| replica.info().is_some_and(|it| it.members.len() == 1);
-        if !self.config.is_cluster() || self.links.om_voters.all().values().any(is_alone) {
-            self.protect_new_store().await;
-        }
-
-        // Another disk has a copy of what a missing one lacks, unless there is only one.
-        if !self.config.is_cluster() && self.config.data_disk_count() <= 1 {
-            let dir = self.config.disks.first().unwrap_or(&self.config.data_dir).clone();
-            task::spawn_blocking(move || only_copy::mark_first_start(&dir)).await??;
-        }
-        Ok(())
-    }
-
-    async fn wait_for_roles(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
-        if self.config.has_one_directory() {
-            for group in self.config.groups().filter(|_| !self.config.is_cluster()) {
-                self.wait_for_leader(self.voters(group)).await?;
-            }
-            self.has_started.store(true, Ordering::Relaxed);
-            readiness.wait_for("the datanode's registration with SCM");
-            if let Some(datanode) = self.working_disks().first().and_then(|disk| disk.datanode()) {
-                datanode.wait_registered().await;
-            }
-            return Ok(());
-        }
-        if self.config.is_cluster() {
-            readiness.wait_for("the registration of the datanodes with SCM");
-            self.wait_for_datanodes().await;
-            return self.wait_for_any_datanode().await;
-        }
-
-        for voters in [&self.links.scm_voters, &self.links.om_voters] {
-            readiness.wait_for("a majority of the disks with metadata");
-            self.wait_for_leader(voters).await?;
-        }
-        for voters in [&self.links.scm_voters, &self.links.om_voters] {
-            // An existing store may have much to copy, so it does not wait for five.
-            readiness.wait_for("copies of the metadata on other disks");
-            let wanted = || match self.is_new {
-                true => self.disk_counts().voters_wanted(0).min(self.working_disks().len()),
-                false => {
-                    VOTERS.min(self.disk_counts().voters_wanted(0)).min(self.working_disks().len())
-                }
-            };
-            let deadline = Instant::now() + VOTERS_TIMEOUT;
-            while voter_count(voters).await < wanted() && Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-        self.has_started.store(true, Ordering::Relaxed);
-
-        readiness.wait_for("the datanodes");
-        self.wait_for_datanodes().await;
-        if self.config.data_disk_count() <= 1 {
-            return self.wait_for_any_datanode().await;
-        }
-
-        if let Err(error) = self.raise_replication().await {
-            tracing::warn!(%error, "the replication is not raised to three yet");
-            let set = self.clone();
-            self.spawn(async move {
-                while set.raise_replication().await.is_err() {
-                    sleep(PROBE_INTERVAL).await;
-                }
-            });
-        }
-        Ok(())
-    }
-
-    /// Waits until a group of a single server has a leader. Fails if it cannot have one.
-    async fn wait_for_leader(&self, voters: &Voters) -> anyhow::Result<()> {
-        let mut deadline = Instant::now() + DATANODES_TIMEOUT;
-        while timeout(5 * POLL_INTERVAL, voters.wait_for_leader()).await.is_err() {
-            let replicas = voters.all();
-            let alive: Vec<_> = replicas
-                .values()
-                .filter(|it| !it.bulkhead.is_stopped())
-                .map(|it| it.info())
-                .collect();
-            let is_late = Instant::now() >= deadline;
-
-            // A learner may turn out to be a voter when its log is applied.
-            let is_voter = |info: &GroupInfo| {
-                info.members
-                    .iter()
-                    .any(|it| it.member.raft_id == info.raft_id && it.role == MemberRole::Voter)
-            };
-            let may_lead = |info: &Option<GroupInfo>| {
-                info.as_ref()
-                    .is_none_or(|it| it.recovery.conflicts.is_empty() && (!is_late || is_voter(it)))
-            };
-            let conflicts = alive.iter().flatten().map(|info| &info.recovery.conflicts);
-            if let Some(names) = conflicts.filter(|it| !it.is_empty()).min_by_key(|it| it.len())
-                && !alive.iter().any(may_lead)
-                && !voters.has_leader()
-            {
-                bail!(
-                    "the metadata of {} lacks changes that {} knows of, so it is older than it was. \
-                     Nothing was served or deleted. If a disk or a directory is absent, or was set \
-                     back to a copy or a snapshot, put the right one there and start again. \
-                     Otherwise run: {}",
-                    voters.group.name(),
-                    names.join(", "),
-                    recover_command(&self.config)
-                );
-            }
-            if is_late || alive.is_empty() {
-                self.refuse_without_majority(voters).await?;
-                deadline = Instant::now() + DATANODES_TIMEOUT;
-            }
-        }
-        Ok(())
-    }
-
-    async fn wait_until_started(&self) {
-        while !self.has_started.load(Ordering::Relaxed) {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits a moment for all datanodes, and then lets SCM open containers.
-    async fn wait_for_datanodes(&self) {
-        let is_awaited = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
-        let deadline = Instant::now() + DATANODES_TIMEOUT;
-        while self.working_disks().iter().any(is_awaited) && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
-        self.links.scm_voters.grants_leases.send_replace(true);
-    }
-
-    /// Waits until a datanode has registered, as long as a data disk works. Without one, a single
-    /// server fails, and a node of a cluster serves from the others.
-    async fn wait_for_any_datanode(&self) -> anyhow::Result<()> {
-        loop {
-            let disks = self.working_disks();
-            if disks.iter().any(|disk| disk.is_registered()) {
-                return Ok(());
-            }
-            if disks.iter().all(|disk| disk.is_for_metadata) {
-                break;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-
-        if !self.config.is_cluster() && self.config.data_disk_count() > 0 {
-            bail!("the disk with the objects cannot be used. {}", self.unused_text().join("; "));
-        }
-        Ok(())
-    }
-
-    /// Returns a line for each directory that is not in use, with the reason.
-    fn unused_text(&self) -> Vec<String> {
-        self.status().unused.iter().map(|disk| format!("{}: {}", disk.path, disk.why)).collect()
-    }
-
-    /// Fails if a group has no leader because too few of its voters are here.
-    async fn refuse_without_majority(&self, voters: &Voters) -> anyhow::Result<()> {
-        let replicas = voters.all();
-        let is_alive = |id: &u64| replicas.get(id).is_some_and(|it| !it.bulkhead.is_stopped());
-        let infos = replicas.values().filter_map(|replica| replica.info());
-        let newest = infos.max_by_key(|info| (info.recovery.log_last_term, info.log_last_index));
-        let members = newest.map(|info| info.members).unwrap_or_default();
-        let all: Vec<u64> = members
-            .iter()
-            .filter(|it| it.role == MemberRole::Voter)
-            .map(|it| it.member.raft_id)
-            .collect();
-        let is_opening = replicas.values().any(|it| !it.is_running() && !it.bulkhead.is_stopped());
-        let alive = all.iter().filter(|id| is_alive(id)).count();
-        if 2 * alive > all.len() || (is_opening && all.is_empty()) {
-            return Ok(());
-        }
-
-        let stopped = replicas.values().filter_map(|replica| {
-            Some(format!("{}: {}", replica.disk.name(), replica.bulkhead.stop_reason()?))
-        });
-        let unused = self.unused_text().into_iter();
-        let advice = match self.list.lock().await.paths.len() {
-            2 if alive > 0 && !self.config.has_one_voter() => {
-                "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
-                 place, run `ferrozone disk replace DIR`, and start again".to_owned()
-            }
-            _ => format!("Mount and name the others. If they are lost, run: {}", recover_command(&self.config)),
-        };
-        bail!(
-            "too few of the disks with the metadata of {} can be used. {}. {advice}",
-            voters.group.name(),
-            unused.chain(stopped).collect::<Vec<_>>().join("; ")
-        )
-    }
-
-    /// Restarts the process if a group has lost its majority, because only a start tries the disks
-    /// again.
-    async fn restart_without_majority(&self, voters: &Voters) {
-        if self.has_started.load(Ordering::Relaxed)
-            && !self.config.is_cluster()
-            && let Err(error) = self.refuse_without_majority(voters).await
-        {
-            tracing::error!(%error, "the server restarts");
-            platform::abort::restart(&error.to_string());
-        }
-    }
-
-    /// Gives three replicas to all that a plain server has stored, and to all new objects. This
-    /// happens once, so that an operator can choose otherwise later.
-    async fn raise_replication(&self) -> anyhow::Result<()> {
-        let mut list = self.list.lock().await;
-        if list.is_raised {
-            return Ok(());
-        }
-
-        let default = SetDefaultReplication { bucket: None, replication: Some(Replication::Three) };
-        call_om(&*self.links.om, default).await?;
-        let mut next = Some(ContainerId(0));
-        while let Some(after) = next {
-            next =
-                call_scm(&*self.links.scm, RaiseReplication { after, max: PAGE_MAX }).await?.next;
-        }
-
-        list.is_raised = true;
-        self.save_list(&mut list).await;
-        Ok(())
     }
 
     /// Writes the list to all working disks. One that misses it gets it at the next start.
@@ -830,140 +581,11 @@ impl DiskSet {
         self.spawn(self.clone().reconcile_if_old(disk.clone()));
         Ok(())
     }
-
-    /// Runs a disk's datanode, and watches the disk until it fails.
-    async fn watch(self: Arc<Self>, disk: Arc<Disk>, is_replacement: bool, is_founding: bool) {
-        let serve = async {
-            // A datanode proves that the store exists, so it comes after both groups.
-            if is_founding && !self.config.is_cluster() {
-                self.links.scm_voters.wait_for_leader().await;
-                self.links.om_voters.wait_for_leader().await;
-            }
-            if let Err(error) = self.start_datanode(&disk).await {
-                return error;
-            }
-
-            // The next start needs the operator's word too, if this one fails.
-            self.wait_until_started().await;
-            while is_replacement && let Err(error) = self.forget_predecessor(&disk).await {
-                tracing::info!(disk = %disk.name(), %error, "the old disk is not forgotten yet");
-                sleep(PROBE_INTERVAL).await;
-            }
-            std::future::pending().await
-        };
-        let probe = async {
-            loop {
-                sleep(PROBE_INTERVAL).await;
-                if let Err(error) = disk.probe(self.config.scm.dead_after.0).await {
-                    return error;
-                }
-            }
-        };
-        let error = tokio::select! {
-            biased;
-            error = serve => error,
-            error = probe => error,
-        };
-
-        let why = format!("{error:#}");
-        disk.take_out(&why);
-        let replicas = self
-            .links
-            .om_voters
-            .all()
-            .into_values()
-            .chain(self.links.scm_voters.all().into_values());
-        replicas
-            .filter(|replica| replica.disk.id == disk.id)
-            .for_each(|replica| replica.bulkhead.stop(&why));
-        self.spawn(self.clone().await_replacement(disk.path.clone()));
-    }
-
-    /// Waits until an operator has put an empty disk into an unused directory, and takes it into
-    /// service. The future is boxed, because it and `watch` start one another.
-    fn await_replacement(
-        self: Arc<Self>,
-        path: PathBuf,
-    ) -> futures_util::future::BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.wait_until_started().await;
-            let mut hangs = 0;
-            while hangs < HANGS_MAX {
-                sleep(PROBE_INTERVAL / 2).await;
-                let dir = path.clone();
-                let outcome = match on_disk(move || is_ready_for_format(&dir)).await {
-                    Ok(true) => self.replace(&path).await,
-                    Ok(false) => continue,
-                    Err(error) => {
-                        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-                        hangs += usize::from(kind == Some(ErrorKind::TimedOut));
-                        continue;
-                    }
-                };
-                match outcome {
-                    Ok(()) => return,
-                    Err(error) => {
-                        drop(self.disks.lock().insert(path.clone(), Err(format!("{error:#}"))))
-                    }
-                }
-            }
-        })
-    }
-
-    async fn replace(self: &Arc<Self>, path: &Path) -> anyhow::Result<()> {
-        let old = self.disks.lock().get(path).cloned();
-        if let Some(Ok(old)) = old {
-            old.close().await;
-        }
-
-        let mut list = self.list.lock().await;
-        let (dir, known) = (path.to_owned(), list.clone());
-        let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
-        list.place(&adopted);
-        list.note_roles(&self.config);
-        let disk = Disk::new(adopted, &self.config, &self.links.scm, (None, false))?;
-        self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
-        self.save_list(&mut list).await;
-
-        tracing::info!(disk = %disk.name(), "a disk was replaced");
-        self.spawn(self.clone().watch(disk, true, false));
-        Ok(())
-    }
-
-    /// Has SCM forget the datanode that a new disk replaces, so that repair does not wait for it.
-    async fn forget_predecessor(&self, disk: &Disk) -> anyhow::Result<()> {
-        let running: Vec<_> = self
-            .working_disks()
-            .iter()
-            .filter_map(|disk| disk.datanode().map(datanode::Datanode::id))
-            .collect();
-        // The only data disk of a single server had the only copy. It must be able to come back.
-        let has_other_copies = self.config.is_cluster() || self.config.data_disk_count() > 1;
-        let datanodes = call_scm(&*self.links.scm, ListDatanodes {}).await?;
-        for known in datanodes.into_iter().filter(|_| has_other_copies) {
-            let datanode = known.datanode.id;
-            // It may have failed before the server became a node of a cluster.
-            let had_path = known.datanode.address.is_none() && disk.path == Path::new(&known.node);
-            if (known.node == disk.name() || had_path) && !running.contains(&datanode) {
-                let forget = SetDatanode { datanode, change: DatanodeChange::Forget, force: true };
-                call_scm(&*self.links.scm, forget).await?;
-            }
-        }
-
-        let permission = disk.path.join(REPLACE_NAME);
-        on_disk(move || Ok(platform::fs::current().remove_file(&permission)?)).await
-    }
 }
 
 /// Examines and locks the disks of a node before its start. See [`Survey`].
 pub(crate) async fn survey(config: &mut Config) -> anyhow::Result<Survey> {
     survey::survey(config, recover::continue_without_other_disk).await
-}
-
-/// Returns the number of voters of a group, or 0 if no replica answers.
-async fn voter_count(voters: &Voters) -> usize {
-    let members = voters.info().await.map(|info| info.members).unwrap_or_default();
-    members.iter().filter(|info| info.role == MemberRole::Voter).count()
 }
 
 /// Reads the key and the credentials, unless the configuration keeps them elsewhere.

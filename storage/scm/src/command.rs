@@ -66,7 +66,7 @@ pub(crate) enum Command {
     PauseWorker(PauseWorker),
     /// Lists replicas that are newer than the rows of a restored backup.
     AdoptReplicas(AdoptReplicas),
-    /// Lets deletions and copies go on after a restore.
+    /// Lets deletions and moves go on after a restore.
     ConfirmRestore,
     /// Asks all disks for a scrub, at this time.
     StartScrub(UnixMs),

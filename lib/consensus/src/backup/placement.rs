@@ -5,14 +5,16 @@
 //! one on its own node, from which it rebuilds a damaged state.
 //!
 //! Nothing here is stored, because nodes repeat their offers every few seconds.
+//!
+//! Invariant: a disk is told to keep the backup that it has until all that replaces it is current.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use wire::clock::steady_ns;
-use wire::group::ProtectionState;
+use wire::group::{MemberInfo, MemberRole, ProtectionState};
 use wire::recovery::{BackupStatus, DiskOffer, ShowStamps};
 use wire::status::Failure;
 
@@ -76,7 +78,7 @@ impl BackupRegistry {
         &mut self,
         offer: ShowStamps,
         term: u64,
-        voters: usize,
+        members: &[MemberInfo],
         is_alone: bool,
     ) -> Vec<String> {
         let ShowStamps { node: caller, disks, parity, .. } = offer;
@@ -90,7 +92,8 @@ impl BackupRegistry {
         let all: Vec<(&str, &DiskOffer)> = (self.nodes.iter())
             .flat_map(|(node, (disks, _))| disks.iter().map(|disk| (node.as_str(), disk)))
             .collect();
-        let chosen = match caller.is_empty() || self.has_collected() {
+        let voters = members.iter().filter(|info| info.role == MemberRole::Voter).count();
+        let mut chosen = match caller.is_empty() || self.has_collected() {
             true => choose(&all, LOSSES_MIN.max(parity as usize) + 1, voters, is_alone),
             false => {
                 let is_certain =
@@ -98,8 +101,20 @@ impl BackupRegistry {
                 all.iter().copied().filter(|(_, disk)| is_certain(disk)).collect()
             }
         };
+
+        // A backup that is no longer chosen may be the last complete copy.
+        let statuses = self.statuses();
+        let is_current = |name: &str| statuses.iter().any(|it| it.disk == name && it.is_current);
+        let keeps_up = |info: &MemberInfo| {
+            info.is_active == Some(true) && info.match_index > Some(0) && !info.is_behind
+        };
+        if !members.iter().all(keeps_up) || !chosen.iter().all(|(_, it)| is_current(&it.name)) {
+            let has_snapshot = |backup: &BackupStatus| backup.taken_ms.is_some();
+            chosen
+                .extend(all.iter().filter(|(_, it)| it.backup.as_ref().is_some_and(has_snapshot)));
+        }
         let own = chosen.into_iter().filter(|(node, _)| *node == caller);
-        own.map(|(_, disk)| disk.name.clone()).collect()
+        Vec::from_iter(BTreeSet::from_iter(own.map(|(_, disk)| disk.name.clone())))
     }
 
     /// Returns whether all nodes that run have had time to call this leader.
@@ -194,6 +209,8 @@ fn choose<'a>(
 
 #[cfg(test)]
 mod tests {
+    use wire::group::Member;
+
     use super::*;
 
     /// Returns the chosen disks. Each word is a node, and each letter a disk: `d` has data, `v` a
@@ -220,6 +237,55 @@ mod tests {
         }
         let all: Vec<_> = disks.iter().map(|(node, disk)| (node.as_str(), disk)).collect();
         choose(&all, copies, voters, voters == 1).iter().map(|(_, it)| it.name.clone()).collect()
+    }
+
+    #[test]
+    fn a_backup_stays_until_what_replaces_it_is_current() {
+        let voter = MemberInfo {
+            member: Member {
+                raft_id: 1,
+                incarnation: uuid::Uuid::nil(),
+                node: String::new(),
+                address: "localhost:0".parse().unwrap(),
+            },
+            role: MemberRole::Voter,
+            is_leader: false,
+            match_index: Some(9),
+            is_active: Some(true),
+            is_full: false,
+            is_behind: false,
+            snapshot_failure: None,
+        };
+        let disk = |name: &str, state, taken_ms: Option<u64>| DiskOffer {
+            name: name.to_owned(),
+            has_data: true,
+            backup: Some(BackupStatus {
+                disk: name.to_owned(),
+                state,
+                taken_ms,
+                is_current: state == ProtectionState::On,
+                ..BackupStatus::default()
+            }),
+            ..DiskOffer::default()
+        };
+        let kept = |first: DiskOffer, third_voter: MemberInfo| {
+            let disks = vec![first, disk("old", ProtectionState::On, Some(1))];
+            let members = [voter.clone(), voter.clone(), third_voter];
+            let offer = ShowStamps { disks, ..ShowStamps::default() };
+            BackupRegistry::default().assign(offer, 1, &members, false)
+        };
+
+        let whole = disk("new", ProtectionState::On, Some(2));
+        assert_eq!(kept(whole.clone(), voter.clone()), ["new"]);
+        let copying = disk("new", ProtectionState::Copying, None);
+        assert_eq!(kept(copying, voter.clone()), ["new", "old"]);
+        for third_voter in [
+            MemberInfo { is_active: Some(false), ..voter.clone() },
+            MemberInfo { is_behind: true, ..voter.clone() },
+            MemberInfo { match_index: Some(0), ..voter.clone() },
+        ] {
+            assert_eq!(kept(whole.clone(), third_voter), ["new", "old"]);
+        }
     }
 
     #[test]

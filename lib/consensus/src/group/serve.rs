@@ -13,7 +13,6 @@ use futures_util::StreamExt;
 use platform::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
-use wire::group::MemberRole;
 use wire::recovery::{GroupReply, GroupRequest, LogCursor, Position, ShowStamps, StampVerdict};
 use wire::status::{Failure, Status};
 
@@ -89,13 +88,12 @@ impl<M: StateMachine> Group<M> {
         }
 
         let members = self.info().members;
-        let voters = members.iter().filter(|info| info.role == MemberRole::Voter).count();
         let is_alone = shared.alone.load(Ordering::Acquire);
         let mut backups = shared.backups.lock();
         // Other nodes get no stamp before all have had time to show theirs.
         let is_own =
             shown.node.is_empty() || (is_alone && shown.disks.iter().any(|it| it.has_replica));
-        verdict.backup_disks = backups.assign(shown, status.term, voters, is_alone);
+        verdict.backup_disks = backups.assign(shown, status.term, &members, is_alone);
         if !is_own && !backups.has_collected() {
             verdict.position = Position::default();
         }

@@ -21,7 +21,7 @@ use crate::history;
 use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
 use crate::machine::{CommandSummary, StateMachine};
 use crate::members::Membership;
-use crate::notes::REPLAY_BLOCKED;
+use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::quarantine::QUARANTINE_FILE;
 use crate::replica::IDENTITY;
 use crate::state::{AppliedProgress, STATE, check_level, read_all_rows, read_head};
@@ -67,6 +67,8 @@ pub(crate) struct Base {
     pub(super) voters: Vec<Member>,
     /// Whether all its rows are known to be right.
     pub(super) is_intact: bool,
+    /// The first entry that is known to need one of its damaged rows.
+    pub(super) blocked_index: Option<u64>,
     /// Its raft id, if it is the state of a replica that can start.
     pub(super) voter: Option<u64>,
     pub(super) taken_ms: Option<UnixMs>,
@@ -92,6 +94,7 @@ impl Base {
             notable: BTreeSet::new(),
             voters: voters.cloned().collect(),
             is_intact: true,
+            blocked_index: None,
             voter: None,
             taken_ms: None,
             state_bytes: 0,
@@ -154,6 +157,9 @@ impl Base {
         let names = disk.list()?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         base.is_intact = hash == Some(progress.state_hash) && !has(QUARANTINE_FILE);
+        let blocked =
+            Note::read(&**disk, REPLAY_BLOCKED).ok().flatten().map(|note| note.numbers[0]);
+        base.blocked_index = blocked.filter(|index| !base.is_intact && *index > base.cursor.index);
 
         // A replica without peers also starts with damaged rows.
         let is_alone = Membership::new(conf_state.clone(), members, &[]).is_alone(identity.raft_id);
@@ -320,11 +326,16 @@ pub(super) fn read_dir(
         facts.refuse_foreign(&**disk, identity.cluster_id)?;
         match LogSurvey::read(&**disk, identity, (0, 0)) {
             Ok(survey) => {
-                let (commit, terms) = (survey.commit(), survey.base_terms.clone());
-                for entries in survey.into_entries().chunk_by(|a, b| a.index + 1 == b.index) {
+                let (commit, mut terms) = (survey.commit(), survey.base_terms.clone());
+                // A plan takes a range up to its end, so one must end before a blocked entry.
+                let blocked = bases.first().and_then(|base| base.blocked_index);
+                let follows =
+                    |a: &Entry, b: &Entry| a.index + 1 == b.index && Some(b.index) != blocked;
+                for entries in survey.into_entries().chunk_by(follows) {
                     let before = (terms.get(&(entries[0].index - 1)).copied(), anchor);
                     let file = (disk, RangeFile::Segments(identity));
                     ranges.push(LogRange::new(facts, file, entries, before, commit));
+                    terms.extend(entries.last().map(|last| (last.index, last.term)));
                 }
             }
             Err(error) => note("log.*", &error),

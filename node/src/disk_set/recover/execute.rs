@@ -378,7 +378,14 @@ impl Recovery {
             {
                 file.list.is_raised = false;
                 file.list.advance();
-                let _ = file.write(&at.path);
+                if let Err(error) = file.write(&at.path) {
+                    *text += &format!(
+                        "{} cannot be written: {error:#}. If the backup is from a time with one \
+                         disk, run `ferrozone admin om set-replication three` and `ferrozone admin \
+                         container raise` before you confirm.\n",
+                        at.path.display()
+                    );
+                }
             }
         }
     }

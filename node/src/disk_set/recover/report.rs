@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use wire::clock::UnixMs;
 
 use super::{GroupFindings, Recovery};
-use crate::config::{Group, Role};
+use crate::config::Group;
 use crate::disk_set::{recover_command, server_command};
 
 /// Maximum number of lost changes, and of buckets, that are listed.
@@ -92,6 +92,10 @@ impl Recovery {
                  missing or has its old content. A key that was deleted is back.\n  * An access key \
                  that was revoked works again. Repeat all later revocations before you open the store.\n  \
                  * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
+        if self.config.is_cluster() && self.groups[1].lost().is_some() {
+            text += "  * Containers that were raised to three replicas have one again. If you have run \
+                     `ferrozone admin container raise` since, repeat it before you confirm.\n";
+        }
         let locked = om.plan.as_ref().map(|plan| plan.notable()).unwrap_or_default();
         if !locked.is_empty() {
             let names = list(locked.iter().take(LISTED_MAX));
@@ -104,7 +108,11 @@ impl Recovery {
     }
 
     fn loss_text(&self, om: &GroupFindings) -> String {
+        let changes = om.plan.as_ref().filter(|_| om.to_fetch.is_none());
+        let changes =
+            changes.map(|plan| om.survey.changes_after(plan, LISTED_MAX + 1)).unwrap_or_default();
         let mut text = match om.lost() {
+            None if !changes.is_empty() => String::new(),
             None => "No disk that is here knows of a later change.\n".to_owned(),
             Some((name, known)) => {
                 let stamps = self.stamps().into_iter().filter(|(_, it)| it.positions[0] == *known);
@@ -120,12 +128,12 @@ impl Recovery {
                 format!("{count} log entries are lost{until}. {name} knows of them.\n")
             }
         };
-        let changes = om.plan.as_ref().filter(|_| om.to_fetch.is_none());
-        let changes =
-            changes.map(|plan| om.survey.changes_after(plan, LISTED_MAX)).unwrap_or_default();
         if !changes.is_empty() {
             text += "These lost changes can still be read. Repeat them if you need them:\n";
-            changes.iter().for_each(|change| text += &format!("  {change}\n"));
+            changes.iter().take(LISTED_MAX).for_each(|change| text += &format!("  {change}\n"));
+        }
+        if changes.len() > LISTED_MAX {
+            text += "  and more, which are not listed\n";
         }
         text
     }
@@ -185,11 +193,6 @@ impl Recovery {
                 "Mount an empty disk at {disk}, and run:\n     ferrozone disk replace {disk}"
             ));
         }
-        if !self.config.has_role(Role::Gateway) {
-            steps.push(
-                "Restart one gateway, so that only the present root key is valid.".to_owned(),
-            );
-        }
         if !is_open {
             steps.push(format!(
                 "The store is closed to all but the root user. Repeat lost changes of access and \
@@ -198,7 +201,7 @@ impl Recovery {
         }
         steps.push(format!(
             "`ferrozone admin damage` names the keys that cannot be read. When you will find no \
-             better metadata, let repair and deletion go on:\n     {recover} --confirm"
+             better metadata, let deletion go on:\n     {recover} --confirm"
         ));
         steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")).collect()
     }

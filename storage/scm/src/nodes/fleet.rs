@@ -274,6 +274,12 @@ impl Fleet {
         reports.any(|it| it.generation <= generation && it.condition != ReplicaCondition::Dropped)
     }
 
+    /// Whether the datanode has a file of the container, even one that it cannot read at the moment.
+    pub(crate) fn may_have_file(&self, id: DatanodeId, container: ContainerId) -> bool {
+        let mut reports = self.reports(id, container).iter();
+        reports.any(|it| it.is_stored() || it.condition == ReplicaCondition::Lost)
+    }
+
     /// Whether a replica or copy of the container takes space on the datanode, by its reports.
     pub(crate) fn has_allocated(&self, id: DatanodeId, container: ContainerId) -> bool {
         self.reports(id, container).iter().any(|report| match report.condition {

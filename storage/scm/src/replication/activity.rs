@@ -22,6 +22,8 @@ pub(crate) struct Activity {
     /// The replicas that the balancer is moving.
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
     pub(crate) backoff: Backoff,
+    /// Whether a recovery is unconfirmed. A copy then replaces no file, and moves nothing.
+    pub(crate) keeps_all_files: bool,
     /// The rows of the containers with a COPYING replica.
     copying: BTreeMap<ContainerId, ContainerRow>,
     /// The number of these replicas that each datanode is the source or the target of.

@@ -6,7 +6,8 @@
 //! Invariants:
 //! * Only replicas that were reported as sealed in this term are copied. A copy takes what is
 //!   intact, and `block_repair` adds the rest.
-//! * A copy overwrites a plain replica only after a read-back.
+//! * A copy overwrites a plain replica only after a read-back, and nothing while a recovery is
+//!   unconfirmed.
 //! * No plain replica goes to a failure domain that has one that counts. So while one of three
 //!   nodes is dead, its containers stay at two replicas.
 //! * No shard goes to a failure domain that already has as many as may be lost, unless it cannot be
@@ -162,9 +163,12 @@ fn copy_replica(
 
     // The copy overwrites what its target has of the container. That is rare, and to look it up on
     // every datanode would take most of a repair's time.
-    let is_allowed = |target: DatanodeId| {
-        cluster.fleet.stored(target, *id).is_none()
-            || activity.read_backs.may_give_up(container, target, &[source])
+    let is_allowed = |target: DatanodeId| match activity.keeps_all_files {
+        true => !cluster.fleet.may_have_file(target, *id),
+        false => {
+            cluster.fleet.stored(target, *id).is_none()
+                || activity.read_backs.may_give_up(container, target, &[source])
+        }
     };
 
     // Prefer the best spread, even if the copy must wait for it, and then an idle node.
@@ -211,6 +215,7 @@ fn copy_or_reconstruct_shard(
     let has_row = |target: DatanodeId| row.kept_on(target).is_some();
     let mut targets = shard_targets(container, index, bytes);
     targets.retain(|target| can_decode || !has_row(target.id));
+    targets.retain(|it| !(activity.keeps_all_files && cluster.fleet.may_have_file(it.id, *id)));
     let others = other_shards(container, index);
     let best = targets.iter().map(|target| others.at(target.id)).min().ok_or(Deferral::Blocked)?;
     if source.is_some_and(|source| source.is_counted() && others.at(source.datanode) <= best) {

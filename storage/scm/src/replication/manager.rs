@@ -63,7 +63,19 @@ impl ReplicationManager {
         rows: &impl Rows,
         seed: u64,
     ) -> Result<Vec<Command>, StoreError> {
-        let kinds = TaskKind::Replicate..=TaskKind::Spread;
+        // After a recovery, a datanode that has yet to register may bring replicas that no row lists.
+        let ClusterView { fleet, config, now_ns, .. } = *cluster;
+        let is_awaited = |id: &DatanodeId| fleet.node(*id).is_none() && !cluster.is_forgotten(*id);
+        if self.activity.keeps_all_files
+            && fleet.age_ms(now_ns) < config.dead_silence_ms
+            && cluster.nodes.keys().any(is_awaited)
+        {
+            return Ok(Vec::new());
+        }
+
+        let last =
+            if self.activity.keeps_all_files { TaskKind::Replicate } else { TaskKind::Spread };
+        let kinds = TaskKind::Replicate..=last;
         let mut slots = DiskSlots::load(cluster, &self.activity);
         let (mut commands, mut random) = (Vec::new(), SplitMix64::seed_from_u64(seed));
 

@@ -252,7 +252,7 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
                     id,
                     Generation(generation.0.saturating_sub(1)),
                 );
-            if has_nothing_else {
+            if has_nothing_else && !activity.keeps_all_files {
                 given_up.push(copy.key());
             } else {
                 let keep =

@@ -2,7 +2,7 @@
 
 use consensus::{MemoryStore, ReadView, StoreError};
 use wire::block::{DatanodeAddress, Replication};
-use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
+use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{ContainerState, DiskReport, ReplicaCondition, ReplicaReport};
 use wire::upgrade::FeatureLevel;
 
@@ -24,6 +24,8 @@ struct TestLeader {
     datanodes: u128,
     manager: ReplicationManager,
     now_ms: u64,
+    /// A file that no row lists, and that its datanode cannot read.
+    unreadable: Option<(DatanodeId, ContainerId)>,
 }
 
 impl TestLeader {
@@ -32,7 +34,7 @@ impl TestLeader {
         let mut config = ScmConfig::new("unused".into(), ClusterId::default());
         config.repair_copies_max = 1;
         let (store, manager) = (MemoryStore::new(TABLES), ReplicationManager::default());
-        let mut leader = Self { store, config, datanodes, manager, now_ms: 0 };
+        let mut leader = Self { store, config, datanodes, manager, now_ms: 0, unreadable: None };
 
         for datanode in
             (1..=datanodes).map(|number| DatanodeAddress { id: id(number), address: None })
@@ -88,7 +90,12 @@ impl TestLeader {
                 available_bytes: 1 << 39,
                 ..Default::default()
             }];
-            let replicas = replicas.collect();
+            let lost = self.unreadable.filter(|(on, _)| *on == datanode).map(|(_, container)| {
+                let row = closed_row(Replication::Three, &[1]);
+                let whole = report(container, &row, &row.replicas[0]);
+                ReplicaReport { condition: ReplicaCondition::Lost, ..whole }
+            });
+            let replicas = replicas.chain(lost).collect();
             let report = DatanodeReport {
                 incarnation: 1,
                 disks,
@@ -169,6 +176,17 @@ fn the_container_at_most_risk_gets_the_slots_first() {
         TestLeader::new(3, &[(Replication::Three, &[1, 2]), (Replication::Three, &[1])]);
     leader.audit();
     assert_eq!(leader.copied(), [102]);
+}
+
+#[test]
+fn before_a_recovery_is_confirmed_a_copy_goes_only_to_a_datanode_without_a_file() {
+    for (has_lost_file, copied) in [(false, &[101][..]), (true, &[])] {
+        let mut leader = TestLeader::new(3, &[(Replication::Three, &[1, 2])]);
+        leader.manager.activity.keeps_all_files = true;
+        leader.unreadable = has_lost_file.then_some((id(3), ContainerId(101)));
+        leader.audit();
+        assert_eq!(leader.copied(), copied);
+    }
 }
 
 #[test]

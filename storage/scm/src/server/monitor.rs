@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use wire::ids::DatanodeId;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::status::Failure;
+use wire::upgrade::FeatureLevel;
 
 use super::Scm;
 use super::leader::ScmLeader;
@@ -175,8 +176,10 @@ impl Scm {
 
     /// Proposes commands together, so that they share the syncs of the log.
     pub(crate) async fn propose_all(&self, mut commands: Vec<Command>) -> Result<(), Failure> {
-        if commands.iter().any(Command::awaits_confirmation) && self.is_restore_unconfirmed()? {
-            commands.retain(|command| !command.awaits_confirmation());
+        let must_wait =
+            |command: &Command| command.awaits_confirmation(FeatureLevel::FIRST_RELEASE);
+        if commands.iter().any(must_wait) && self.is_restore_unconfirmed()? {
+            commands.retain(|command| !must_wait(command));
         }
         commands.iter().for_each(log_state_change);
 

@@ -85,11 +85,12 @@ impl Worker for Repair {
     async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
         let leader = &*self.0;
         let _one_at_a_time = leader.changing_datanode.lock().await;
-        let may_copy = !scm.is_restore_unconfirmed()?;
+        let keeps_all_files = scm.is_restore_unconfirmed()?;
         let step = || {
             scm.manage(leader, |manager, cluster, rows, seed| {
+                manager.activity.keeps_all_files = keeps_all_files;
                 manager.choose_repairs(cluster, rows, seed)?;
-                if may_copy { manager.begin_copies(cluster, rows, seed) } else { Ok(Vec::new()) }
+                manager.begin_copies(cluster, rows, seed)
             })
         };
         let copies = scm.paced(leader, step).await?;

@@ -86,7 +86,7 @@ pub(crate) fn apply(
     level: FeatureLevel,
     command: Command,
 ) -> Result<Reply, StoreError> {
-    if command.awaits_confirmation() && is_unconfirmed(batch)? {
+    if command.awaits_confirmation(level) && is_unconfirmed(batch)? {
         return Ok(Reply::Refused("the restore is not confirmed"));
     }
 

@@ -9,7 +9,8 @@
 //! * No container, generation, lease or deletion number of the lost group is given again.
 //! * Every VALID replica is sent a deletion above the floor, if only an empty one. So the replicas
 //!   of a container end with equal deletion numbers.
-//! * Until the restore is confirmed, no block or replica is deleted and no replica is copied.
+//! * Until the restore is confirmed, no block or replica is deleted. The leader copies replicas only
+//!   to datanodes that have no file of the container.
 //! * Adoption removes no replica from a row, and it never brings back a retired container.
 //!
 //! Not here: which reports are proposed, and orders to datanodes (`crate::restore`).
@@ -50,18 +51,17 @@ pub(crate) fn is_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
 
 impl Command {
     /// Whether it deletes or moves data, and so must wait until a restore is confirmed.
-    pub(crate) const fn awaits_confirmation(&self) -> bool {
-        matches!(
-            self,
+    pub(crate) fn awaits_confirmation(&self, level: FeatureLevel) -> bool {
+        match self {
+            Self::BeginCopy(_) | Self::RebuildShard(_) => level < FeatureLevel::FIRST_RELEASE,
             Self::LogDeletions(_)
-                | Self::RetireContainer(_)
-                | Self::BeginCopy(_)
-                | Self::DeleteReplicas(_)
-                | Self::BeginCoding(_)
-                | Self::EndCoding(_)
-                | Self::DiscardStandby(_)
-                | Self::RebuildShard(_)
-        )
+            | Self::RetireContainer(_)
+            | Self::DeleteReplicas(_)
+            | Self::BeginCoding(_)
+            | Self::EndCoding(_)
+            | Self::DiscardStandby(_) => true,
+            _ => false,
+        }
     }
 }
 
@@ -230,7 +230,7 @@ fn adopt_container(
     Ok(Some(row))
 }
 
-/// Lets deletions and copies go on.
+/// Lets deletions and moves go on.
 pub(super) fn confirm(batch: &mut WriteBatch<'_>) -> Result<Reply, StoreError> {
     if let Some(restore) = last_restore(batch)? {
         save(batch, META, meta::RESTORE, &RestoreRow { is_confirmed: true, ..restore })?;

@@ -92,10 +92,10 @@ fn no_number_of_the_lost_group_is_given_again() {
 }
 
 #[test]
-fn nothing_is_deleted_or_moved_before_the_confirmation() {
-    let commands =
-        [delete(1, 0, 1, &[5]), begin_copy(1, (1, 1), 4), delete_replicas(1, &[(3, 1)]), retire(1)];
+fn replicas_are_copied_but_nothing_is_deleted_before_the_confirmation() {
+    let commands = [delete(1, 0, 1, &[5]), delete_replicas(1, &[(3, 1)]), retire(1)];
     let mut core = restored(backup(), FLOOR);
+    assert_eq!(core.apply(&begin_copy(1, (1, 1), 4)), Reply::Done);
     let before = core.store.state_hash();
     for command in &commands {
         assert!(matches!(core.apply(command), Reply::Refused(_)), "{command:?}");

@@ -28,8 +28,8 @@ pub(crate) fn run(args: &DiskArgs) -> anyhow::Result<()> {
     let DiskCommand::Replace { dir } = &args.command;
     node::disk_set::allow_replacement(dir)?;
     println!(
-        "{} may now be formatted. A running server does that within seconds, and a stopped one at \
-         its start. `ferrozone admin status` shows the repair.",
+        "The server takes {} into service within seconds, or at its next start. Its status then \
+         shows the repair.",
         dir.display()
     );
     Ok(())

@@ -167,7 +167,7 @@ async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
         "{}",
         match context.api.call(OpenStore {}).await?.was_awaited {
             true =>
-                "The store is open. When you will find no better metadata, repeat this command with --confirm in place of --open.",
+                "The store is open. If no newer metadata will turn up, repeat this command with --confirm in place of --open.",
             false => "The store was open already.",
         }
     );
@@ -179,14 +179,19 @@ async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
     if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
         println!("Comparing the metadata with the datanodes first.");
         // Datanodes that are lost never answer, and one that returns later is adopted all the same.
-        reconcile::start(context, true).await?;
+        let pass = reconcile::run_pass(context, true).await?.last_pass;
+        if pass.is_some_and(|pass| pass.unanswered > 0) {
+            println!(
+                "The replicas on absent disks were left out. They are used again if they return."
+            );
+        }
     }
 
     println!(
         "{}",
         match context.api.call(ConfirmRestore {}).await?.was_awaited {
             true =>
-                "Confirmed. The data of lost writes is deleted after om.delete_grace. Follow it: ferrozone admin status",
+                "Confirmed. The data of lost writes is deleted after om.delete_grace, which is an hour by default.",
             false => "Nothing was waiting for a confirmation.",
         }
     );

@@ -39,7 +39,20 @@ pub(crate) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
 }
 
 /// Begins a pass. If it waits for its end, it returns how many replicas have not answered.
-pub(crate) async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u64> {
+async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u64> {
+    let status = run_pass(context, wait).await?;
+    if !wait {
+        return context.done(&(), "A pass has begun: ferrozone admin reconcile status").map(|()| 0);
+    }
+    context.print(&status, &text(&status, clock::now_ms()))?;
+    Ok(status.last_pass.map_or(0, |pass| pass.unanswered))
+}
+
+/// Begins a pass, and returns the status. With `wait`, that is when the pass has ended.
+pub(crate) async fn run_pass(
+    context: &CliContext,
+    wait: bool,
+) -> anyhow::Result<ReconciliationStatus> {
     context.api.call(StartReconciliation {}).await?;
     loop {
         let status = context.api.call(GetReconciliation {}).await?;
@@ -48,14 +61,8 @@ pub(crate) async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u6
                            reconciliation";
             return Err(Refusal::conflict(message).into());
         }
-        if !wait {
-            return context
-                .done(&(), "A pass has begun: ferrozone admin reconcile status")
-                .map(|()| 0);
-        }
-        if !status.is_running {
-            context.print(&status, &text(&status, clock::now_ms()))?;
-            return Ok(status.last_pass.map_or(0, |pass| pass.unanswered));
+        if !wait || !status.is_running {
+            return Ok(status);
         }
         sleep(POLL_INTERVAL).await;
     }

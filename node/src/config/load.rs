@@ -101,6 +101,12 @@ impl Config {
         self.given_arguments.join(" ")
     }
 
+    /// Returns the arguments with which `ferrozone admin` finds the server through one of its disks.
+    pub(crate) fn admin_arguments(&self, disk: &Path) -> String {
+        let file = self.given_arguments.iter().filter(|it| it.starts_with("--config "));
+        Vec::from_iter(file.cloned().chain([format!("--data-dir {}", quoted(disk))])).join(" ")
+    }
+
     /// Resolves relative paths against the file's directory. The default data directory stays where
     /// the program runs.
     fn resolve_paths(&mut self, dir: &Path, data_dir_is_given: bool) {

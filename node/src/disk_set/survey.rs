@@ -221,7 +221,8 @@ pub(super) async fn survey(
     let is_unmounted = |at: &mut Findings| at.is_empty() && !at.is_replacement && !is_complete;
     for findings in found.extract_if(.., is_unmounted) {
         let missing = Vec::from_iter(missing.iter().map(String::as_str)).join(", ");
-        let why = format!("it is empty, so it may not be mounted (the server misses {missing})");
+        let why =
+            format!("it is empty, so perhaps it is not mounted (the server misses {missing})");
         left_out.insert(findings.path, why);
     }
 

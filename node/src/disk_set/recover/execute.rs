@@ -42,7 +42,7 @@ const FENCE_ATTEMPTS: u32 = 3;
 impl Recovery {
     /// Returns the disk for the new voter of a group: where its state is, or else where metadata
     /// belongs.
-    fn target(&self, findings: &GroupFindings) -> &Findings {
+    pub(super) fn target(&self, findings: &GroupFindings) -> &Findings {
         let state = findings.plan.as_ref().and_then(RecoveryPlan::state_dir);
         let is_there =
             |at: &Findings| state.as_ref().is_some_and(|dir| Path::new(dir).starts_with(&at.path));

@@ -26,7 +26,7 @@ fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
 
 const fn contents(group: Group) -> &'static str {
     match group {
-        Group::Om => "buckets, keys and users",
+        Group::Om => "buckets, objects and users",
         Group::Scm => "containers",
     }
 }
@@ -88,8 +88,8 @@ impl Recovery {
                 writeln!(text, "{} If you can bring that back, do so instead.", self.absent_text());
         }
 
-        text += "\nWhatever was changed after that time is undone:\n  * A key that was written is \
-                 missing or has its old content. A key that was deleted is back.\n  * An access key \
+        text += "\nWhatever was changed after that time is undone:\n  * An object that was written is \
+                 missing or has its old content. One that was deleted is back.\n  * An access key \
                  that was revoked works again. Repeat all later revocations before you open the store.\n  \
                  * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
         if self.config.is_cluster() && self.groups[1].lost().is_some() {
@@ -186,7 +186,10 @@ impl Recovery {
                 "Start this node. The other meta nodes join it by themselves:\n     {}",
                 self.start_command()
             ),
-            false => format!("Start the server:\n     {}", self.start_command()),
+            false => format!(
+                "Start the server, with the flags that it always has:\n     {}",
+                self.start_command()
+            ),
         }];
         for disk in &self.local.absent {
             steps.push(format!(
@@ -199,10 +202,15 @@ impl Recovery {
                  locks, then admit clients:\n     {recover} --open"
             ));
         }
+        let admin = self.config.admin_arguments(&self.target(&self.groups[0]).path);
         steps.push(format!(
-            "`ferrozone admin damage` names the keys that cannot be read. When you will find no \
-             better metadata, let deletion go on:\n     {recover} --confirm"
+            "See which objects cannot be read:\n     ferrozone admin damage {admin}"
         ));
+        steps.push(format!(
+            "If no disk or backup with newer metadata will turn up, confirm. That deletes the data \
+             of lost writes, and cannot be undone:\n     {recover} --confirm"
+        ));
+        steps.push(format!("Wait until all is well:\n     ferrozone admin status {admin}"));
         steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")).collect()
     }
 }

@@ -106,6 +106,11 @@ class Store:
 
         wait_until(f"a scrub of {damaged.parent.name}", is_scrubbed, 120)
 
+        # The voter hears of a new backup with the next stamps.
+        group = damaged.parent.name.removeprefix("backup-")
+        members = lambda: json.loads(admin(self.server, group, "members", "--json"))
+        wait_until("the protection", lambda: members()["protection"]["state"] == "on")
+
 
 def overwrite(path, offset, data):
     with open(path, "r+b") as file:

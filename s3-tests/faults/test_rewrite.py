@@ -24,7 +24,12 @@ def disk_mib():
 
 
 @pytest.fixture
-def disk(tmp_path, disk_mib):
+def umask():
+    return "077"
+
+
+@pytest.fixture
+def disk(tmp_path, disk_mib, umask):
     """Mounts exFAT, the usual file system of USB disks, from a loop device."""
     if not (shutil.which("mkfs.exfat") and shutil.which("mount.exfat-fuse")):
         assert "CI" not in os.environ, "install the system's packages exfatprogs and exfat-fuse"
@@ -36,7 +41,7 @@ def disk(tmp_path, disk_mib):
         file.truncate(disk_mib * MIB)
     subprocess.run(["mkfs.exfat", image], check=True, capture_output=True)
     mount = subprocess.run(
-        ["mount", "-t", "exfat-fuse", "-o", "loop", image, directory],
+        ["mount", "-t", "exfat-fuse", "-o", f"loop,umask={umask}", image, directory],
         capture_output=True,
         text=True,
     )
@@ -150,3 +155,20 @@ def test_a_crash_during_a_rewrite_loses_nothing(make_disk_server, disk, step):
     wait_until("the space", lambda: used_mib(disk) < 12, DEADLINE_S)
     admin(server, "scrub", "start", "--wait")
     server.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("umask", ["000"])
+def test_a_disk_that_everybody_can_read_gets_no_key_and_no_backup(make_disk_server, disk):
+    server = server_on(make_disk_server, disk).start()
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="key", Body=b"body")
+
+    wait_until("a warning", lambda: "backup could not be made" in admin(server, "status"))
+    assert server.log().count("mount it with umask=077") == 1
+    assert not [
+        *disk.rglob("cluster.json"),
+        *disk.rglob("credentials.json"),
+        *disk.rglob("backup-*"),
+    ]

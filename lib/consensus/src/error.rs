@@ -275,7 +275,8 @@ pub enum OpenError {
 
 /// What to do about damaged rows in a state that is in use.
 pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone admin \
-    damage` names the keys that cannot be read, and `ferrozone admin delete-damaged` deletes one";
+    damage` names the keys that cannot be read, and `ferrozone admin delete-damaged` deletes one. \
+    docs/recovery.md says how to go back to a backup instead";
 
 /// What to do about a replica that cannot be opened.
 pub(crate) const ADVICE: &str = "If most other voters work, it is replaced. Otherwise `ferrozone \

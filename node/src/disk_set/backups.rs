@@ -113,9 +113,13 @@ impl DiskSet {
     pub(super) async fn assign_backups(self: &Arc<Self>, verdicts: &[StampVerdict; 2]) {
         for disk in self.working_disks() {
             for (group, verdict) in Group::ALL.into_iter().zip(verdicts) {
-                if let Err(error) = self.assign_backup(&disk, group, verdict).await {
+                // A refusal is logged once, although each round tries again.
+                let had_refused = disk.has_refused_backup.load(Ordering::Relaxed);
+                if let Err(error) = self.assign_backup(&disk, group, verdict).await
+                    && !had_refused
+                {
                     let (disk, error) = (disk.name(), format!("{error:#}"));
-                    tracing::info!(disk, error, "its automatic backup was not changed");
+                    tracing::info!(disk, error, "its automatic backup was not begun or deleted");
                 }
             }
         }

@@ -361,7 +361,10 @@ impl DiskSet {
         let (files, dir) = (locked.clone(), disk.path.clone());
         on_disk(move || {
             // Some file systems show every file to all users.
-            check_private(&dir.join(LIST_NAME)).context("the disk cannot keep the store's keys")?;
+            check_private(&dir.join(LIST_NAME)).context(
+                "the disk cannot keep the store's keys. If its file system has no permissions, such \
+                 as exFAT, mount it with umask=077",
+            )?;
             copy_shared_files(&files, &dir)
         })
         .await

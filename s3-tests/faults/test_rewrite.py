@@ -166,7 +166,7 @@ def test_a_disk_that_everybody_can_read_gets_no_key_and_no_backup(make_disk_serv
     s3.put_object(Bucket="box", Key="key", Body=b"body")
 
     wait_until("a warning", lambda: "backup could not be made" in admin(server, "status"))
-    assert server.log().count("mount it with umask=077") == 1
+    assert server.log().count("backup was not begun") == 1 and "umask=077" in server.log()
     assert not [
         *disk.rglob("cluster.json"),
         *disk.rglob("credentials.json"),

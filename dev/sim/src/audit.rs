@@ -483,6 +483,12 @@ async fn lost_block(run: &Run, lacking: &LackingBlocks) -> Option<LocalId> {
     let live = owned(run, origin).await.ok()?.blocks;
     let local = lacking.blocks.iter().copied().find(|local| live.contains_key(local))?;
 
+    // A repair may overtake a slow write, which the replica then acknowledges.
+    let block = BlockId { container: lacking.container, local };
+    if lacking.is_unacknowledged && run.cluster.log.has_receipt(block, lacking.disk) {
+        return None;
+    }
+
     let replica = (run.cluster.registry().datanode(lacking.disk)?.id(), lacking.generation);
     is_valid(run, lacking.container, replica).await.ok()?.then_some(local)
 }

@@ -69,6 +69,11 @@ pub(crate) struct CallLog {
 }
 
 impl CallLog {
+    /// Returns whether a disk has told a writer that it has a block.
+    pub(crate) fn has_receipt(&self, block: BlockId, disk: DiskSlot) -> bool {
+        self.receipts.lock().get(&block).is_some_and(|disks| disks.contains(&disk))
+    }
+
     /// Returns what the taps have found wrong since the last call.
     pub(crate) fn take_violations(&self) -> Vec<String> {
         let own = std::mem::take(&mut *self.violations.lock());
@@ -314,7 +319,12 @@ impl DatanodeService for DatanodeTap {
         if let FetchScope::Block { local, .. } = request.scope
             && !is_build
         {
-            self.log.stale_commands.note_repair(self.disk, container, local);
+            let block = BlockId { container, local };
+            self.log.stale_commands.note_repair(
+                self.disk,
+                block,
+                !self.log.has_receipt(block, self.disk),
+            );
         }
 
         let pieces = self.inner.fetch_replica(request).await?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use wire::ids::{ContainerId, Generation, LocalId};
+use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
 
 use crate::shape::DiskSlot;
@@ -40,6 +40,8 @@ pub(crate) struct LackingBlocks {
     pub(crate) container: ContainerId,
     pub(crate) generation: Generation,
     pub(crate) blocks: Vec<LocalId>,
+    /// Whether the replica fetched a block that it had not acknowledged to its writer yet.
+    pub(crate) is_unacknowledged: bool,
 }
 
 /// What is known of a whole replica.
@@ -66,15 +68,32 @@ impl StaleCommands {
         let BlocksReadBack { container, generation, .. } = *response;
         if !response.unreadable.is_empty() {
             let blocks = response.unreadable.clone();
-            self.shared.lock().lacking.push(LackingBlocks { disk, container, generation, blocks });
+            self.shared.lock().lacking.push(LackingBlocks {
+                disk,
+                container,
+                generation,
+                blocks,
+                is_unacknowledged: false,
+            });
         }
     }
 
     /// Records that `disk` fetches a block for a repair.
-    pub(crate) fn note_repair(&self, disk: DiskSlot, container: ContainerId, local: LocalId) {
+    pub(crate) fn note_repair(
+        &self,
+        disk: DiskSlot,
+        BlockId { container, local }: BlockId,
+        is_unacknowledged: bool,
+    ) {
         let mut shared = self.shared.lock();
         if let Some(generation) = shared.repairing.get(&(disk, container)).copied() {
-            shared.lacking.push(LackingBlocks { disk, container, generation, blocks: vec![local] });
+            shared.lacking.push(LackingBlocks {
+                disk,
+                container,
+                generation,
+                blocks: vec![local],
+                is_unacknowledged,
+            });
         }
     }
 

@@ -118,8 +118,9 @@ async fn run_before_replay<T: Send + 'static, F: Future<Output = T> + Send>(
     machine.kill("the test");
     disk.kill();
 
-    assert_eq!(outcome.is_err(), has_aborted, "only an abort may end the process");
-    outcome.ok()
+    // A task in the background may abort just after the work has ended.
+    assert!(outcome.is_ok() || has_aborted, "only an abort may end the process");
+    outcome.ok().filter(|_| !has_aborted)
 }
 
 /// Waits on the paused clock until the protection is as wanted.
@@ -261,6 +262,7 @@ async fn cut_power_in_renewal(step: usize) {
                 count.fetch_add(1, Ordering::SeqCst);
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
+            group.info().protection.rebuilds
         };
         let config = config(&disk);
         disk.crash_after(operations, operations);
@@ -271,7 +273,9 @@ async fn cut_power_in_renewal(step: usize) {
         // Whichever snapshot is left must be enough, without the state.
         destroy_state(&disk);
         let protection = check(&disk, acknowledged.load(Ordering::SeqCst)).await;
-        assert_eq!(protection.rebuilds, 1, "after {operations}");
+        // A start that outlives the cut takes its failed read for damage, and rebuilds too.
+        let earlier = if let Some(Ok(rebuilds)) = outcome { rebuilds } else { 0 };
+        assert_eq!(protection.rebuilds, earlier + 1, "after {operations}");
         if is_complete {
             outcome.unwrap().unwrap();
             assert!(snapshots[0] > 0 && snapshots[1] > 0, "{snapshots:?}");
@@ -477,9 +481,20 @@ async fn without_a_backup_a_replay_stops_at_a_damaged_row_until_it_is_recovered(
     let refusal = run(&disk, config(&disk), async |_| ()).await.unwrap().unwrap_err();
     assert!(matches!(refusal, OpenError::ReplayBlocked { .. }), "{refusal}");
 
-    let (mut found, old, disk) = (survey(&config(&disk)), disk, SimulatedDisk::new(DISK_BYTES));
-    found.add_dir(&config(&old).disk).unwrap();
-    assert!(!recover(&found, &config(&disk)), "it says that the last command is lost");
+    // The plan ends before the command that the start has found blocked.
+    let survey_of = |old: &SimulatedDisk| {
+        let mut found = survey(&config(old));
+        found.add_dir(&config(old).disk).unwrap();
+        found
+    };
+    let (found, untried) = (survey_of(&disk), duplicate(&disk));
+    untried.remove("replay.blocked").unwrap();
+    let whole = survey_of(&untried);
+    let end_of = |found: &consensus::GroupSurvey| found.plans()[0].end().index;
+    assert!(end_of(&found) < end_of(&whole));
+    let [disk, other] = [(); 2].map(|()| SimulatedDisk::new(DISK_BYTES));
+    assert!(recover(&found, &config(&disk)));
+    assert!(!recover(&whole, &config(&other)), "it says that the last command is lost");
 
     let look = async |group: Group<Registers>| {
         assert!(group.propose("set r7 refused".into()).await.is_err());

@@ -4,10 +4,11 @@ import concurrent.futures
 import contextlib
 import itertools
 import json
+import re
 import shutil
 import subprocess
 import threading
-import time
+import urllib.request
 
 import pytest
 
@@ -537,6 +538,21 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     check_bodies(cluster, bodies)
 
 
+def wait_for_root_key_checks(cluster):
+    """Waits until each gateway has compared its root key with OM's from beginning to end."""
+
+    def turns(gateway):
+        with urllib.request.urlopen(f"http://{gateway.admin}/metrics", timeout=10) as metrics:
+            found = re.search(
+                r'worker_turns_total\{.*"root-key".*\} (\d+)', metrics.read().decode()
+            )
+        return int(found[1]) if found else 0
+
+    for gateway in cluster.of_role("gateway"):
+        wanted = turns(gateway) + 2
+        wait_until("two checks", lambda gateway=gateway, wanted=wanted: turns(gateway) >= wanted)
+
+
 @pytest.mark.slow
 def test_a_root_key_that_was_replaced_does_not_come_back_with_a_backup(make_cluster):
     cluster = make_cluster(1, SMALL_SIZES, gateways=2)
@@ -548,7 +564,7 @@ def test_a_root_key_that_was_replaced_does_not_come_back_with_a_backup(make_clus
     kill(gateway)
     cluster.environment |= dict(zip(("FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD"), keys))
     start(cluster, gateway)
-    time.sleep(3)
+    wait_for_root_key_checks(cluster)
     restore_cluster(cluster, backup)
 
     def is_admitted():
@@ -557,5 +573,5 @@ def test_a_root_key_that_was_replaced_does_not_come_back_with_a_backup(make_clus
 
     wait_until("the present key", is_admitted, DEADLINE_S)
     wait_until("the old key's end", lambda: refusal(old.list_buckets)[0] == 403)
-    time.sleep(3)
+    wait_for_root_key_checks(cluster)
     assert is_admitted() and refusal(old.list_buckets)[0] == 403

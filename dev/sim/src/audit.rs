@@ -563,3 +563,10 @@ pub(crate) async fn watch_gently(run: Rc<Run>) {
         }
     }
 }
+
+/// Returns the number of replicas that were excluded from their containers, or replaced since.
+pub(crate) async fn excluded_replicas(run: &Run) -> usize {
+    let containers = containers(run).await.unwrap_or_default();
+    let replicas = containers.iter().flat_map(|container| &container.replicas);
+    replicas.filter(|replica| replica.state != "valid" || replica.generation.0 > 1).count()
+}

@@ -49,6 +49,7 @@ mod run;
 mod scenarios;
 mod seed;
 mod shape;
+mod slowness;
 mod stale_commands;
 mod trace;
 mod workload;

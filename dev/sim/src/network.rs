@@ -35,8 +35,10 @@ use crate::shape::NodeIndex;
 
 /// Maximum number of bytes that were written to a connection and not yet read.
 const WINDOW_BYTES: usize = 512 << 10;
-/// Maximum size of a segment in bytes.
+/// Maximum size of a segment in bytes. On a slow link it is what takes 10 ms.
 const SEGMENT_BYTES: usize = 64 << 10;
+/// Number of bytes that a connection may have under way however full the queue is.
+const CONGESTION_WINDOW_MIN: usize = 3000;
 /// The first and the longest pause before a lost segment is sent again, as on Linux.
 const RETRANSMIT_MIN: Duration = Duration::from_millis(200);
 const RETRANSMIT_MAX: Duration = Duration::from_secs(120);
@@ -547,12 +549,19 @@ impl AsyncWrite for Socket {
             own.inbox.iter_mut().for_each(|segment| segment.due = segment.due.min(answered));
             wake(&mut own.reader);
         }
-        if peer.unread >= WINDOW_BYTES {
+
+        // Congestion control: a connection with much under way leaves the end of the queue to others.
+        let NetworkConditions { queue, bytes_per_second, .. } = links.conditions;
+        let is_congested = peer.unread > CONGESTION_WINDOW_MIN
+            && peer.inbox.back().is_some_and(|segment| segment.due > now)
+            && links.busy_until.get(&own.node).is_some_and(|until| *until > now + queue * 3 / 4);
+        if peer.unread >= WINDOW_BYTES || is_congested {
             own.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
 
         let length = slices.iter().map(|slice| slice.len()).sum::<usize>().min(SEGMENT_BYTES);
+        let length = length.min((bytes_per_second as usize / 100).max(CONGESTION_WINDOW_MIN));
         let mut bytes = Vec::with_capacity(length);
         for slice in slices {
             bytes.extend_from_slice(&slice[..slice.len().min(length - bytes.len())]);

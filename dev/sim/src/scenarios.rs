@@ -23,12 +23,12 @@ use crate::disks::DiskFault;
 use crate::faults::{FaultSwarm, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
-use crate::seed;
 use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, try_perform};
+use crate::{seed, slowness};
 
 /// Length of a long upload in bytes. It is more than a gateway keeps of it.
-const LONG_BYTES: u64 = 16 << 20;
+pub(crate) const LONG_BYTES: u64 = 16 << 20;
 
 /// A scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -41,6 +41,16 @@ pub(crate) enum Scenario {
     CopyOntoFailedDisk,
     /// The disk that receives a copy stops answering.
     CopyOntoHungDisk,
+    /// A voter that has missed much returns on a slow link.
+    SlowVoter,
+    /// The disk of OM's leader becomes slow.
+    SlowLeader,
+    /// All links, a gateway, a datanode or its links pause under long uploads and downloads.
+    Pause,
+    /// The link between a gateway and a datanode is cut.
+    CutLink,
+    /// One of six disks is replaced, and two others have many bad sectors.
+    BadSectors,
     /// The disk of a datanode is put back to an earlier image.
     EarlierImage,
     /// Two of three disks are destroyed.
@@ -68,6 +78,8 @@ impl Scenario {
             Self::DisksPause => Some("a pause of the disks"),
             Self::SlowDisk => Some("beside a slow disk"),
             Self::CopyOntoHungDisk => Some("a copy onto a failed disk"),
+            Self::CutLink => Some("does not name a cut link"),
+            Self::BadSectors => Some("bad sectors cost"),
             _ => None,
         }
     }
@@ -88,6 +100,7 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost => 2,
             Self::MetaNodesLost => 3,
+            Self::Pause => slowness::PAUSES,
             Self::RecoveryCrashes => CRASH_STEP,
             _ => 1,
         };
@@ -99,6 +112,8 @@ impl Scenario {
         let (kind, disks, bytes_per_second) = match self {
             Self::DisksPause => (StoreKind::Disks, 4, 20_000_000),
             Self::SlowDisk => (StoreKind::Disks, 3, 5_000_000),
+            Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
+            Self::Pause => (StoreKind::Roles, 3, 100_000_000),
             Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
             Self::TwoOfFourLost
@@ -118,7 +133,7 @@ impl Scenario {
             let metadata_dirs =
                 if self == Self::MetadataDirsLost { 1 + 2 * variant as u32 } else { 0 };
             shape.nodes.insert(1, NodeShape { metadata_dirs, ..shape.nodes[&1] });
-        } else if is_accident {
+        } else if is_accident || matches!(self, Self::SlowVoter | Self::SlowLeader) {
             let meta = shape.nodes[&1];
             shape.nodes.retain(|node, _| *node > 10);
             shape.nodes.extend([1, 2, 3].map(|node| (node, meta)));
@@ -128,6 +143,11 @@ impl Scenario {
         (settings.container_bytes_max, settings.body_memory_bytes) = (256 << 20, 96 << 20);
         (settings.dead_silence_ms, settings.repair_delay_ms) = (150_000, 1000);
         settings.is_old = false;
+        match self {
+            Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
+            Self::BadSectors => settings.coded_body_bytes_min = 100_000,
+            _ => {}
+        }
 
         let mut workload = WorkloadPlan::draw(&mut rng, true);
         (workload.keys, workload.has_events) = (6, false);
@@ -147,6 +167,11 @@ impl Scenario {
                     copy_onto_failed_disk(run, DiskFault::Errors(faults)).await;
                 }
                 Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
+                Self::SlowVoter => slowness::slow_voter(run).await,
+                Self::SlowLeader => slowness::slow_leader(run).await,
+                Self::Pause => slowness::pause(run, variant).await,
+                Self::CutLink => slowness::cut_link(run).await,
+                Self::BadSectors => slowness::bad_sectors(run).await,
                 Self::EarlierImage => earlier_image(run).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
@@ -167,7 +192,7 @@ impl Scenario {
 }
 
 /// Writes the first `count` keys at once. Returns the errors.
-async fn upload(run: &Run, count: usize, bytes: u64) -> Vec<String> {
+pub(crate) async fn upload(run: &Run, count: usize, bytes: u64) -> Vec<String> {
     let put = async |key| {
         let request = OpRequest::Put { key, condition: Condition::None, bytes, by_upload: false };
         try_perform(run, run.cluster.gateways()[0], request, RequestOptions::default()).await
@@ -185,9 +210,7 @@ async fn disks_pause(run: &Rc<Run>) {
     };
     let (errors, ()) = tokio::join!(upload(run, 6, LONG_BYTES), pause);
 
-    let containers = audit::containers(run).await.unwrap_or_default();
-    let replicas = containers.iter().flat_map(|container| &container.replicas);
-    let excluded = replicas.filter(|replica| replica.state == "invalid").count();
+    let excluded = audit::excluded_replicas(run).await;
     if !errors.is_empty() || excluded > 0 {
         let failed = errors.len();
         run.violation(format!(

@@ -30,12 +30,14 @@
 
 mod admission;
 mod clocks;
+mod flow;
 mod install;
 mod membership;
 mod partition;
 mod probes;
 mod retention;
 mod routes;
+mod slow_leader;
 mod snapshots;
 mod stamps;
 mod state_hashes;
@@ -63,7 +65,7 @@ use crate::group::Priority;
 use crate::log::entry_record_size;
 use crate::members::Membership;
 use crate::packet::{Packet, PacketHead, encode};
-use crate::peer::PeerTransport;
+use crate::peer::{Lane, PeerTransport};
 use crate::quarantine::OUTVOTED;
 use crate::reads::ReadIndexQueue;
 use crate::shared::{DriverInput, GroupShared, Proposal, Reply};
@@ -72,10 +74,12 @@ use crate::stamps::KnownStamps;
 use crate::storage::LogStore;
 
 use clocks::PeerClocks;
+use flow::AppendFlow;
 use install::PendingInstall;
 use membership::{LeaderTransfer, PendingConfChange};
 use retention::LogRetention;
 use routes::PeerRoutes;
+use slow_leader::SyncTimes;
 use snapshots::SnapshotTransfers;
 use stamps::StampChecks;
 use state_hashes::StateHashes;
@@ -145,6 +149,8 @@ pub(crate) struct Driver<R> {
     config: DriverConfig,
     membership: Membership,
     routes: PeerRoutes,
+    flow: AppendFlow,
+    syncs: SyncTimes,
     /// The tick at which this replica last became leader.
     leads_since: u64,
     /// This replica has become leader, and has not looked yet whether its group is new.
@@ -205,6 +211,8 @@ impl<R: Send + 'static> Driver<R> {
             config,
             membership,
             routes: PeerRoutes::default(),
+            flow: AppendFlow::default(),
+            syncs: SyncTimes::default(),
             leads_since: 0,
             may_be_new: false,
             partitioned_term: 0,
@@ -336,7 +344,7 @@ impl<R: Send + 'static> Driver<R> {
         self.orphans.retain(|_, (_, expires)| self.now < *expires);
         self.tick_membership();
         self.transfer_if_partitioned();
-        self.transfer_if_full();
+        self.transfer_if_unfit();
         self.tick_snapshots();
         self.compare_clocks();
         self.sample_commit_index();
@@ -442,6 +450,7 @@ impl<R: Send + 'static> Driver<R> {
         if leads && (!led || before.0 != term) {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
+            self.flow = AppendFlow::default();
             self.retention.term_base = self.node.store().log().first_index() - 1;
             self.stamps.needs_id = self.shared.history.is_some();
             self.may_be_new = self.config.first_level > FeatureLevel::BASELINE;
@@ -472,6 +481,7 @@ impl<R: Send + 'static> Driver<R> {
         self.clocks.note(from, head.sent_ms, wire::clock::now_ms(), self.now);
         self.routes.note_peer(head.from);
         self.admission.note_peer(from, Admission::from_wire(head.admission));
+        self.syncs.peers.insert(from, Duration::from_micros(head.sync_us));
         self.snapshots.note_steps(from, head.snapshot_steps, self.now);
         if let Some(needed_after) = head.needed_after.filter(|_| !self.is_leader()) {
             self.retention.needed_after = needed_after;
@@ -489,7 +499,7 @@ impl<R: Send + 'static> Driver<R> {
 
     fn step_raft(&mut self, message: Message) {
         let from = message.from;
-        if let Err(error) = self.node.step(message) {
+        if let Err(error) = self.step_within_limit(message) {
             tracing::debug!(
                 group = %self.shared.name,
                 from,
@@ -506,16 +516,23 @@ impl<R: Send + 'static> Driver<R> {
         }
         let Some(transport) = self.config.transport.clone() else { return };
 
-        let mut by_peer = BTreeMap::<u64, Vec<Message>>::new();
+        let mut by_peer = BTreeMap::<(u64, Lane), Vec<Message>>::new();
         for message in messages {
-            if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.stream_snapshot(message);
-                continue;
-            }
-            by_peer.entry(message.to).or_default().push(message);
+            let lane = match message.get_msg_type() {
+                MessageType::MsgSnapshot => {
+                    self.stream_snapshot(message);
+                    continue;
+                }
+                MessageType::MsgAppend => {
+                    self.note_append(&message);
+                    Lane::Entries
+                }
+                _ => Lane::Control,
+            };
+            by_peer.entry((message.to, lane)).or_default().push(message);
         }
 
-        for (to, messages) in by_peer {
+        for ((to, lane), messages) in by_peer {
             let Some(member) = self.routes.to(to, &self.membership) else {
                 self.shared.metrics.messages_unroutable.increment(messages.len() as u64);
                 continue;
@@ -523,9 +540,13 @@ impl<R: Send + 'static> Driver<R> {
             // The winner of an election then need not ask for the stamps.
             let is_vote = |it: &Message| it.get_msg_type() == MessageType::MsgRequestVoteResponse;
             let stamps = messages.iter().any(is_vote).then(|| self.stamps_to_show());
-            let head = PacketHead { stamps, ..self.head_to(member) };
+            let mut head = PacketHead { stamps, ..self.head_to(member) };
+            if lane == Lane::Entries {
+                // Entries may wait for long, so what changes with time is left to the heartbeats.
+                (head.sent_ms, head.needed_after) = (0, None);
+            }
             for packet in encode(&head, &messages) {
-                transport.send(&self.shared.name, member, packet);
+                transport.send(&self.shared.name, member, lane, packet);
             }
         }
         self.marks.note_sent();
@@ -548,6 +569,7 @@ impl<R: Send + 'static> Driver<R> {
             needed_after: self.is_leader().then_some(self.retention.needed_after),
             stamps: None,
             accepted_run_id: self.stamps.accepted.get(&member.raft_id).copied().unwrap_or(0),
+            sync_us: self.syncs.own.as_micros() as u64,
         }
     }
 
@@ -774,6 +796,9 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         let took = Duration::from_nanos(wire::clock::steady_ns() - started);
+        if count > 0 {
+            self.note_sync(took);
+        }
         self.shared.metrics.log_sync_seconds.record(took.as_secs_f64());
         self.shared.metrics.log_batch_entries.record(count as f64);
         self.shared.metrics.log_entries.increment(count as u64);

@@ -84,6 +84,9 @@ pub(crate) struct PacketHead {
     /// The run id of the receiver, once the sender has accepted its stamps. 0 before.
     #[serde(default)]
     pub(crate) accepted_run_id: u64,
+    /// About the longest recent sync of the sender's log in microseconds, 0 if it is not known.
+    #[serde(default)]
+    pub(crate) sync_us: u64,
 }
 
 /// A packet whose head was checked.
@@ -270,6 +273,7 @@ mod tests {
             needed_after: None,
             accepted_run_id: 0,
             stamps: None,
+            sync_us: 0,
         }
     }
 
@@ -336,7 +340,7 @@ mod tests {
         let text: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, include_str!("../tests/format/packet-1-level-5.hex").trim());
 
-        // The head of 0.3.0 lacks the last four fields.
+        // The head of 0.3.0 lacks the last five fields.
         let old = include_str!("../tests/format/packet-1.hex").trim();
         let byte = |at| u8::from_str_radix(&old[at..at + 2], 16).unwrap();
         let old: Vec<u8> = (0..old.len()).step_by(2).map(byte).collect();

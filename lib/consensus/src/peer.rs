@@ -24,13 +24,22 @@ use wire::upgrade::FeatureLevel;
 /// piece.
 pub type SnapshotStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
 
+/// The kinds of messages that do not wait for one another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Heartbeats, votes and all responses. These are short.
+    Control,
+    /// Appends, also empty ones, which must not overtake the others.
+    Entries,
+}
+
 /// The sending side of a network.
 #[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
     /// Queues an encoded batch of messages for a member. Never blocks; drops the batch if the
-    /// member's queue is full or it cannot be reached. Batches for one member usually arrive in
-    /// order.
-    fn send(&self, group: &str, to: &Member, batch: Bytes);
+    /// member's queue is full or it cannot be reached. Batches for one member and lane usually
+    /// arrive in order.
+    fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes);
 
     /// Streams a snapshot to a member. Returns `Ok` once the member has installed it.
     async fn send_snapshot(
@@ -52,7 +61,7 @@ pub trait PeerEndpoint: Send + Sync + 'static {
     fn level(&self) -> FeatureLevel;
 
     /// Receives an encoded batch of messages. Refuses it if it is malformed, not from a member, or
-    /// not for this incarnation of this replica.
+    /// not for this incarnation of this replica. Never waits.
     async fn receive(&self, batch: Bytes) -> Result<(), Failure>;
 
     /// Receives a snapshot. Returns once it is installed, or why it was not.

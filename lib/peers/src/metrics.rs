@@ -1,9 +1,9 @@
 //! Metrics of Raft peers, which `docs/metrics.md` explains. The groups are `om` and `scm`.
 
-use metrics::counter;
+use metrics::{Counter, counter};
 
-pub(crate) fn batches_sent(group: &str, count: usize) {
-    counter!("peers_batches_sent_total", "group" => group.to_owned()).increment(count as u64);
+pub(crate) fn batches_sent(group: &str) -> Counter {
+    counter!("peers_batches_sent_total", "group" => group.to_owned())
 }
 
 pub(crate) fn batches_dropped(group: &str, why: &'static str, count: usize) {

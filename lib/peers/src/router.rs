@@ -11,14 +11,13 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::post;
 use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, RpcExchange, Verifier};
-use client::service::CallError;
 use consensus::{PeerEndpoint, SnapshotStream};
 use futures_util::StreamExt;
 use http::Request;
 use tokio::sync::Semaphore;
 use wire::status::{Failure, Status};
 
-use crate::batch::{BODY_BYTES_MAX, split};
+use crate::BATCH_BYTES_MAX;
 
 /// The maximum number of snapshots that are received at once, over all groups. Each fills a disk.
 const SNAPSHOTS_MAX: usize = 2;
@@ -53,27 +52,13 @@ async fn receive_messages(
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (exchange, body) =
-        match RpcExchange::receive(&state.verifier, request, BODY_BYTES_MAX).await {
-            Ok(received) => received,
-            Err(refusal) => return refusal,
-        };
-    let Some(batches) = split(body) else {
-        return exchange.malformed("batches whose lengths disagree".to_owned());
+    // The stream has no rights of its own. The group checks the sender and the receiver of each batch.
+    let group = state.group(&group);
+    let deliver = move |batch| {
+        let group = group.clone();
+        async move { group?.receive(batch).await }
     };
-
-    let outcome = async {
-        let group = state.group(&group)?;
-        let mut outcome = Ok(());
-        for batch in batches {
-            // A refused batch says nothing about the next one, because they may be of different
-            // terms.
-            let result = group.receive(batch).await;
-            outcome = outcome.and(result);
-        }
-        outcome
-    };
-    exchange.respond(outcome.await.map_err(CallError::Failed))
+    RpcExchange::receive_packets(&state.verifier, request, BATCH_BYTES_MAX, deliver).await
 }
 
 async fn receive_snapshot(

@@ -1,4 +1,4 @@
-//! The sending side: one queue per member and group.
+//! The sending side: one queue and one stream for each group, member and lane.
 //!
 //! Not here: the receiving side (`router`).
 
@@ -12,32 +12,28 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
 use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Transport, UploadTarget};
 use client::service::ChunkStream;
-use consensus::{PeerTransport, SnapshotStream};
+use consensus::{Lane, PeerTransport, SnapshotStream};
 use futures_util::{StreamExt, stream};
 use http::Method;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
 use wire::group::Member;
 use wire::host::HostPort;
 use wire::limits::CHUNK_RUN_BYTES_MAX;
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 
-use crate::batch::{BATCH_BYTES_MAX, BatchBody};
-use crate::metrics;
+use crate::{BATCH_BYTES_MAX, metrics};
 
 /// The maximum number of batches in a queue: a hundred seconds of heartbeats.
 const QUEUE_BATCHES_MAX: usize = 1024;
-/// The maximum bytes in a queue. Batches beyond it are dropped, and raft sends them again.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// The maximum number of queues in one process. Five members of two groups need eight.
-const QUEUES_MAX: usize = 64;
-/// The time to deliver a body: at most the shortest election timeout, because a
-/// stuck connection stops heartbeats.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum bytes in a queue. It is more than a leader sends to a member before it hears of them.
+const QUEUE_BYTES_MAX: usize = 48 << 20;
+/// The maximum number of queues in one process. Five members of two groups need sixteen.
+const QUEUES_MAX: usize = 128;
 /// The pause after the first failure. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest pause. A member that comes back must hear from its leader before it calls an
@@ -52,7 +48,7 @@ pub struct HttpPeers {
     transport: Arc<Transport>,
     /// Needed because `send` is called by threads outside of the runtime.
     spawner: Spawner,
-    queues: Mutex<BTreeMap<(String, u64), PeerQueue>>,
+    queues: Mutex<BTreeMap<(String, u64, Lane), PeerQueue>>,
 }
 
 struct PeerQueue {
@@ -69,7 +65,7 @@ impl HttpPeers {
         Arc::new(Self { transport, spawner: Spawner::current(), queues: Mutex::default() })
     }
 
-    fn open_queue(&self, group: &str, to: &Member) -> PeerQueue {
+    fn open_queue(&self, group: &str, to: &Member, lane: Lane) -> PeerQueue {
         let (sender, batches) = mpsc::channel(QUEUE_BATCHES_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let delivery = PeerSender {
@@ -77,13 +73,11 @@ impl HttpPeers {
             group: group.to_owned(),
             path: path_of(PEER_MESSAGES_PATH, group),
             to: to.clone(),
-            batches,
+            lane,
             queued_bytes: queued_bytes.clone(),
-            is_unreachable: false,
-            backoff: backoff(),
         };
 
-        self.spawner.spawn(delivery.run());
+        self.spawner.spawn(delivery.run(batches));
         PeerQueue {
             address: to.address.clone(),
             incarnation: to.incarnation,
@@ -95,7 +89,7 @@ impl HttpPeers {
 
 #[async_trait]
 impl PeerTransport for HttpPeers {
-    fn send(&self, group: &str, to: &Member, batch: Bytes) {
+    fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes) {
         if batch.len() > BATCH_BYTES_MAX {
             tracing::error!(
                 group,
@@ -106,7 +100,7 @@ impl PeerTransport for HttpPeers {
         }
 
         let mut queues = self.queues.lock();
-        let key = (group.to_owned(), to.raft_id);
+        let key = (group.to_owned(), to.raft_id, lane);
         let is_current = |queue: &PeerQueue| {
             queue.address == to.address
                 && queue.incarnation == to.incarnation
@@ -116,7 +110,7 @@ impl PeerTransport for HttpPeers {
             if queues.len() >= QUEUES_MAX {
                 queues.clear();
             }
-            queues.insert(key.clone(), self.open_queue(group, to));
+            queues.insert(key.clone(), self.open_queue(group, to, lane));
         }
 
         let queue = &queues[&key];
@@ -178,86 +172,49 @@ struct PeerSender {
     group: String,
     path: String,
     to: Member,
-    batches: mpsc::Receiver<Bytes>,
+    lane: Lane,
     queued_bytes: Arc<AtomicUsize>,
-    is_unreachable: bool,
-    backoff: ExponentialBackoff,
 }
 
 impl PeerSender {
-    async fn run(mut self) {
-        let mut next = None;
-        loop {
-            let first = match next.take() {
-                Some(batch) => batch,
-                None => match self.batches.recv().await {
-                    Some(batch) => self.dequeued(batch),
-                    None => return,
-                },
+    /// Opens a stream whenever there is a batch and none is open.
+    async fn run(self, mut batches: mpsc::Receiver<Bytes>) {
+        let (sent, mut pauses) = (metrics::batches_sent(&self.group), backoff());
+        let dequeued = |batch: Bytes| {
+            self.queued_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
+            batch
+        };
+        let mut is_refused = false;
+
+        while let Some(first) = batches.recv().await.map(dequeued) {
+            sent.increment(1);
+            let more = stream::poll_fn(|context| batches.poll_recv(context)).map(dequeued);
+            let more = more.inspect(|_| sent.increment(1));
+            let on_acknowledged = |refusal: Option<Failure>| {
+                pauses = backoff();
+                self.log_change(&mut is_refused, refusal.as_ref());
             };
+            let target = (&self.to.address, self.path.as_str());
+            let ended = self.transport.send_packets(target, first, more, on_acknowledged).await;
+            let Err(failure) = ended else { continue };
 
-            let mut body = BatchBody::default();
-            body.add(&first);
-            while let Ok(batch) = self.batches.try_recv() {
-                let batch = self.dequeued(batch);
-                if !body.fits(batch.len()) {
-                    next = Some(batch);
-                    break;
-                }
-                body.add(&batch);
-            }
-
-            let count = body.batches();
-            match self.deliver(body.into_bytes()).await {
-                Ok(()) => self.note_delivered(count),
-                Err(failure) => {
-                    let dropped = count + usize::from(next.take().is_some());
-                    self.note_unreachable(&failure, dropped).await;
-                }
-            }
+            // What is queued is stale by the time the member is back.
+            self.log_change(&mut is_refused, Some(&failure));
+            let dropped = std::iter::from_fn(|| batches.try_recv().ok()).map(dequeued).count();
+            metrics::batches_dropped(&self.group, "away", dropped);
+            sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
         }
     }
 
-    fn dequeued(&self, batch: Bytes) -> Bytes {
-        self.queued_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
-        batch
-    }
-
-    async fn deliver(&self, body: Bytes) -> Result<(), Failure> {
-        let sent = self.transport.exchange(&self.to.address, &self.path, body);
-        let late = |_| Failure::new(Status::Unknown, "no answer in time");
-        timeout(DELIVERY_TIMEOUT, sent).await.map_err(late)?
-    }
-
-    fn note_delivered(&mut self, count: usize) {
-        metrics::batches_sent(&self.group, count);
-        if std::mem::take(&mut self.is_unreachable) {
-            self.backoff = backoff();
-            tracing::info!(
-                group = self.group,
-                member = %self.to.address,
-                "a member takes messages again"
-            );
+    /// Logs that the member has begun or ceased to take messages. One of its streams is enough.
+    fn log_change(&self, is_refused: &mut bool, failure: Option<&Failure>) {
+        let (group, member) = (&self.group, &self.to.address);
+        let was_refused = std::mem::replace(is_refused, failure.is_some());
+        match failure {
+            _ if self.lane == Lane::Entries || was_refused == *is_refused => {}
+            Some(failure) => tracing::warn!(group, %member, %failure, "a member takes no messages"),
+            None => tracing::info!(group, %member, "a member takes messages again"),
         }
-    }
-
-    /// Drops what is queued, because it is stale by the time the member is back. Raft
-    /// sends again what still matters.
-    async fn note_unreachable(&mut self, failure: &Failure, mut dropped: usize) {
-        if !std::mem::replace(&mut self.is_unreachable, true) {
-            tracing::warn!(
-                group = self.group,
-                member = %self.to.address,
-                %failure,
-                "a member takes no messages"
-            );
-        }
-        while let Ok(batch) = self.batches.try_recv() {
-            self.dequeued(batch);
-            dropped += 1;
-        }
-        metrics::batches_dropped(&self.group, "away", dropped);
-        sleep(self.backoff.next().unwrap_or(BACKOFF_MAX)).await;
     }
 }
 

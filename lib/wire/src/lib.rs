@@ -13,6 +13,7 @@ pub mod erasure;
 pub mod failpoint;
 pub mod gateway;
 pub mod group;
+pub mod health;
 pub mod host;
 pub mod ids;
 pub mod latency;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::{CallError, OmService, ScmService};
-use consensus::{Leadership, PeerEndpoint, PeerTransport, SnapshotStream};
+use consensus::{Lane, Leadership, PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
@@ -411,10 +411,10 @@ impl Voters {
 
 #[async_trait]
 impl PeerTransport for ReplicaTransport {
-    fn send(&self, group: &str, to: &Member, batch: Bytes) {
+    fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes) {
         let Some((voters, sender)) = self.sender() else { return };
         if let Some(peers) = voters.peers_for(to, &sender.member) {
-            peers.send(group, to, batch);
+            peers.send(group, to, lane, batch);
         } else if let Ok((_, endpoint)) = voters.endpoint(Some(to.raft_id)) {
             // The endpoint only queues the batch. Raft sends again what it refuses.
             drop(endpoint.receive(batch).now_or_never());

@@ -69,16 +69,22 @@ async fn break_disk(run: &Run, fault: DiskFault, pause: Duration, rng: &mut ChaC
         && groups_survive(run, disk).await
         && containers_survive(run, disk).await
     {
-        run.trace.line(format!("disk {disk} is replaced"));
-        cluster.disks.replace(disk);
-        cluster.registry().remove_disk(disk);
-        let operator = cluster.disks.mounts.machine(disk.node, &cluster.network);
-        let allowed = operator.enter(|| node::disk_set::allow_replacement(&disk.path()));
-        allowed.expect("an empty disk may be formatted");
+        replace_disk(run, disk);
     } else {
         restart(run, &[disk.node], CrashKind::Killed, Duration::from_secs(2), rng);
         cluster.disks.set_fault(disk, None);
     }
+}
+
+/// Puts an empty disk in the place of one of a running node.
+pub(crate) fn replace_disk(run: &Run, disk: DiskSlot) {
+    let cluster = &run.cluster;
+    run.trace.line(format!("disk {disk} is replaced"));
+    cluster.disks.replace(disk);
+    cluster.registry().remove_disk(disk);
+    let operator = cluster.disks.mounts.machine(disk.node, &cluster.network);
+    let allowed = operator.enter(|| node::disk_set::allow_replacement(&disk.path()));
+    allowed.expect("an empty disk may be formatted");
 }
 
 /// Returns whether all members on other disks are voters that answer their leader, and a majority.

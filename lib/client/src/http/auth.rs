@@ -398,6 +398,10 @@ impl Verifier {
         signature
     }
 
+    pub(super) fn key(&self) -> &ClusterKey {
+        &self.key
+    }
+
     /// See [`receipt_mac`].
     pub(crate) fn receipt_mac(&self, nonce: &Nonce, message: &[u8]) -> [u8; SECRET_BYTES] {
         receipt_mac(&self.key, nonce, message)

@@ -1,4 +1,4 @@
-//! The frames of block streams. A stream is cut into frames, and the last frame marks its end.
+//! The frames of streams. A stream is cut into frames, and the last frame marks its end.
 //!
 //! ```text
 //!   frame:  | kind, 1 byte | 0 0 0 | payload length, u32 LE | payload |
@@ -11,6 +11,7 @@
 //!   7 replica MessagePack: replication, deletion done, blocks, bytes
 //!   8 block   MessagePack: local id, length, digest
 //!   9 skipped MessagePack: the CRCs of chunks, or the ids of blocks, whose data is not sent
+//!  10 signed  | signature, 32 bytes | a piece of a packet, or an acknowledgement |
 //! ```
 //!
 //! Invariants:
@@ -44,9 +45,10 @@ const RECEIPT: u8 = 6;
 const REPLICA: u8 = 7;
 const BLOCK: u8 = 8;
 const SKIPPED: u8 = 9;
+const SIGNED: u8 = 10;
 
-/// Size of a receipt's signature in bytes.
-const MAC_BYTES: usize = 32;
+/// Size of a signature in bytes.
+pub(crate) const MAC_BYTES: usize = 32;
 
 /// A received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +72,8 @@ pub(crate) enum Frame {
     Block(Bytes),
     /// Chunks or blocks of a replica whose data is not sent, still encoded.
     Skipped(Bytes),
+    /// A frame of a stream of packets, and its signature, which has not been checked yet.
+    Signed([u8; MAC_BYTES], Bytes),
 }
 
 /// Encodes the head frame of a request.
@@ -85,6 +89,14 @@ pub(crate) fn encode_go() -> Bytes {
 /// Encodes the frame that reports the outcome of an upload.
 pub(crate) fn encode_receipt(mac: &[u8; MAC_BYTES], message: &[u8]) -> Bytes {
     encode_frame(RECEIPT, &[mac, message].concat())
+}
+
+/// Appends a frame of a stream of packets.
+pub(crate) fn put_signed(out: &mut BytesMut, mac: &[u8; MAC_BYTES], payload: &[u8]) {
+    out.reserve(FRAME_HEAD_BYTES + MAC_BYTES + payload.len());
+    put_frame_head(out, SIGNED, MAC_BYTES + payload.len());
+    out.put_slice(mac);
+    out.put_slice(payload);
 }
 
 /// Encodes the frame that a replica begins with.
@@ -177,6 +189,19 @@ where
         outcome
     }
 
+    /// Like [`Self::next`], for a stream without an end frame. Returns None if the body ends between
+    /// two frames. Nothing is lost if the future is dropped.
+    pub(crate) async fn next_unless_ended(&mut self) -> Result<Option<Frame>, Failure> {
+        while self.buffer.is_empty() {
+            let Some(data) = self.body.next().await else {
+                self.is_done = true;
+                return Ok(None);
+            };
+            self.buffer.extend_from_slice(&data.map_err(broken)?);
+        }
+        self.next().await.map(Some)
+    }
+
     /// Whether the stream has ended, completely or not.
     pub(crate) fn is_done(&self) -> bool {
         self.is_done
@@ -199,7 +224,7 @@ where
         let kind = self.buffer[0];
         let length = u32::from_le_bytes(self.buffer[4..8].try_into().expect("four bytes")) as usize;
         let length_max = match kind {
-            HEAD | ERROR | RECEIPT | REPLICA | BLOCK | SKIPPED => MESSAGE_BYTES_MAX,
+            HEAD | ERROR | RECEIPT | REPLICA | BLOCK | SKIPPED | SIGNED => MESSAGE_BYTES_MAX,
             RUN => RUN_PAYLOAD_MAX,
             END => 8,
             GO => 0,
@@ -223,10 +248,11 @@ where
             END if payload[..] == self.total.to_le_bytes() => Ok(Frame::End),
             END => Err(malformed("an end that counts other bytes")),
             GO => Ok(Frame::Go),
-            RECEIPT => match payload.split_first_chunk() {
-                Some((mac, _)) => Ok(Frame::Receipt(*mac, payload.slice(MAC_BYTES..))),
-                None => Err(malformed("a receipt without a proof")),
-            },
+            RECEIPT | SIGNED => {
+                let mac = payload.first_chunk().ok_or_else(|| malformed("no signature"))?;
+                let frame = if kind == RECEIPT { Frame::Receipt } else { Frame::Signed };
+                Ok(frame(*mac, payload.slice(MAC_BYTES..)))
+            }
             REPLICA => Ok(Frame::Replica(payload)),
             BLOCK => Ok(Frame::Block(payload)),
             SKIPPED => Ok(Frame::Skipped(payload)),
@@ -240,18 +266,8 @@ where
             self.buffer.reserve(size - self.buffer.len());
             match self.body.next().await {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
-                Some(Err(error)) => {
-                    return Err(Failure::new(
-                        Status::Retry,
-                        format!("a block stream broke off: {error}"),
-                    ));
-                }
-                None => {
-                    return Err(Failure::new(
-                        Status::Retry,
-                        "a block stream broke off before its end",
-                    ));
-                }
+                Some(Err(error)) => return Err(broken(error)),
+                None => return Err(broken("its end is missing")),
             }
         }
         Ok(())
@@ -274,8 +290,12 @@ fn decode_run(mut payload: Bytes) -> Result<ChunkRun, Failure> {
     Ok(ChunkRun { data: payload, crcs })
 }
 
+fn broken(why: impl std::fmt::Display) -> Failure {
+    Failure::new(Status::Retry, format!("a stream broke off: {why}"))
+}
+
 fn malformed(what: &str) -> Failure {
-    Failure::new(Status::Invalid, format!("a block stream holds {what}"))
+    Failure::new(Status::Invalid, format!("a stream holds {what}"))
 }
 
 #[cfg(test)]
@@ -334,7 +354,7 @@ mod tests {
         let (_, bytes) = sample();
         // An unknown kind, a reserved byte that is set, a payload that is too long, a changed data
         // length, a wrong end.
-        for (at, value) in [(0, 9), (1, 1), (7, 0x7f), (8, 4), (bytes.len() - 8, 6)] {
+        for (at, value) in [(0, 99), (1, 1), (7, 0x7f), (8, 4), (bytes.len() - 8, 6)] {
             let mut changed = bytes.clone();
             changed[at] = value;
             let mut reader = reader(&changed, 4096);

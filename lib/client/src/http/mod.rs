@@ -14,7 +14,7 @@
 //!   certificates, in addition to that.
 //! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
 //!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the
-//!   frames of these streams.
+//!   frames of these streams. `packet_stream`: the long-lived streams between Raft's peers.
 //! * `transport`: the calling side. `exchange`, `serve`, `pending`, `user_slots`: the serving
 //!   side.
 //! * `throttle`: limits wrong signatures on the ports of users and operators.
@@ -33,6 +33,7 @@ mod block_stream;
 mod exchange;
 mod frame;
 mod holder;
+mod packet_stream;
 mod pending;
 mod replica_stream;
 mod rpc;
@@ -81,7 +82,7 @@ pub const READ_PATH: &str = "/block/v1/read";
 pub const PING_PATH: &str = "/block/v1/ping";
 /// The path at which a datanode sends whole replicas.
 pub const REPLICA_PATH: &str = "/block/v1/replica";
-/// The path at which a member of a Raft group receives batches of messages.
+/// The path at which a member of a Raft group receives streams of messages.
 pub const PEER_MESSAGES_PATH: &str = "/raft/v1/{group}/messages";
 /// The path at which a member of a Raft group receives a snapshot.
 pub const PEER_SNAPSHOT_PATH: &str = "/raft/v1/{group}/snapshot";

@@ -72,6 +72,17 @@ enum ListenerKind {
     Operators(Arc<UserSlots>),
 }
 
+/// Tells a request that lasts for ever when its listener shuts down.
+#[derive(Clone)]
+pub(super) struct ListenerStop(Arc<watch::Receiver<bool>>);
+
+impl ListenerStop {
+    pub(super) async fn stopped(self) {
+        // An error means that the listener is gone.
+        let _ = watch::Receiver::clone(&self.0).wait_for(|stop| *stop).await;
+    }
+}
+
 /// Serves calls of other nodes on `listener`, with TLS if `tls` is given. Once `shutdown` resolves,
 /// it waits for requests in progress, up to a deadline. A connection without an authenticated call
 /// waits in the pending list.
@@ -208,7 +219,7 @@ async fn serve_connection(
     (stream, peer): (Connection, SocketAddr),
     tls: Option<Arc<Tls>>,
     router: Router,
-    mut stop: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
     pending_slot: PendingSlot,
     user_slot: Option<UserSlot>,
 ) {
@@ -233,21 +244,20 @@ async fn serve_connection(
         builder.max_buf_size(OPERATORS_BUFFER_BYTES);
     }
 
-    let router = TowerToHyperService::new(router);
+    let (router, stop) = (TowerToHyperService::new(router), ListenerStop(Arc::new(stop)));
+    let stopped = stop.clone().stopped();
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         if let Some(user_slot) = &user_slot {
             request.extensions_mut().insert(user_slot.clone());
         } else {
             request.extensions_mut().insert(pending_slot.clone());
+            request.extensions_mut().insert(stop.clone());
         }
         request.extensions_mut().insert(ConnectInfo(peer));
         router.call(request)
     });
 
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let stopped = async move {
-        let _ = stop.wait_for(|stop| *stop).await;
-    };
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,

@@ -38,8 +38,7 @@ use wire::status::{Failure, Status};
 use super::auth::{
     self, BodyDigest, CallHead, Nonce, SignedResponseHead, ahead_or_behind, verify_response,
 };
-use super::frame::{FrameReader, MESSAGE_BYTES_MAX};
-use super::rpc::{decode_outcome, only_failure};
+use super::frame::FrameReader;
 use super::tls::Tls;
 use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE, WRITE_DEADLINE};
 
@@ -201,17 +200,8 @@ impl Transport {
         }
     }
 
-    /// Sends `body` as one message. The service answers only whether it succeeded.
-    pub async fn exchange(&self, peer: &HostPort, path: &str, body: Bytes) -> Result<(), Failure> {
-        let exchange = async {
-            let reply = self
-                .send(peer, Method::POST, path, &body_digest(&body), http_client::full(body))
-                .await?;
-            reply.collect(MESSAGE_BYTES_MAX).await
-        };
-        let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
-        let bytes = timeout(RPC_DEADLINE, exchange).await.map_err(late)??;
-        only_failure(decode_outcome(peer, &bytes))
+    pub(super) fn key(&self) -> &ClusterKey {
+        &self.key
     }
 
     /// Whether the message that ends a streamed response has a valid signature.

@@ -316,7 +316,7 @@ where
 }
 
 /// A piece of a body that is being sent.
-type BodyPiece = Result<Bytes, http_client::BoxError>;
+pub(super) type BodyPiece = Result<Bytes, http_client::BoxError>;
 
 /// Sends the runs of a stream to the connection. If the source fails, the body breaks off.
 async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<BodyPiece>) -> Result<(), Failure> {
@@ -346,7 +346,7 @@ async fn push(pieces: &mpsc::Sender<BodyPiece>, piece: Bytes) -> Result<(), Fail
     }
 }
 
-fn channel_body(received: mpsc::Receiver<BodyPiece>) -> http_client::Body {
+pub(super) fn channel_body(received: mpsc::Receiver<BodyPiece>) -> http_client::Body {
     let pieces = stream::unfold(received, |mut received| async move {
         let piece = received.recv().await?;
         Some((piece.map(BodyFrame::data), received))

@@ -230,19 +230,19 @@ impl<R: Send + 'static> Driver<R> {
         )
     }
 
-    /// Asks another voter to lead, if a quorum without this leader has more room.
-    pub(super) fn transfer_if_full(&mut self) {
+    /// Asks another voter to lead, if a quorum without this leader has more room or is much faster.
+    pub(super) fn transfer_if_unfit(&mut self) {
         let is_settled = self.now >= self.leads_since + LEADS_TICKS_MIN
             && self.now >= self.admission.next_transfer_tick;
         if !self.is_leader() || !is_settled || self.leader_transfer.is_some() {
             return;
         }
-        let Some(to) = self.voter_with_more_space() else { return };
-        tracing::info!(
-            group = %self.shared.name,
-            to,
-            "the disk is full: a replica with more room is asked to lead"
-        );
+        let (to, why) = match (self.voter_with_more_space(), self.faster_voter()) {
+            (Some(to), _) => (to, "the disk is full: a replica with more room is asked to lead"),
+            (None, Some(to)) => (to, "the disk is slow: a faster replica is asked to lead"),
+            (None, None) => return,
+        };
+        tracing::info!(group = %self.shared.name, to, "{why}");
         self.admission.next_transfer_tick = self.now + TRANSFER_BACKOFF_TICKS;
         self.begin_transfer(to, None);
     }
@@ -254,7 +254,11 @@ impl<R: Send + 'static> Driver<R> {
         if most >= self.admission.own {
             return None;
         }
+        self.successor(|peer| self.admission.of_peer(peer) <= most)
+    }
 
+    /// Returns the voter furthest ahead, if a quorum without this replica keeps up and is fit.
+    pub(super) fn successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let prs = self.node.raft.prs();
         let last = self.node.raft.raft_log.last_index();
         // A replica that is behind could commit nothing new until it has caught up.
@@ -262,7 +266,7 @@ impl<R: Send + 'static> Driver<R> {
             let is_near = || {
                 prs.get(peer).is_some_and(|progress| progress.matched + TRANSFER_LAG_MAX >= last)
             };
-            self.is_active(peer) && self.admission.of_peer(peer) <= most && is_near()
+            self.is_active(peer) && is_fit(peer) && is_near()
         };
 
         let me = self.node.raft.id;

@@ -11,6 +11,7 @@ use wire::group::Member;
 use super::Driver;
 use crate::fencing::Probe;
 use crate::packet::encode;
+use crate::peer::Lane;
 
 /// Ticks after its start during which a replica announces itself. This is longer than other
 /// replicas need to verify it.
@@ -59,7 +60,7 @@ impl<R: Send + 'static> Driver<R> {
             ..self.head_to(member)
         };
         for packet in encode(&head, &[]) {
-            transport.send(&self.shared.name, member, packet);
+            transport.send(&self.shared.name, member, Lane::Control, packet);
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::fencing::random_id;
 use crate::history::{self, Judgement};
 use crate::log::Log;
 use crate::packet::{PacketHead, encode};
+use crate::peer::Lane;
 
 /// Ticks after its start during which a replica waits for the others of its node to open. Their
 /// disks may hang.
@@ -172,7 +173,7 @@ impl<R: Send + 'static> Driver<R> {
             let own =
                 PacketHead { stamps: Some(self.stamps_to_show()), ..self.head_to(&head.from) };
             for packet in encode(&own, &[]) {
-                transport.send(&self.shared.name, &head.from, packet);
+                transport.send(&self.shared.name, &head.from, Lane::Control, packet);
             }
         }
     }

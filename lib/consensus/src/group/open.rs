@@ -57,8 +57,8 @@ const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 1;
 
-/// The maximum number of messages on their way to one peer.
-const INFLIGHT_MAX: usize = 256;
+/// The maximum number of messages on their way to one peer. So at most 32 MiB are unacknowledged.
+const INFLIGHT_MAX: usize = 32;
 
 /// The shortest and the longest interval at which the apply thread checks whether a checkpoint is
 /// due.

@@ -480,7 +480,7 @@ impl DirectTransport {
 
 #[async_trait::async_trait]
 impl PeerTransport for DirectTransport {
-    fn send(&self, _group: &str, to: &Member, batch: Bytes) {
+    fn send(&self, _group: &str, to: &Member, _: consensus::Lane, batch: Bytes) {
         if let Some(endpoint) = self.endpoint(to.raft_id) {
             self.runtime.spawn(async move {
                 let _ = endpoint.receive(batch).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::support::{FakeGroup, key, listen, member, serve_group};
 use bytes::Bytes;
-use client::http::{Transport, Verifier};
-use consensus::PeerTransport;
+use client::http::{Transport, Verifier, serve};
+use consensus::{Lane, PeerTransport};
 use futures_util::stream;
 use peers::{HttpPeers, peer_router};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +30,7 @@ async fn batches_arrive_in_order_from_any_thread() {
     // The driver's thread is outside of the runtime.
     let driver = std::thread::spawn(move || {
         for number in 0..500 {
-            peers.send("om", &member(&address), numbered(number));
+            peers.send("om", &member(&address), Lane::Entries, numbered(number));
         }
         peers
     });
@@ -45,15 +45,34 @@ async fn refused_batch_does_not_stand_in_the_way_of_the_next() {
     let group = FakeGroup::open();
     let (address, _task) = serve_group(&group).await;
     let peers = peers();
-    peers.send("om", &member(&address), Bytes::from_static(b"malformed"));
-    group.arrived(1).await;
-    // It was answered with a failure, so the queue pauses and then goes on.
-    let mut sent = 0;
-    while group.batches.borrow().len() < 2 {
-        sent += 1;
-        peers.send("om", &member(&address), numbered(sent));
-        tokio::task::yield_now().await;
+    let batches = [Bytes::from_static(b"malformed"), numbered(1)];
+    for batch in &batches {
+        peers.send("om", &member(&address), Lane::Control, batch.clone());
     }
+    assert_eq!(group.arrived(2).await, batches);
+}
+
+#[tokio::test]
+async fn a_heartbeat_does_not_wait_behind_entries() {
+    let group = FakeGroup::gated(0);
+    let (address, _task) = serve_group(&group).await;
+    let (peers, to) = (peers(), member(&address));
+    peers.send("om", &to, Lane::Entries, numbered(1));
+    peers.send("om", &to, Lane::Control, Bytes::from_static(b"heartbeat"));
+    assert_eq!(group.arrived(1).await, [&b"heartbeat"[..]]);
+}
+
+#[tokio::test]
+async fn a_stream_does_not_hold_up_the_shutdown_of_its_listener() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = member(&HostPort::from(listener.local_addr().unwrap()));
+    let (group, peers) = (FakeGroup::open(), peers());
+    peers.send("om", &to, Lane::Control, numbered(1));
+
+    // The listener would give up on the stream after ten seconds.
+    let router = peer_router(vec![group.clone()], Verifier::new(key()));
+    let serving = serve(listener, None, router, async { drop(group.arrived(1).await) });
+    tokio::time::timeout(Duration::from_secs(9), serving).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -63,15 +82,15 @@ async fn member_that_takes_nothing_costs_a_queue_and_no_more() {
     let peers = peers();
     let large = Bytes::from(vec![7; 1 << 20]);
     for _ in 0..200 {
-        peers.send("om", &member(&address), large.clone());
+        peers.send("om", &member(&address), Lane::Entries, large.clone());
     }
 
     group.gate.add_permits(1000);
-    // At most 32 MiB were queued, and one body was under way.
+    // At most 48 MiB were queued, and some were under way.
     let arrived = group.arrived(1).await;
-    assert!(arrived.len() <= 33 && arrived[0] == large);
-    peers.send("om", &member(&address), Bytes::from(vec![1; 17 << 20]));
-    peers.send("unknown", &member(&address), numbered(1));
+    assert!(arrived.len() <= 64 && arrived[0] == large);
+    peers.send("om", &member(&address), Lane::Entries, Bytes::from(vec![1; 17 << 20]));
+    peers.send("unknown", &member(&address), Lane::Entries, numbered(1));
 }
 
 #[tokio::test]
@@ -80,7 +99,7 @@ async fn member_that_comes_back_is_sent_to_again() {
     let address = HostPort::from(listener.local_addr().unwrap());
     let group = FakeGroup::open();
     let peers = peers();
-    peers.send("om", &member(&address), numbered(1));
+    peers.send("om", &member(&address), Lane::Entries, numbered(1));
 
     // The first connection is accepted and never served, as by a stopped process.
     let (stopped, _) = listener.accept().await.unwrap();
@@ -89,7 +108,7 @@ async fn member_that_comes_back_is_sent_to_again() {
 
     let mut number = 2;
     while group.batches.borrow().is_empty() {
-        peers.send("om", &member(&address), numbered(number));
+        peers.send("om", &member(&address), Lane::Entries, numbered(number));
         number += 1;
         let mut batches = group.batches.subscribe();
         let _ = tokio::time::timeout(Duration::from_millis(20), batches.changed()).await;

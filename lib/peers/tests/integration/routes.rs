@@ -17,7 +17,7 @@ use client::service::{
     CallError, ChunkStream, DatanodeService, GatewayService, NodeService, OmService, ReplicaStream,
     ScmService, call_gateway, call_node, call_om, call_scm,
 };
-use consensus::{PeerEndpoint, PeerTransport, SnapshotStream};
+use consensus::{Lane, PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::stream;
 use peers::{HttpPeers, peer_router};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -191,7 +191,8 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
             drop(datanode.fetch_replica(request).await);
         }
         PEER_MESSAGES_PATH => {
-            HttpPeers::new(transport).send("om", &member(&peer), Bytes::from_static(b"batch"));
+            let peers = HttpPeers::new(transport);
+            peers.send("om", &member(&peer), Lane::Control, Bytes::from_static(b"batch"));
             // The queue delivers while the test waits for it.
             std::future::pending().await
         }

@@ -77,7 +77,7 @@ struct MemoryTransport {
 
 #[async_trait]
 impl PeerTransport for MemoryTransport {
-    fn send(&self, _group: &str, to: &Member, batch: Bytes) {
+    fn send(&self, _group: &str, to: &Member, _: consensus::Lane, batch: Bytes) {
         let mut network = self.network.lock().unwrap();
         let to = network.elsewhere.get(&to.address).copied().unwrap_or(to.raft_id);
         network.queue.push((self.from, to, batch.clone()));

@@ -39,7 +39,7 @@ pub(crate) struct FakeGroup {
     pub(crate) batches: watch::Sender<Vec<Bytes>>,
     /// The last snapshot.
     pub(crate) snapshot: Mutex<Option<RecordedSnapshot>>,
-    /// Each batch waits for a permit.
+    /// Each batch but a heartbeat waits for a permit.
     pub(crate) gate: Semaphore,
 }
 
@@ -74,7 +74,9 @@ impl PeerEndpoint for FakeGroup {
     }
 
     async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
-        self.gate.acquire().await.unwrap().forget();
+        if &batch[..] != b"heartbeat" {
+            self.gate.acquire().await.unwrap().forget();
+        }
         self.batches.send_modify(|batches| batches.push(batch.clone()));
         match &batch[..] {
             b"malformed" => Err(Failure::new(Status::Invalid, "no batch")),

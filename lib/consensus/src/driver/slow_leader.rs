@@ -1,0 +1,50 @@
+//! A leader whose log is on a slow disk hands over to a voter with a healthy one.
+//!
+//! Every command waits for the leader's sync, but only for the faster followers. So a slow disk costs
+//! nothing once another voter leads. Each packet says how long its sender's syncs take.
+//!
+//! Not here: a disk that hangs, for which the followers elect another leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use wire::health::{SLOW_AFTER, SLOWDOWN_FACTOR};
+
+use super::Driver;
+
+/// A sync that takes less than this is never slow. A healthy hard disk may need it.
+const SLOW_SYNC_MIN: Duration = Duration::from_millis(50);
+
+/// How long the replicas take to sync their logs.
+#[derive(Default)]
+pub(super) struct SyncTimes {
+    /// About the longest of this replica's recent syncs. Zero before the first.
+    pub(super) own: Duration,
+    /// The same of its peers.
+    pub(super) peers: BTreeMap<u64, Duration>,
+    /// The time that this leader has spent in slow syncs since the last one that was not slow.
+    slow_for: Duration,
+}
+
+impl<R: Send + 'static> Driver<R> {
+    /// Notes a sync of the log, and asks another voter to lead if it was one of many slow ones.
+    pub(super) fn note_sync(&mut self, took: Duration) {
+        self.syncs.own = took.max(self.syncs.own * 7 / 8).max(Duration::from_micros(1));
+        let is_slow = self.is_leader() && took >= SLOW_SYNC_MIN && self.faster(took).is_some();
+        self.syncs.slow_for = if is_slow { self.syncs.slow_for + took } else { Duration::ZERO };
+    }
+
+    /// Returns a voter that should lead instead, because this leader has long been slow.
+    pub(super) fn faster_voter(&self) -> Option<u64> {
+        (self.syncs.slow_for >= SLOW_AFTER).then(|| self.faster(self.syncs.own))?
+    }
+
+    /// Returns the best voter of a quorum that syncs many times faster than `took`.
+    fn faster(&self, took: Duration) -> Option<u64> {
+        self.successor(|peer| {
+            let theirs = self.syncs.peers.get(&peer).filter(|theirs| !theirs.is_zero());
+            theirs.is_some_and(|theirs| theirs.saturating_mul(SLOWDOWN_FACTOR as u32) < took)
+                && !self.is_full(peer)
+        })
+    }
+}

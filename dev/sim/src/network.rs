@@ -461,6 +461,26 @@ impl NetworkState {
             None => Ok((connection, &mut self.links)),
         }
     }
+
+    /// Congestion control: returns whether the queue of an end's machine is nearly full, and the end
+    /// has at least half as much under way as any other.
+    fn is_congested(&self, id: u64, side: usize) -> bool {
+        let Some(Connection { ends, .. }) = self.connections.get(&id) else { return false };
+        let (node, now) = (ends[side].node, Instant::now());
+        let nearly_full = now + self.links.conditions.queue * 3 / 4;
+        if self.links.busy_until.get(&node).is_none_or(|until| *until <= nearly_full) {
+            return false;
+        }
+
+        let under_way = |to: &End| match to.inbox.back() {
+            Some(segment) if segment.due > now => to.unread,
+            _ => 0,
+        };
+        let directions = self.connections.values().flat_map(|it| [(it, 0), (it, 1)]);
+        let of_machine = directions.filter(|(it, side)| it.ends[*side].node == node);
+        let most = of_machine.map(|(it, side)| under_way(&it.ends[1 - side])).max().unwrap_or(0);
+        under_way(&ends[1 - side]) > CONGESTION_WINDOW_MIN.max(most / 2)
+    }
 }
 
 impl AsyncRead for Socket {
@@ -536,6 +556,7 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.0.lock();
+        let is_congested = state.is_congested(self.id, self.side);
         let (connection, links) = state.open(self.id, self.side)?;
         let (own, peer) = connection.sides(self.side);
         let (link, now) = ((own.node, peer.node), Instant::now());
@@ -550,18 +571,14 @@ impl AsyncWrite for Socket {
             wake(&mut own.reader);
         }
 
-        // Congestion control: a connection with much under way leaves the end of the queue to others.
-        let NetworkConditions { queue, bytes_per_second, .. } = links.conditions;
-        let is_congested = peer.unread > CONGESTION_WINDOW_MIN
-            && peer.inbox.back().is_some_and(|segment| segment.due > now)
-            && links.busy_until.get(&own.node).is_some_and(|until| *until > now + queue * 3 / 4);
         if peer.unread >= WINDOW_BYTES || is_congested {
             own.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
 
         let length = slices.iter().map(|slice| slice.len()).sum::<usize>().min(SEGMENT_BYTES);
-        let length = length.min((bytes_per_second as usize / 100).max(CONGESTION_WINDOW_MIN));
+        let ten_ms_bytes = links.conditions.bytes_per_second as usize / 100;
+        let length = length.min(ten_ms_bytes.max(CONGESTION_WINDOW_MIN));
         let mut bytes = Vec::with_capacity(length);
         for slice in slices {
             bytes.extend_from_slice(&slice[..slice.len().min(length - bytes.len())]);

@@ -31,9 +31,9 @@ const PREFIX_SIZE: usize = 12;
 /// The maximum size of the head in bytes: names, two incarnations, a few marks.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// The maximum size of a packet in bytes, unless a single message is longer. Half of what the
-/// network takes.
-pub(crate) const PACKET_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of a packet in bytes, unless a single message is longer. A peer uses nothing of
+/// a packet before its end, which takes two seconds at 5 Mbit/s.
+pub(crate) const PACKET_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of messages in one packet.
 const MESSAGES_MAX: usize = 4096;
@@ -298,7 +298,7 @@ mod tests {
         message.set_msg_type(MessageType::MsgAppend);
         message
             .mut_entries()
-            .push(raft::eraftpb::Entry { data: vec![7; 3 << 20].into(), ..Default::default() });
+            .push(raft::eraftpb::Entry { data: vec![7; 3 << 17].into(), ..Default::default() });
         let packets = encode(&head(), &vec![message; 5]);
         assert_eq!(packets.len(), 3);
         assert!(packets.iter().all(|packet| packet.len() <= PACKET_BYTES_MAX));

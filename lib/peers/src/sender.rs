@@ -200,8 +200,10 @@ impl PeerSender {
 
             // What is queued is stale by the time the member is back.
             self.log_change(&mut is_refused, Some(&failure));
-            let dropped = std::iter::from_fn(|| batches.try_recv().ok()).map(dequeued).count();
-            metrics::batches_dropped(&self.group, "away", dropped);
+            while let Ok(batch) = batches.try_recv() {
+                dequeued(batch);
+                metrics::batches_dropped(&self.group, "away", 1);
+            }
             sleep(pauses.next().unwrap_or(BACKOFF_MAX)).await;
         }
     }

@@ -305,7 +305,15 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
-        while message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
+        // Raft ignores all of an append that begins with committed entries, and would then reject the
+        // appends behind it.
+        let known = self.node.raft.raft_log.committed.saturating_sub(message.index) as usize;
+        let is_append = message.get_msg_type() == MessageType::MsgAppend;
+        if is_append && (1..message.entries.len()).contains(&known) {
+            message = split(message, known).1;
+        }
+
+        while is_append && !message.entries.is_empty() {
             let count = self.count_that_fit(&message);
             if count == message.entries.len() {
                 break;

@@ -44,6 +44,12 @@ impl<R: Send + 'static> Driver<R> {
         let (peer, kind) = (message.from, message.get_msg_type());
         if kind == MessageType::MsgAppendResponse {
             let probe = self.flow.probes.get(&peer);
+            // A peer whose log grows may take a probe in parts. Raft would send the rest again.
+            let is_part =
+                |(before, last): &(u64, u64)| (before + 1..*last).contains(&message.index);
+            if !message.reject && probe.is_some_and(is_part) {
+                return Ok(());
+            }
             let is_answered = probe.is_some_and(|(before, last)| {
                 !message.reject || [*before, *last].contains(&message.index)
             });

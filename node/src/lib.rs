@@ -40,6 +40,7 @@ pub mod files;
 mod foreign_data;
 pub mod hooks;
 pub mod identity;
+mod link_check;
 mod listeners;
 mod network;
 mod node;

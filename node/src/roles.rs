@@ -34,6 +34,7 @@ use crate::disk_set::{
 };
 use crate::error::SetupError;
 use crate::identity::ClusterIdentity;
+use crate::link_check::LinkCheck;
 use crate::listeners::bind;
 use crate::network::{Network, ServedRoles};
 use crate::quorum_check::QuorumCheck;
@@ -113,6 +114,9 @@ impl Roles {
         node_workers.push(workers.start(&om, QuorumCheck((*readiness).clone())));
         if config.is_cluster() {
             node_workers.push(workers.start(&scm, Contacts::new(om.clone(), config)));
+            let (health, node) = (datanodes.health().clone(), config.node.name.clone());
+            let links = LinkCheck { health, node, address: address.clone() };
+            node_workers.push(workers.start(&scm, links));
         }
 
         if let Some(listener) = listener {
@@ -177,13 +181,15 @@ fn link(
     };
 
     let local = local_datanodes.clone();
+    let lookup = move |id: Option<_>| match id {
+        Some(id) => Vec::from_iter(local.local(id)),
+        None => local.all_local(),
+    };
     let served = ServedRoles {
         om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
         scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
         peers: config.groups().map(|group| voters_of(group).clone() as _).collect(),
-        datanodes: config
-            .has_role(Role::Datanode)
-            .then(|| Arc::new(move |id| local.local(id)) as _),
+        datanodes: config.has_role(Role::Datanode).then(|| Arc::new(lookup) as _),
     };
     let om = network.om(config, served.om.clone());
     let scm = network.scm(config, served.scm.clone());

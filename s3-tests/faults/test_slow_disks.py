@@ -178,9 +178,7 @@ def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
         rate = 32 * 8 / (time.monotonic() - began - noticed)
     print(f"excluded after {noticed:.1f} s, then {rate:.1f} MiB/s")
 
-    # A known fault (docs/limitations.md): of exactly three disks, a slow one is soon tried again.
-    is_tried_again = datanodes == 3 and fault == signal.SIGUSR1
-    assert set(uploads.errors) <= ({"SlowDown"} if is_tried_again else set())
+    assert not uploads.errors
     check_all(cluster, uploads.keys[-8:])
 
 

@@ -51,6 +51,12 @@ pub enum ProblemCode {
     TooFewDatanodes,
     /// A disk of a datanode has failed.
     DiskFailed,
+    /// Many reads of a disk have failed. It is still read while its replicas are replaced.
+    DiskFailing,
+    /// A disk is many times slower than it was, and than the others.
+    DiskSlow,
+    /// Some nodes cannot reach a datanode that sends heartbeats.
+    LinkDown,
     /// A disk of a server with several has failed, or was left out at the start.
     DiskUnused,
     /// Several directories of a server lie on one device.

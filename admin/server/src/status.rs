@@ -19,6 +19,7 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
+use wire::health::Health;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
 use wire::om::ListTargets;
 use wire::operator::{
@@ -680,9 +681,32 @@ fn check_datanode(
     let name = name_of(datanode);
     let since = datanode.silent_ms.map_or_else(String::new, |ms| format!(" for {} s", ms / 1000));
 
+    // It sends heartbeats, so nobody has to start it.
+    let effect = match datanode.liveness {
+        LivenessInfo::Live => "they store new blocks without it, with fewer replicas if need be",
+        LivenessInfo::Dead => "it counts as dead",
+        _ => "no new writes go there",
+    };
+    if !datanode.unreachable_from.is_empty() {
+        let callers = datanode.unreachable_from.join(", ");
+        let address = datanode.datanode.address.as_ref().map_or("it", |it| it.as_str());
+        problems.push(warning(
+            ProblemCode::LinkDown,
+            format!("datanode {name} cannot be reached from {callers}: {effect}"),
+            format!("check the firewalls, routes and MTU on the way to {address}"),
+        ));
+    }
+
     match datanode.liveness {
         LivenessInfo::Live => {}
-        _ if is_expected_away(datanode) => {}
+        _ if is_expected_away(datanode) || !datanode.unreachable_from.is_empty() => {}
+        LivenessInfo::Silent | LivenessInfo::Stale if datanode.health == Health::Stalled => {
+            problems.push(warning(
+                ProblemCode::DatanodeSilent,
+                format!("the disk of datanode {name} has completed nothing{since}: {effect}"),
+                "look at the kernel's log on its machine",
+            ));
+        }
         LivenessInfo::Silent => {
             problems.push(warning(
                 ProblemCode::DatanodeSilent,
@@ -748,6 +772,24 @@ fn check_disks(
                 ),
             ));
             continue;
+        }
+
+        if disk.figures.is_failing {
+            let promise = "its replicas are replaced meanwhile where there is room";
+            problems.push(warning(
+                ProblemCode::DiskFailing,
+                format!("{name} has many read errors: it is still read, but takes no new blocks"),
+                format!("replace it; {}", repair_outlook(paused, repair, promise)),
+            ));
+        } else if datanode.health == Health::Slow && datanode.liveness == LivenessInfo::Live {
+            problems.push(warning(
+                ProblemCode::DiskSlow,
+                format!(
+                    "{name} has slowed to {}/s: new blocks avoid it, with fewer replicas if need be",
+                    size(disk.figures.rate)
+                ),
+                "look at the kernel's log and its SMART data; it is used again once it is faster",
+            ));
         }
 
         if is_fuller(disk, disk_full_percent) {
@@ -921,6 +963,8 @@ pub(crate) mod tests {
             rack: String::new(),
             liveness: LivenessInfo::Live,
             silent_ms: None,
+            health: Default::default(),
+            unreachable_from: Vec::new(),
             operational: OperationalInfo::InService,
             maintenance_until_ms: None,
             disks: vec![disk, failed],

@@ -381,6 +381,8 @@ pub(crate) mod tests {
             rack: node.to_string(),
             liveness: LivenessInfo::Live,
             silent_ms: None,
+            health: Default::default(),
+            unreachable_from: Vec::new(),
             operational: OperationalInfo::InService,
             maintenance_until_ms: None,
             disks: vec![DiskReport {

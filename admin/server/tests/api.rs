@@ -63,6 +63,8 @@ fn datanode(node: &str, liveness: LivenessInfo) -> DatanodeInfo {
         rack: String::new(),
         liveness,
         silent_ms: Some(61_000),
+        health: Default::default(),
+        unreachable_from: Vec::new(),
         operational: OperationalInfo::InService,
         maintenance_until_ms: None,
         disks: vec![DiskReport {

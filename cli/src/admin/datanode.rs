@@ -9,6 +9,7 @@ use admin_api::{
 use clap::Subcommand;
 use node::config::Span;
 use wire::clock::{self, UnixMs};
+use wire::health::Health;
 use wire::ids::DatanodeId;
 use wire::operator::{
     DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo, OperationalInfo, RepairInfo,
@@ -493,7 +494,13 @@ fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
     ));
 
     let rows = datanode.disks.iter().map(|disk| {
-        let health = if disk.is_failed { "FAILED" } else { "good" };
+        let health = match datanode.health {
+            _ if disk.is_failed => "FAILED",
+            _ if disk.figures.is_failing => "FAILING",
+            Health::Stalled => "STALLED",
+            Health::Slow => "SLOW",
+            _ => "good",
+        };
         vec![
             disk.path.clone(),
             health.to_owned(),
@@ -522,6 +529,8 @@ mod tests {
             rack: "r1".to_owned(),
             liveness: LivenessInfo::Dead,
             silent_ms: Some(240_000),
+            health: Default::default(),
+            unreachable_from: Vec::new(),
             operational: OperationalInfo::EnteringMaintenance,
             maintenance_until_ms: Some(7_200_000),
             disks: vec![DiskReport {

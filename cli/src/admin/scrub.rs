@@ -347,6 +347,8 @@ mod tests {
             rack: String::new(),
             liveness: LivenessInfo::Live,
             silent_ms: None,
+            health: Default::default(),
+            unreachable_from: Vec::new(),
             operational: OperationalInfo::InService,
             maintenance_until_ms: None,
             disks: vec![DiskReport { path: "/a".to_owned(), scrub, ..DiskReport::default() }],

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use client::service::{
-    CallError, ChunkStream, DatanodeService, Datanodes, OmService, ReplicaStream, ScmService,
+    CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService,
 };
 use consensus::ReplicaConfig;
 use datanode::{Datanode, DatanodeConfig};
@@ -26,9 +26,8 @@ use platform::task::Spawner;
 use scm::ScmConfig;
 use tokio::time::{Instant, sleep};
 use wire::chunk::ChunkRun;
-use wire::datanode::{
-    BlockReceipt, FetchReplica, FetchScope, Ping, PingReply, ReadBlock, ReplicaPiece, WriteBlock,
-};
+use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::health::ProbedDisks;
 use wire::ids::{BlockId, SessionId};
 use wire::names::KeyName;
 use wire::om::{OmReply, OmRequest};
@@ -157,7 +156,7 @@ impl Hooks for NodeHooks {
         links.scm = Arc::new(ScmTap { hooks: self.clone(), disk, scm: links.scm.clone() });
         let peers = links.peers.clone();
         let connect = move |address: &_| Ok(tap(peers.get(address)?, false));
-        links.peers = Arc::new(Datanodes::new(Box::new(connect)));
+        links.peers = Arc::new(links.peers.with_connector(Box::new(connect)));
     }
 }
 
@@ -306,8 +305,8 @@ impl DatanodeService for DatanodeTap {
         self.inner.read_block(request).await
     }
 
-    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
-        self.inner.ping(request).await
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
+        self.inner.probe().await
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {

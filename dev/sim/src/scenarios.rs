@@ -47,6 +47,8 @@ pub(crate) enum Scenario {
     SlowLeader,
     /// All links, a gateway, a datanode or its links pause under long uploads and downloads.
     Pause,
+    /// The same with the code 4+2.
+    CodedPause,
     /// The link between a gateway and a datanode is cut.
     CutLink,
     /// One of six disks is replaced, and two others have many bad sectors.
@@ -75,11 +77,7 @@ impl Scenario {
     /// Returns words of the violation with which it is expected to fail.
     pub(crate) fn expected_failure(self) -> Option<&'static str> {
         match self {
-            Self::DisksPause => Some("a pause of the disks"),
             Self::SlowDisk => Some("beside a slow disk"),
-            Self::CopyOntoHungDisk => Some("a copy onto a failed disk"),
-            Self::CutLink => Some("does not name a cut link"),
-            Self::BadSectors => Some("bad sectors cost"),
             _ => None,
         }
     }
@@ -100,7 +98,7 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost => 2,
             Self::MetaNodesLost => 3,
-            Self::Pause => slowness::PAUSES,
+            Self::Pause | Self::CodedPause => slowness::PAUSES,
             Self::RecoveryCrashes => CRASH_STEP,
             _ => 1,
         };
@@ -114,6 +112,7 @@ impl Scenario {
             Self::SlowDisk => (StoreKind::Disks, 3, 5_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 3, 100_000_000),
+            Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
             Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
             Self::TwoOfFourLost
@@ -145,7 +144,7 @@ impl Scenario {
         settings.is_old = false;
         match self {
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
-            Self::BadSectors => settings.coded_body_bytes_min = 100_000,
+            Self::BadSectors | Self::CodedPause => settings.coded_body_bytes_min = 100_000,
             _ => {}
         }
 
@@ -169,7 +168,7 @@ impl Scenario {
                 Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
                 Self::SlowVoter => slowness::slow_voter(run).await,
                 Self::SlowLeader => slowness::slow_leader(run).await,
-                Self::Pause => slowness::pause(run, variant).await,
+                Self::Pause | Self::CodedPause => slowness::pause(run, variant).await,
                 Self::CutLink => slowness::cut_link(run).await,
                 Self::BadSectors => slowness::bad_sectors(run).await,
                 Self::EarlierImage => earlier_image(run).await,

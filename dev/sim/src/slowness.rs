@@ -52,13 +52,15 @@ pub(crate) async fn slow_voter(run: &Rc<Run>) {
     let leader = om_leader(run).await.expect("the store serves");
     let behind = cluster.metas().into_iter().find(|node| *node != leader).expect("there are three");
 
-    // An entry with such a key has about 1,200 bytes.
+    // An entry with such a key has about 1,200 bytes. The keys differ, so a snapshot is no shorter.
     cluster.network.cut(&[behind], &cluster.metas());
-    let key = "k".repeat(1000);
-    for _ in 0..4400 / 40 {
-        join_all((0..40).map(|_| put(run, &key, 0))).await;
+    let keys: Vec<String> = (0..4400).map(|number| format!("{number:k<1000}")).collect();
+    for keys in keys.chunks(40) {
+        join_all(keys.iter().map(|key| put(run, key, 0))).await;
     }
 
+    // The automatic backups catch up first, because they would share the leader's link.
+    sleep(Duration::from_secs(5)).await;
     let (bytes_per_second, queue) = (625_000, Duration::from_millis(300));
     let slow = NetworkConditions { bytes_per_second, queue, ..NetworkConditions::HEALTHY };
     cluster.network.set_conditions(slow);
@@ -93,7 +95,9 @@ pub(crate) async fn pause(run: &Rc<Run>, variant: u64) {
     let links = NetworkConditions { bytes_per_second: 50_000_000, ..NetworkConditions::HEALTHY };
     cluster.network.set_conditions(links);
 
-    let length = Duration::from_secs(if variant % 2 == 0 { 2 } else { 12 });
+    // The first container may have been opened before all datanodes had registered.
+    let before = audit::excluded_replicas(run).await;
+    let length = Duration::from_secs(if variant.is_multiple_of(2) { 2 } else { 12 });
     let (all, gateway) = (cluster.nodes(), cluster.gateways()[0]);
     let datanode = cluster.shape.data_disks()[0].node;
     let pause = async {
@@ -112,7 +116,7 @@ pub(crate) async fn pause(run: &Rc<Run>, variant: u64) {
     let (mut errors, downloads, ()) = tokio::join!(upload(run, 6, LONG_BYTES), downloads, pause);
 
     errors.extend(downloads.into_iter().filter_map(Result::err));
-    let excluded = if variant / 2 < 2 { audit::excluded_replicas(run).await } else { 0 };
+    let excluded = if variant / 2 < 2 { audit::excluded_replicas(run).await - before } else { 0 };
     if !errors.is_empty() || excluded > 0 {
         run.violation(format!("a pause excluded {excluded} replicas and failed {errors:?}"));
     }

@@ -52,6 +52,8 @@ pub struct Gateway {
     pub(crate) upload_memory: Arc<Budget>,
     pub(crate) md5: Arc<SharedMd5>,
     pub(crate) download_memory: Arc<Budget>,
+    /// What downloads and copies take in addition if it is free. Nothing ever waits for it.
+    pub(crate) read_ahead_memory: Arc<Budget>,
     /// The turns of downloads that have no memory of their own (see `object::download`).
     pub(crate) slow_reads: Arc<Budget>,
     /// The turns of strangers and links to look up an object.
@@ -87,6 +89,7 @@ impl Gateway {
 
         let upload_memory = Budget::new(config.body_memory_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
+        let read_ahead_memory = Budget::new(config.body_memory_bytes / 2);
         let document_memory = Budget::new(config.body_memory_bytes / 2);
 
         // Start at a random number, so that request ids do not repeat after a restart.
@@ -110,6 +113,7 @@ impl Gateway {
             upload_memory,
             md5: Arc::default(),
             download_memory,
+            read_ahead_memory,
             slow_reads: Budget::new(SLOW_READS_MAX),
             visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
             identity_calls: Budget::new(IDENTITY_CALLS_MAX),

@@ -4,21 +4,29 @@
 //! and checksums (client).
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use client::key_reader::KeyCursor;
+use client::key_reader::{KeyCursor, PIECES_BYTES, READ_AHEAD_BYTES};
 use wire::om::{BucketRef, DataKey, KeyFound, LayoutPage};
 use wire::segments::stored_range;
 use wire::status::Failure;
 
 use crate::access::request::RequestContext;
 use crate::body::encryption::Decryptor;
+use crate::limits::budget::{Budget, BudgetGrant};
+use crate::limits::payer::Payer;
+
+/// The bytes that a reader reads ahead if there is too little memory for all that it could use.
+const READ_AHEAD_BYTES_SCARCE: usize = 4 << 20;
 
 /// A range of an object that is being read.
 pub(crate) struct ObjectReader {
     /// Reads the bytes as they are stored.
     pub(crate) stored: KeyCursor,
     decryptor: Option<Box<Decryptor>>,
+    /// The memory that it may use beyond [`READ_AHEAD_BYTES`].
+    read_ahead: Option<BudgetGrant>,
 }
 
 impl ObjectReader {
@@ -53,7 +61,25 @@ impl ObjectReader {
             layout.unwrap_or_else(nothing),
             range,
         );
-        Box::new(Self { stored, decryptor })
+        Box::new(Self { stored, decryptor, read_ahead: None })
+    }
+
+    /// Reads as far ahead as is useful and `budget` allows. The caller has [`READ_AHEAD_BYTES`].
+    pub(crate) fn read_ahead(&mut self, budget: &Arc<Budget>, payer: &Payer) {
+        let wanted = self.stored.useful_memory().saturating_sub(READ_AHEAD_BYTES);
+        if self.read_ahead.is_none() && wanted > 0 {
+            let reserve = |bytes| budget.try_reserve(payer, bytes, bytes);
+            self.read_ahead =
+                reserve(wanted).or_else(|| reserve(wanted.min(READ_AHEAD_BYTES_SCARCE)));
+        }
+        let granted = self.read_ahead.as_ref().map_or(0, |grant| grant.amount);
+        self.stored.set_memory(READ_AHEAD_BYTES + granted);
+    }
+
+    /// Reads one small piece at a time from now on. Nothing may be under way (see [`Self::rewind`]).
+    pub(crate) fn read_in_pieces(&mut self) {
+        self.read_ahead = None;
+        self.stored.set_memory(PIECES_BYTES);
     }
 
     /// Returns the next bytes, or None at the end of the range.

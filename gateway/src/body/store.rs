@@ -357,6 +357,7 @@ pub(crate) async fn store_copy(
     // Reserve memory for reading and writing together. Two requests that hold one reservation each
     // could wait for each other.
     let (memory, mut sink) = begin(context, Some(length), READ_AHEAD_BYTES, options).await?;
+    bytes.read_ahead(&context.gateway.read_ahead_memory, &context.payer());
     let plan = DigestPlan { sha256: false, algorithm };
     let mut md5 = begin_md5(context, &memory);
     let mut digests = BodyHasher::new(plan);

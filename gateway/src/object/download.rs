@@ -2,8 +2,8 @@
 //!
 //! A download is in one of two modes, and changes between them as its client's speed does:
 //!
-//! * A fast download has a grant of memory. It passes on whole runs without a copy, and the
-//!   datanode reads ahead if the grant has the preferred size.
+//! * A fast download has a grant of memory. It passes on whole runs without a copy, and reads ahead
+//!   if the grant has the preferred size.
 //! * A slow download, or one for which no memory is left, waits for a turn, reads one piece, and
 //!   passes on small copies of it while the socket takes them. Then it drops the rest of the piece
 //!   and gives up the turn. So it holds one small frame while it waits for the client, and nothing
@@ -166,7 +166,10 @@ impl Download {
             self.gateway.download_memory.try_reserve(&self.payer, preferred, minimum)
         {
             self.end_turn();
-            self.reader.stored.set_read_ahead(memory.is_preferred);
+            match memory.is_preferred {
+                true => self.reader.read_ahead(&self.gateway.read_ahead_memory, &self.payer),
+                false => self.reader.read_in_pieces(),
+            }
             self.memory = Some(Arc::new(memory));
         }
     }
@@ -174,7 +177,7 @@ impl Download {
     /// Changes to the slow mode.
     fn slow_down(&mut self) {
         self.reader.rewind(self.left.start);
-        self.reader.stored.set_read_ahead(false);
+        self.reader.read_in_pieces();
         (self.memory, self.list_memory) = (None, None);
 
         // With its whole block list, a download survives the deletion of its object.

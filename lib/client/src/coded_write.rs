@@ -29,7 +29,6 @@ use wire::limits::CHUNK_BYTES;
 use wire::status::Status;
 
 use crate::block_write::{BlockWrite, WriteOutcome};
-use crate::failed_nodes::FailedNodes;
 use crate::loans::{LentBlock, Loans};
 use crate::metrics;
 use crate::service::Datanodes;
@@ -64,7 +63,6 @@ pub(crate) struct CodedWriter {
     pub(crate) limits: CodingLimits,
     loans: Arc<Loans>,
     datanodes: Arc<Datanodes>,
-    failed: Arc<FailedNodes>,
     /// OM's last answer, and when it came.
     coding: Mutex<Option<(Option<WriteCoding>, Instant)>>,
     /// One permit for each chunk of memory.
@@ -87,15 +85,10 @@ pub(crate) struct HeldBlock {
 }
 
 impl CodedWriter {
-    pub(crate) fn new(
-        limits: CodingLimits,
-        loans: Arc<Loans>,
-        datanodes: Arc<Datanodes>,
-        failed: Arc<FailedNodes>,
-    ) -> Self {
+    pub(crate) fn new(limits: CodingLimits, loans: Arc<Loans>, datanodes: Arc<Datanodes>) -> Self {
         let memory = Arc::new(Semaphore::new(limits.memory_bytes / CHUNK_BYTES));
         let (coding, waiting, writing) = Default::default();
-        Self { limits, loans, datanodes, failed, coding, memory, waiting, writing }
+        Self { limits, loans, datanodes, coding, memory, waiting, writing }
     }
 
     /// Returns how the cluster codes. None if it does not, or if OM cannot tell.
@@ -165,8 +158,8 @@ impl CodedWriter {
             let stripe = Stripe { code, local: block.local, length };
             let pieces = platform::task::spawn_blocking(move || stripe.encode(&runs, &descriptor));
 
-            let (failed, pieces) = (self.failed.clone(), pieces.await.ok()?);
-            let mut write = BlockWrite::start_pieces(&self.datanodes, failed, &lent, code, pieces);
+            let pieces = pieces.await.ok()?;
+            let mut write = BlockWrite::start_pieces(&self.datanodes, &lent, code, pieces);
             match write.finish().await {
                 WriteOutcome::Reached => {
                     held.runs = slice_runs(&held.runs, length..held.length);
@@ -182,6 +175,7 @@ impl CodedWriter {
                 }
                 WriteOutcome::Refused(failure) => {
                     metrics::block_rewritten("refused");
+                    self.loans.note_full(write.full());
                     if failure.status != Status::NotReady {
                         self.loans.leave(block.container);
                     }

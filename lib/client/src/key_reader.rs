@@ -1,16 +1,10 @@
-//! Reads a byte range of a key, one block after the other. If a replica fails, even in the middle
-//! of a block, another one continues.
+//! Reads a byte range of a key. It is cut into *windows*, of which several are read at once.
 //!
 //! ```text
-//!   order of a block's replicas: the one in this process, the least busy, the one that served
-//!   this stream last, the others by turns; those that failed recently come last
-//!     `- no data for a second and not just busy, or an error --> the next one, from the same byte
-//!     `- none left --> ask OM where the container is now, once per block --> try each of those
-//!     `- none left --> try those that reported damage again, for one chunk at a time
-//!     `- none left --> the stream ends with an error
+//!   window --> `BlockReader` of its block
+//!     `- fails --> ask OM where the container is now --> once more, and patiently
+//!          `- fails --> the stream ends with an error
 //! ```
-//!
-//! A block of a coded container is read through a `BlockCursor`. If that fails, OM is asked too.
 //!
 //! OM keeps the locations of settled containers without a limit of time. So it is also asked, in the
 //! background, whenever a read gets by without one of the replicas.
@@ -20,61 +14,62 @@
 //! error is the one that gives most hope: a datanode that is away may come back, but a damaged
 //! block may not recover.
 //!
-//! Memory: a datanode reads ahead, so a stream holds [`READ_AHEAD_BYTES`], which the caller takes
-//! out of its memory budget. A [`KeyCursor`] can read in pieces instead, and can give up all it
-//! holds while its client is slow.
+//! Memory: the windows under way fit into what the caller has allowed, and takes out of its budget.
+//! That is [`READ_AHEAD_BYTES`] at first. A [`KeyCursor`] can give up all it holds while its client
+//! is slow.
 //!
-//! A download may take longer than a token lives. Before a block is opened, OM renews its token if
+//! A download may take longer than a token lives. Before a block is read, OM renews its token if
 //! that expires soon, together with those of the blocks that follow. If a datanode refuses a token
 //! anyway, it is renewed once.
 //!
 //! Invariant: the items together are exactly the requested range, or the last item is an error.
 //!
-//! Not here: which version is read and whether that is allowed (gateway), checks of the bytes
-//! (datanode and its stub).
+//! Not here: which version is read and whether that is allowed (gateway), the choice of replicas
+//! and the checks of the bytes (`block_reader`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use platform::task;
+use tokio_util::task::AbortOnDropHandle;
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
-use wire::datanode::ReadBlock;
-use wire::ids::{ContainerId, DatanodeId, WriteId};
+use wire::datanode::READ_AHEAD_BYTES_MAX;
+use wire::health::PROGRESS_TIMEOUT;
+use wire::ids::{ContainerId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
 use wire::om::{
     BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens,
 };
 use wire::status::{Failure, Status};
 
-use crate::block_cursor::{BlockCursor, BlockSources, FAILED_NODE_TTL, recoverability};
-use crate::block_write::LAST_REPLICA_TIMEOUT;
+use crate::block_reader::{BlockReader, BlockSources, ReadOptions, recoverability};
 use crate::error::failure_of;
-use crate::failed_nodes::FailedNodes;
-use crate::load::{DatanodeLoads, LoadGuard};
 use crate::metrics;
-use crate::service::{ChunkStream, Datanodes};
+use crate::service::Datanodes;
 use crate::session::Session;
-use crate::stall::StallWatch;
 
-/// The most memory a stream holds: the run being sent and the next one, of 512 KiB each (see
-/// datanode).
-pub const READ_AHEAD_BYTES: usize = 1 << 20;
+/// The memory in bytes of a cursor that reads ahead as little as possible: the window that is being
+/// sent, and the next one.
+pub const READ_AHEAD_BYTES: usize = 2 * WINDOW_BYTES as usize;
 /// The most memory a cursor without read-ahead holds: one piece, and half of another that is
 /// being sent.
-pub const PIECES_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 2;
-/// Size of a piece in bytes: two chunks.
-const PIECE_BYTES: usize = 2 * CHUNK_BYTES;
-/// If a replica sends nothing and its disk completes nothing for this long, the next one is tried.
-/// The last replica gets `LAST_REPLICA_TIMEOUT`.
-const REPLICA_READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub const PIECES_BYTES: usize = (PIECE_BYTES + PIECE_BYTES / 2) as usize;
+/// Size of a chunk in bytes.
+const CHUNK: u64 = CHUNK_BYTES as u64;
+/// Size in bytes of a window without read-ahead.
+const PIECE_BYTES: u64 = 2 * CHUNK;
+/// Size in bytes of the shortest window with read-ahead. It is one run of a datanode.
+const WINDOW_BYTES: u64 = 8 * CHUNK;
+/// Size in bytes of the longest window of a replica. Nothing of a window is sent before its end.
+const REPLICA_WINDOW_BYTES: u64 = 4 * WINDOW_BYTES;
+/// The maximum number of windows under way.
+const WINDOWS_MAX: usize = 8;
 /// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
 /// slow.
 const TOKEN_RENEW_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS;
@@ -86,24 +81,14 @@ pub type KeyStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
 pub struct KeyReader {
     session: Arc<Session>,
     datanodes: Arc<Datanodes>,
-    failed: Arc<FailedNodes>,
-    /// The number of blocks that are being read.
-    loads: DatanodeLoads,
-    /// The containers whose locations were doubted within the last `FAILED_NODE_TTL`.
+    /// The containers whose locations were doubted lately.
     doubted: Mutex<BTreeSet<ContainerId>>,
 }
 
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        let failed = Arc::new(FailedNodes::new(FAILED_NODE_TTL));
-        Arc::new(Self {
-            session,
-            datanodes,
-            failed,
-            loads: DatanodeLoads::default(),
-            doubted: Mutex::default(),
-        })
+        Arc::new(Self { session, datanodes, doubted: Mutex::default() })
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -133,15 +118,15 @@ impl KeyReader {
             reader: self.clone(),
             bucket,
             write_id,
-            piece_bytes: u64::MAX,
+            memory_bytes: READ_AHEAD_BYTES as u64,
             position: range.start,
             end: range.end,
             page_end: first.start,
             slices: VecDeque::new(),
             slices_max: usize::MAX,
-            open: None,
-            coded: None,
-            last_good: None,
+            ready: VecDeque::new(),
+            windows: VecDeque::new(),
+            announced: 0..0,
         };
         cursor.take_page(first);
         cursor
@@ -158,14 +143,9 @@ impl KeyReader {
             // If this fails, a later read tries again.
             let _ = reader.session.call(RefreshLocations { containers: vec![container] }).await;
             let reader = Arc::downgrade(&{ reader });
-            tokio::time::sleep(FAILED_NODE_TTL).await;
+            tokio::time::sleep(PROGRESS_TIMEOUT / 3).await;
             reader.upgrade().map(|reader| reader.doubted.lock().remove(&container))
         });
-    }
-
-    fn watch<'a>(&'a self, slice: &BlockSlice, replica: &'a ReplicaLocation) -> StallWatch<'a> {
-        let (datanodes, datanode) = (&*self.datanodes, &replica.datanode);
-        StallWatch { datanodes, datanode, block: slice.entry.block, timeout: slice.timeout() }
     }
 }
 
@@ -174,8 +154,8 @@ pub struct KeyCursor {
     reader: Arc<KeyReader>,
     bucket: BucketRef,
     write_id: WriteId,
-    /// Maximum number of bytes to ask a datanode for at once.
-    piece_bytes: u64,
+    /// The memory for windows in bytes.
+    memory_bytes: u64,
     /// The next byte to return.
     position: u64,
     end: u64,
@@ -184,11 +164,29 @@ pub struct KeyCursor {
     slices: VecDeque<BlockSlice>,
     /// Maximum number of blocks to keep of a page.
     slices_max: usize,
-    open: Option<OpenSlice>,
-    /// The coded block that was read last, until its end.
-    coded: Option<Box<BlockCursor>>,
-    /// The datanode that served the last run.
-    last_good: Option<DatanodeId>,
+    /// The bytes from `position` on that have arrived.
+    ready: VecDeque<Bytes>,
+    /// The windows that follow them, each with its end in the object.
+    windows: VecDeque<(u64, AbortOnDropHandle<WindowOutcome>)>,
+    /// The bytes of the object that a disk was last told to fetch.
+    announced: Range<u64>,
+}
+
+type WindowOutcome = Result<Vec<Bytes>, Failure>;
+
+/// A range of a block that is read at once.
+struct Window {
+    block: Arc<BlockReader>,
+    range: Range<u64>,
+    options: ReadOptions,
+    /// Where it ends in the object.
+    end: u64,
+}
+
+impl Window {
+    async fn read(self) -> WindowOutcome {
+        self.block.read(self.range, self.options).await
+    }
 }
 
 /// A block entry and what is needed to read it.
@@ -197,80 +195,64 @@ struct BlockSlice {
     start: u64,
     entry: BlockEntry,
     token: BlockToken,
-    /// The replicas that are still to be tried, the best first.
-    replicas: VecDeque<ReplicaLocation>,
-    /// The shards, if the block is coded. There are no `replicas` then.
-    shards: Option<Arc<ContainerLocation>>,
+    location: Arc<ContainerLocation>,
+    /// Its reader, from the first window until the token or the location changes.
+    block: Option<Arc<BlockReader>>,
     /// Where in the object OM was asked where the container is now.
     refreshed_at: Option<u64>,
     /// Whether a datanode refused the token and OM was asked for another.
     is_renewed: bool,
-    /// The failure so far that gives most hope.
+    /// Why OM could not be asked.
     failure: Option<Failure>,
-    /// The replicas that have reported damage. They may still have the chunk that is needed next.
-    damaged: Vec<ReplicaLocation>,
-    /// Where in the object the damaged replicas were last tried again. Once that has happened, the
-    /// block is read chunk by chunk, because a request fails if any of its chunks is damaged.
-    retried_at: Option<u64>,
-}
-
-struct OpenSlice {
-    slice: BlockSlice,
-    replica: ReplicaLocation,
-    body: ChunkStream,
-    /// Where the body ends in the object, in bytes. That may be before the block's end.
-    until: u64,
-    /// Number of bytes to drop from the next run, because a datanode begins at the start of a
-    /// chunk.
-    skip: u64,
-    /// Counts the read as work under way, if there was a choice of replicas.
-    _load: Option<LoadGuard>,
 }
 
 impl BlockSlice {
-    fn timeout(&self) -> Duration {
-        let is_last = self.replicas.is_empty() && self.refreshed_at.is_some();
-        if is_last { LAST_REPLICA_TIMEOUT } else { REPLICA_READ_TIMEOUT }
+    fn end(&self) -> u64 {
+        self.start + self.entry.length
     }
 
-    fn locate(&mut self, locations: &[ContainerLocation]) {
-        let found = locations.iter().find(|found| found.container == self.entry.block.container);
-        (self.replicas, self.shards) = match found {
-            Some(found) if found.coded.is_some() => {
-                (VecDeque::new(), Some(Arc::new(found.clone())))
-            }
-            Some(found) => (found.replicas.clone().into(), None),
-            None => (VecDeque::new(), None),
-        };
-    }
-
-    fn note(&mut self, failure: Failure) {
-        if self
-            .failure
-            .as_ref()
-            .is_none_or(|known| recoverability(known) <= recoverability(&failure))
-        {
-            self.failure = Some(failure);
-        }
+    /// Returns the failure of a read, or that of OM if it gives more hope.
+    fn best_failure(&mut self, of_read: Failure) -> Failure {
+        let of_om = self.failure.take();
+        of_om.filter(|of_om| recoverability(of_om) > recoverability(&of_read)).unwrap_or(of_read)
     }
 }
 
+/// Returns the location of a container. It has no replicas if it is not among `locations`.
+fn location_of(
+    container: ContainerId,
+    locations: &[Arc<ContainerLocation>],
+) -> Arc<ContainerLocation> {
+    let unknown =
+        || ContainerLocation { container, replicas: Vec::new(), coded: None, is_settled: false };
+    let found = locations.iter().find(|found| found.container == container);
+    found.cloned().unwrap_or_else(|| Arc::new(unknown()))
+}
+
 impl KeyCursor {
-    /// Sets whether datanodes may read ahead from the next call to them on. If not, they are asked
-    /// for one small piece at a time.
-    pub fn set_read_ahead(&mut self, reads_ahead: bool) {
-        self.piece_bytes = if reads_ahead { u64::MAX } else { PIECE_BYTES as u64 };
+    /// Sets the memory in bytes for the windows that begin from now on. With less than
+    /// [`READ_AHEAD_BYTES`], one small piece is read at a time.
+    pub fn set_memory(&mut self, bytes: usize) {
+        self.memory_bytes = bytes as u64;
     }
 
-    /// Ends the current call to a datanode, which frees what was read ahead. The next read begins
-    /// at `position`.
+    /// Returns how many bytes of memory would speed up the rest of the read. That is at most three
+    /// coded blocks, and 0 for replicas in this process.
+    pub fn useful_memory(&self) -> usize {
+        let rest = self.end - self.position;
+        let is_local =
+            |replica: &ReplicaLocation| self.reader.datanodes.is_local(replica.datanode.id);
+        let useful = |slice: &BlockSlice| match slice.location.coded {
+            Some(_) => rest.min(3 * READ_AHEAD_BYTES_MAX),
+            None if slice.location.replicas.iter().any(is_local) => 0,
+            None => rest.min(READ_AHEAD_BYTES_MAX),
+        };
+        self.slices.iter().map(useful).max().unwrap_or(0) as usize
+    }
+
+    /// Ends the calls to datanodes, and frees what was read ahead. The next read begins at `position`.
     pub fn seek(&mut self, position: u64) {
-        if let Some(open) = self.open.take() {
-            self.close(open);
-        }
-        if let Some(coded) = &mut self.coded {
-            coded.pause();
-        }
+        (self.ready, self.windows) = Default::default();
         if self.slices.front().is_none_or(|slice| slice.start > position) {
             self.slices.clear();
             self.page_end = 0;
@@ -294,291 +276,183 @@ impl KeyCursor {
         self.slices.shrink_to_fit();
     }
 
-    /// Ends the call to a datanode. The block stays known, so that a seek into it needs no call to
-    /// OM.
-    fn close(&mut self, open: OpenSlice) {
-        let OpenSlice { mut slice, replica, .. } = open;
-        slice.replicas.push_front(replica);
-        self.slices.push_front(slice);
-    }
-
     /// Returns the next bytes, or None at the end of the range. Must not be called again after a
     /// failure.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
-        while self.position < self.end {
-            let Some(mut open) = self.open.take() else {
-                let mut slice = self.next_slice().await?;
-                let shards = slice.shards.iter().flat_map(|location| &location.replicas);
-                let mut replicas = slice.replicas.iter().chain(shards);
-                if replicas.any(|replica| self.reader.failed.has(replica.datanode.id)) {
-                    self.reader.doubt_location(slice.entry.block.container);
-                }
-                if slice.shards.is_none() {
-                    self.sort(&mut slice);
-                    self.open_slice(slice).await?;
-                } else if let Some(data) = Box::pin(self.read_coded(slice)).await? {
-                    return Ok(Some(data));
-                }
-                continue;
-            };
-            if self.position == open.until {
-                // Ask the same datanode for the next piece.
-                open.slice.replicas.push_front(open.replica);
-                self.open_slice(open.slice).await?;
-                continue;
+        while self.ready.is_empty() && self.position < self.end {
+            self.find_slice().await?;
+            if self.windows.is_empty() && expires_soon(&self.slices[0].token) {
+                Box::pin(self.renew_tokens()).await;
             }
 
-            let datanode = open.replica.datanode.id;
-            let outcome =
-                self.reader.watch(&open.slice, &open.replica).wait(open.body.next()).await;
-            let slice_end = (open.slice.start + open.slice.entry.length).min(self.end);
-            let failure = match outcome {
-                Ok(Some(Ok(run))) => {
-                    self.reader.failed.clear(datanode);
-                    self.last_good = Some(datanode);
-
-                    let mut data = run.data;
-                    let skipped = open.skip.min(data.len() as u64);
-                    open.skip -= skipped;
-                    drop(data.split_to(skipped as usize));
-                    data.truncate((data.len() as u64).min(slice_end - self.position) as usize);
-                    self.position += data.len() as u64;
-
-                    if self.position < slice_end {
-                        self.open = Some(open);
-                    } else {
-                        self.close(open);
+            match self.read_window().await {
+                Ok(parts) => {
+                    self.ready = parts.into();
+                    let slice = &self.slices[0];
+                    let lacks_replica = slice.block.as_ref().is_some_and(|it| it.lacks_replica());
+                    if lacks_replica && slice.refreshed_at.is_none() {
+                        self.reader.doubt_location(slice.entry.block.container);
                     }
-                    if !data.is_empty() {
-                        return Ok(Some(data));
-                    }
-                    continue;
                 }
-                Ok(Some(Err(failure))) | Err(failure) => failure,
-                Ok(None) => Failure::new(Status::Retry, "a datanode ended a block early"),
-            };
-
-            // Continue from the same byte at the next replica.
-            let OpenSlice { mut slice, replica, body, .. } = open;
-            drop(body);
-            self.failed(&mut slice, replica, failure);
-            self.open_slice(slice).await?;
+                Err(failure) => Box::pin(self.recover(failure)).await?,
+            }
         }
-        Ok(None)
+
+        let data = self.ready.pop_front();
+        self.position += data.as_ref().map_or(0, |data| data.len() as u64);
+        Ok(data)
     }
 
-    /// Returns the next bytes of a coded block, or None if the caller must try again.
-    async fn read_coded(&mut self, mut slice: BlockSlice) -> Result<Option<Bytes>, Failure> {
-        if expires_soon(&slice.token) {
-            self.renew_tokens(&mut slice).await;
+    /// Returns the window at `position`, and begins as many of the following ones as there is memory
+    /// for. A window that is alone needs no task.
+    async fn read_window(&mut self) -> WindowOutcome {
+        let mut start = self.windows.back().map_or(self.position, |(end, _)| *end);
+        while self.windows.len() < WINDOWS_MAX
+            && let Some(window) = self.next_window(start)
+        {
+            start = window.end;
+            if self.windows.is_empty() && (start == self.end || !self.reads_ahead()) {
+                return window.read().await;
+            }
+            self.windows.push_back((start, AbortOnDropHandle::new(task::spawn(window.read()))));
         }
-        let BlockEntry { block, block_length, digest, .. } = slice.entry;
-        let open = self.coded.take().filter(|cursor| cursor.block() == block);
-        let mut cursor = open.unwrap_or_else(|| {
-            let sources = BlockSources {
-                datanodes: self.reader.datanodes.clone(),
-                failed: self.reader.failed.clone(),
-                location: slice.shards.clone().expect("the block is coded"),
-                token: slice.token.clone(),
-                timeout: slice.timeout(),
-            };
-            Box::new(BlockCursor::new(sources, block.local, block_length, digest))
+
+        // A caller that stops waiting must not lose the window.
+        let (_, first) = self.windows.front_mut().expect("the first window is always begun");
+        let outcome = first.await;
+        self.windows.pop_front();
+        outcome.unwrap_or_else(|_| Err(Failure::new(Status::Retry, "the gateway is shutting down")))
+    }
+
+    fn reads_ahead(&self) -> bool {
+        self.memory_bytes >= READ_AHEAD_BYTES as u64
+    }
+
+    /// Returns the window from the byte `start` of the object on, if it can begin now.
+    fn next_window(&mut self, start: u64) -> Option<Window> {
+        let (is_first, reads_ahead) = (start == self.position, self.reads_ahead());
+        let slice = self.slices.iter_mut().find(|slice| start < slice.end())?;
+        if start == self.end || (!is_first && expires_soon(&slice.token)) {
+            return None;
+        }
+        let block = slice.block.get_or_insert_with(|| {
+            let BlockEntry { block, block_length, digest, .. } = slice.entry;
+            let (location, token) = (slice.location.clone(), slice.token.clone());
+            let sources =
+                BlockSources { datanodes: self.reader.datanodes.clone(), location, token };
+            Arc::new(BlockReader::new(sources, block.local, block_length, digest))
         });
-        cursor.sources.token.clone_from(&slice.token);
+        let block = block.clone();
 
-        let offset = slice.entry.offset + (self.position - slice.start);
-        let rest = (slice.start + slice.entry.length).min(self.end) - self.position;
-        let length = rest.min(self.piece_bytes - offset % CHUNK_BYTES as u64);
-        let memory_bytes = self.piece_bytes.min(READ_AHEAD_BYTES as u64) as usize;
-        let read = cursor.next(offset..offset + length, memory_bytes).await;
-
-        match &read {
-            Ok(data) => {
-                if cursor.has_failures() {
-                    self.reader.doubt_location(block.container);
-                }
-                self.position += data.len() as u64;
-                self.coded = Some(cursor).filter(|_| (data.len() as u64) < rest);
+        // A replica in this process has no latency to hide, and short windows stay in the CPU's cache.
+        // The windows of a coded block should reach all its pieces.
+        let third = (self.memory_bytes / 3 / CHUNK * CHUNK).max(WINDOW_BYTES);
+        let (usual, memory_bytes) = match slice.location.coded {
+            _ if !reads_ahead => (PIECE_BYTES, 0),
+            Some(_) if self.end - self.position <= self.memory_bytes => {
+                (READ_AHEAD_BYTES_MAX.min(self.memory_bytes), self.memory_bytes)
             }
-            Err(failure) if failure.status == Status::Denied && !slice.is_renewed => {
-                slice.is_renewed = true;
-                self.renew_tokens(&mut slice).await;
-            }
-            Err(_) if slice.refreshed_at != Some(self.position) => self.refresh(&mut slice).await,
-            Err(failure) => {
-                slice.note(failure.clone());
-                return Err(slice.failure.unwrap_or_else(|| failure.clone()));
-            }
-        }
-        self.slices.push_front(slice);
-        Ok(read.ok())
-    }
-
-    fn failed(&self, slice: &mut BlockSlice, replica: ReplicaLocation, failure: Failure) {
-        let (block, datanode) = (slice.entry.block, replica.datanode.id);
-        metrics::read_replica_failed();
-        if failure.status == Status::NotFound {
-            // This says nothing about the datanode. The container may have been moved or coded, even
-            // if OM was asked earlier in the block.
-            tracing::info!(%block, %datanode, %failure, "a replica failed a read");
-            slice.refreshed_at = slice.refreshed_at.filter(|at| *at == self.position);
-        } else {
-            tracing::warn!(%block, %datanode, %failure, "a replica failed a read");
-            self.reader.failed.note(datanode);
-        }
-        if failure.status == Status::Corrupt && !slice.damaged.contains(&replica) {
-            slice.damaged.push(replica);
-        }
-        slice.note(failure);
-    }
-
-    /// Puts the best replica first. Otherwise the order depends on the block, so that readers do
-    /// not all go to the same node.
-    fn sort(&self, slice: &mut BlockSlice) {
-        let replicas = slice.replicas.make_contiguous();
-        if replicas.len() < 2 {
-            return;
-        }
-        replicas.rotate_left((slice.entry.block.local.0 % replicas.len() as u64) as usize);
-        // The loads change meanwhile, so each is read only once.
-        replicas.sort_by_cached_key(|replica| {
-            let id = replica.datanode.id;
-            let is_near = self.reader.datanodes.is_local(id);
-            let load = self.reader.loads.of(id).load(Ordering::Relaxed);
-            (self.reader.failed.has(id), !is_near, load, self.last_good != Some(id))
-        });
-    }
-
-    /// Opens the rest of a block at the first replica that answers. If the block turns out to be
-    /// coded, it is put back instead.
-    async fn open_slice(&mut self, mut slice: BlockSlice) -> Result<(), Failure> {
-        loop {
-            while let Some(replica) = slice.replicas.pop_front() {
-                let datanode = replica.datanode.id;
-                if expires_soon(&slice.token) {
-                    self.renew_tokens(&mut slice).await;
-                }
-
-                let offset = slice.entry.offset + (self.position - slice.start);
-                let skip = offset % CHUNK_BYTES as u64;
-                let piece_bytes =
-                    if slice.retried_at.is_some() { CHUNK_BYTES as u64 } else { self.piece_bytes };
-                let length = (slice.entry.length - (self.position - slice.start))
-                    .min(self.end - self.position)
-                    .min(piece_bytes - skip);
-
-                let load = (!slice.replicas.is_empty())
-                    .then(|| LoadGuard::new(Arc::new([self.reader.loads.of(datanode)]), 1));
-                let opening = pin!(self.open_at(&slice, replica.clone(), length));
-                match self.reader.watch(&slice, &replica).wait(opening).await.flatten() {
-                    Ok(body) => {
-                        if slice.failure.is_some() && slice.refreshed_at.is_none() {
-                            self.reader.doubt_location(slice.entry.block.container);
-                        }
-                        let until = self.position + length;
-                        self.open =
-                            Some(OpenSlice { slice, replica, body, until, skip, _load: load });
-                        return Ok(());
-                    }
-                    Err(failure) if failure.status == Status::Denied && !slice.is_renewed => {
-                        slice.is_renewed = true;
-                        self.renew_tokens(&mut slice).await;
-                        slice.replicas.push_front(replica);
-                    }
-                    Err(failure) => self.failed(&mut slice, replica, failure),
-                }
-            }
-
-            if slice.shards.is_some() {
-                slice.failure = None;
-                self.slices.push_front(slice);
-                return Ok(());
-            } else if slice.refreshed_at.is_none() {
-                self.refresh(&mut slice).await;
-            } else if !slice.damaged.is_empty() && slice.retried_at != Some(self.position) {
-                slice.retried_at = Some(self.position);
-                slice.replicas.extend(slice.damaged.drain(..));
-            } else {
-                let block = slice.entry.block;
-                let no_replica =
-                    || Failure::new(Status::Retry, format!("no replica of block {block} is known"));
-                return Err(slice.failure.unwrap_or_else(no_replica));
-            }
-        }
-    }
-
-    fn open_at(
-        &self,
-        slice: &BlockSlice,
-        replica: ReplicaLocation,
-        length: u64,
-    ) -> impl Future<Output = Result<ChunkStream, Failure>> + Send + use<> {
-        let within = self.position - slice.start;
-        let request = ReadBlock {
-            block: slice.entry.block,
-            token: slice.token.clone(),
-            offset: slice.entry.offset + within,
-            length,
-            block_length: slice.entry.block_length,
-            digest: slice.entry.digest,
+            Some(_) => (third.min(READ_AHEAD_BYTES_MAX), self.memory_bytes),
+            None if block.is_local() => (WINDOW_BYTES, READ_AHEAD_BYTES as u64),
+            None => (third.min(REPLICA_WINDOW_BYTES), self.memory_bytes),
         };
-        let datanode = self.reader.datanodes.get(&replica.datanode);
-        async move { datanode?.read_block(request).await }
+        let offset = slice.entry.offset + (start - slice.start);
+        let rest = slice.end().min(self.end) - start;
+        let length = if rest <= usual + usual / 8 { rest } else { usual - offset % CHUNK };
+        let end = start + length;
+
+        // The inputs for decoding a part of a block take as much memory again.
+        let may_decode = || {
+            slice.location.coded.is_some() && length < slice.entry.length && block.lacks_replica()
+        };
+        if !is_first && end - self.position > memory_bytes / if may_decode() { 2 } else { 1 } {
+            return None;
+        }
+
+        // A disk learns of a longer range at once, so that it seeks once for it.
+        let mut ahead_bytes = 0;
+        if start < self.announced.start || end > self.announced.end {
+            let in_piece = block.piece_range(offset + length - 1).end - offset;
+            let longest = if reads_ahead { READ_AHEAD_BYTES_MAX } else { READ_AHEAD_BYTES as u64 };
+            ahead_bytes = rest.min(in_piece).min(longest).saturating_sub(length);
+            self.announced = start..end + ahead_bytes;
+        }
+
+        let is_patient = slice.refreshed_at == Some(start);
+        let options = ReadOptions { ahead_bytes, decode_bytes: usual + usual / 4, is_patient };
+        Some(Window { block, range: offset..offset + length, options, end })
     }
 
-    /// Asks OM to renew the token of a block, and those of later blocks that expire soon. If that
-    /// fails, the old token is used, and the datanode decides whether it is still valid.
-    async fn renew_tokens(&mut self, slice: &mut BlockSlice) {
-        let is_due = |next: &&mut BlockSlice| expires_soon(&next.token);
-        let mut due: Vec<&mut BlockSlice> =
-            self.slices.iter_mut().filter(is_due).take(LAYOUT_PAGE_ENTRIES_MAX - 1).collect();
-        due.insert(0, slice);
+    /// Prepares another try of the window at `position`, or returns why there is none.
+    async fn recover(&mut self, failure: Failure) -> Result<(), Failure> {
+        self.windows.clear();
+        let slice = &mut self.slices[0];
+        let block = slice.block.take();
+        let is_denied = block.is_some_and(|it| it.has_failure(|status| status == Status::Denied));
+        if is_denied && !std::mem::replace(&mut slice.is_renewed, true) {
+            self.renew_tokens().await;
+        } else if slice.refreshed_at.replace(self.position) != Some(self.position) {
+            self.refresh().await;
+            if self.slices[0].location.replicas.is_empty() {
+                return Err(self.slices[0].best_failure(failure));
+            }
+        } else {
+            return Err(slice.best_failure(failure));
+        }
+        Ok(())
+    }
+
+    /// Asks OM to renew the token of the first block, and those of later blocks that expire soon. If
+    /// that fails, the old token is used, and the datanode decides whether it is still valid.
+    async fn renew_tokens(&mut self) {
+        let is_due =
+            |(at, slice): &(usize, &mut BlockSlice)| *at == 0 || expires_soon(&slice.token);
+        let due = self.slices.iter_mut().enumerate().filter(is_due).map(|(_, slice)| slice);
+        let mut due: Vec<&mut BlockSlice> = due.take(LAYOUT_PAGE_ENTRIES_MAX).collect();
         let blocks =
             due.iter().map(|slice| (slice.entry.block, slice.entry.block_length)).collect();
 
         match self.reader.session.call(RenewTokens { blocks }).await {
             Ok(tokens) => {
-                due.into_iter().zip(tokens).for_each(|(slice, token)| slice.token = token)
+                for (slice, token) in due.into_iter().zip(tokens) {
+                    (slice.token, slice.block) = (token, None);
+                }
             }
             Err(error) => {
-                let failure = failure_of(error);
-                tracing::info!(
-                    block = %due[0].entry.block,
-                    %failure,
-                    "read tokens could not be renewed"
-                );
-                due[0].note(failure);
+                let (block, failure) = (due[0].entry.block, failure_of(error));
+                tracing::info!(%block, %failure, "read tokens could not be renewed");
+                due[0].failure = Some(failure);
             }
         }
     }
 
-    /// Asks OM where the block's container is now.
-    async fn refresh(&mut self, slice: &mut BlockSlice) {
-        slice.refreshed_at = Some(self.position);
+    /// Asks OM where the container of the first block is now.
+    async fn refresh(&mut self) {
         metrics::locations_refreshed();
-        let container = slice.entry.block.container;
-        let request = RefreshLocations { containers: vec![container] };
-        match self.reader.session.call(request).await {
-            Ok(_) if wire::planted::reader_keeps_replicas() && slice.shards.is_none() => {}
+        let container = self.slices[0].entry.block.container;
+        let is_coded = self.slices[0].location.coded.is_some();
+        match self.reader.session.call(RefreshLocations { containers: vec![container] }).await {
+            Ok(_) if wire::planted::reader_keeps_replicas() && !is_coded => {}
             Ok(locations) => {
-                slice.locate(&locations);
-                self.sort(slice);
-                let later = self.slices.iter_mut();
-                for next in later.filter(|next| next.entry.block.container == container) {
-                    next.locate(&locations);
+                let locations: Vec<_> = locations.into_iter().map(Arc::new).collect();
+                let location = location_of(container, &locations);
+                let slices = self.slices.iter_mut();
+                for slice in slices.filter(|slice| slice.entry.block.container == container) {
+                    (slice.location, slice.block) = (location.clone(), None);
                 }
             }
-            // A replica's failure is still reported if it gives more hope.
-            Err(error) => slice.note(failure_of(error)),
+            Err(error) => self.slices[0].failure = Some(failure_of(error)),
         }
     }
 
-    async fn next_slice(&mut self) -> Result<BlockSlice, Failure> {
+    /// Makes the block with the byte `position` the first of `slices`.
+    async fn find_slice(&mut self) -> Result<(), Failure> {
         loop {
-            while let Some(slice) = self.slices.pop_front() {
-                if slice.start + slice.entry.length > self.position {
-                    return Ok(slice);
+            while let Some(slice) = self.slices.front() {
+                if slice.end() > self.position {
+                    return Ok(());
                 }
+                self.slices.pop_front();
             }
 
             let request = GetLayout {
@@ -586,7 +460,7 @@ impl KeyCursor {
                 write_id: self.write_id,
                 from: self.position,
             };
-            let page = self.reader.session.call(request).await.map_err(failure_of)?;
+            let page = Box::pin(self.reader.session.call(request)).await.map_err(failure_of)?;
             let before = self.page_end;
             self.take_page(page);
             if self.page_end <= before || self.page_end <= self.position {
@@ -599,6 +473,7 @@ impl KeyCursor {
     }
 
     fn take_page(&mut self, page: LayoutPage) {
+        let locations: Vec<_> = page.locations.into_iter().map(Arc::new).collect();
         self.page_end = page.start;
         for (entry, token) in page.entries.into_iter().zip(page.tokens) {
             let start = self.page_end;
@@ -610,20 +485,18 @@ impl KeyCursor {
                 continue;
             }
 
-            let mut slice = BlockSlice {
+            let location = location_of(entry.block.container, &locations);
+            let (block, refreshed_at, is_renewed, failure) = Default::default();
+            self.slices.push_back(BlockSlice {
                 start,
                 entry,
                 token,
-                replicas: VecDeque::new(),
-                shards: None,
-                refreshed_at: None,
-                is_renewed: false,
-                failure: None,
-                damaged: Vec::new(),
-                retried_at: None,
-            };
-            slice.locate(&page.locations);
-            self.slices.push_back(slice);
+                location,
+                block,
+                refreshed_at,
+                is_renewed,
+                failure,
+            });
         }
     }
 }

@@ -66,7 +66,6 @@ use crate::block_write::{BlockWrite, REPLICAS_MIN, RUNS_IN_FLIGHT_MAX, WriteOutc
 pub use crate::coded_write::CodingLimits;
 use crate::coded_write::{CodedWriter, HeldBlock};
 use crate::degrade::DegradeCache;
-use crate::failed_nodes::FailedNodes;
 use crate::loans::{LentBlock, Loans};
 use crate::metrics;
 use crate::service::Datanodes;
@@ -105,10 +104,6 @@ const SLOW_CLIENT_WAIT: Duration = Duration::from_secs(2);
 const SLOW_CLIENT_CHECK: Duration = Duration::from_millis(250);
 /// How many blocks are tried for the same bytes, after refusals and failures.
 const BLOCKS_TRIED_MAX: u32 = 7;
-/// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This
-/// is twice as long as SCM needs to notice that it is silent. It is not much longer, because
-/// meanwhile there is one node less for the next failure.
-const FAILED_NODE_TTL: Duration = Duration::from_secs(10);
 /// How long to wait for another block after a pipeline was lost or a second block was refused. The
 /// wait doubles each time, because SCM needs a moment to open a complete pipeline. Over all tries
 /// it adds up to 2.5 seconds.
@@ -139,7 +134,6 @@ pub struct KeyWriter {
     loans: Arc<Loans>,
     datanodes: Arc<Datanodes>,
     degrades: Arc<DegradeCache>,
-    failed: Arc<FailedNodes>,
     admission: Arc<Admission>,
     /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block
     /// stays in this sum until other bodies have made up for it, because its place in the container
@@ -151,13 +145,11 @@ pub struct KeyWriter {
 impl KeyWriter {
     /// Creates a writer that takes its ids from `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Self {
-        let failed = Arc::new(FailedNodes::new(FAILED_NODE_TTL));
-        let loans = Loans::new(session.clone(), failed.clone());
+        let loans = Loans::new(session.clone(), datanodes.health().clone());
         Self {
             loans,
             datanodes,
             degrades: Arc::new(DegradeCache::new(session)),
-            failed,
             admission: Arc::default(),
             unsent_bytes: Arc::default(),
             coded: None,
@@ -168,7 +160,7 @@ impl KeyWriter {
     #[must_use]
     pub fn with_coding(self, limits: CodingLimits) -> Self {
         let (loans, datanodes) = (self.loans.clone(), self.datanodes.clone());
-        let coded = CodedWriter::new(limits, loans, datanodes, self.failed.clone());
+        let coded = CodedWriter::new(limits, loans, datanodes);
         Self { coded: Some(Arc::new(coded)), ..self }
     }
 
@@ -223,7 +215,7 @@ impl KeyWriter {
 
     fn open_small(&self, lent: LentBlock, run: ChunkRun, written: &mut WrittenBlocks) -> OpenBlock {
         written.track(&lent);
-        let write = BlockWrite::start_small(&self.datanodes, self.failed.clone(), &lent, &run);
+        let write = BlockWrite::start_small(&self.datanodes, &lent, &run);
         let length = run.data.len() as u64;
         OpenBlock {
             lent,
@@ -271,8 +263,7 @@ impl KeyWriter {
             * CHUNK_BYTES as u64;
         let capacity = wanted.min(longest);
 
-        let write =
-            BlockWrite::start(&self.datanodes, self.failed.clone(), &lent, capacity, is_exact);
+        let write = BlockWrite::start(&self.datanodes, &lent, capacity, is_exact);
         OpenBlock {
             lent,
             capacity,
@@ -352,9 +343,10 @@ impl KeyWriter {
                     }
                 }
                 WriteOutcome::Refused(failure) if failure.status == Status::DiskFull => {
+                    self.loans.note_full(open.write.full());
                     open.check_held(&failure)?;
                     // Every other block on the same datanodes would be refused too.
-                    let failed = self.failed.all();
+                    let failed = self.loans.avoided();
                     let lent = self.loans.take_avoiding(replication, open.capacity, &failed).await;
                     let lent = lent.ok_or(failure)?;
                     self.loans.leave(open.lent.block.container);
@@ -411,7 +403,7 @@ impl KeyWriter {
         open.has_tried_avoiding = true;
 
         // Otherwise the block would try each disk of a node that has died.
-        let (replication, all) = (open.lent.pipeline.replication, &self.failed.all() | failed);
+        let (replication, all) = (open.lent.pipeline.replication, &self.loans.avoided() | failed);
         if all != *failed
             && let Some(lent) = self.loans.take_avoiding(replication, open.capacity, &all).await
         {

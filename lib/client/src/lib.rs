@@ -6,9 +6,9 @@
 //! * `session`: a gateway's session with OM. `loans`: the block ids that OM has lent to it.
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all its replicas. `degrade`: excludes replicas that failed.
-//!   `failed_nodes`: remembers datanodes that failed, so that they are avoided for a while.
-//! * `stripe`: the pieces of an erasure-coded block. `coded_write`, `block_cursor`: write and read
-//!   them. `stall`: tells a stalled read from one that waits for a busy disk.
+//!   `block_reader`: reads a range of one block, from replicas or shards.
+//! * `health`: what this process knows of the health of datanodes.
+//! * `stripe`: the pieces of an erasure-coded block. `coded_write`: writes them.
 //! * `admission`: lets long uploads wait while the disks are busy. `load`: the work under way on
 //!   each datanode.
 //! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an
@@ -19,13 +19,13 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
 mod admission;
-pub mod block_cursor;
+pub mod block_reader;
 mod block_write;
 mod coded_write;
 mod degrade;
 mod error;
-mod failed_nodes;
 pub mod failover;
+pub mod health;
 pub mod http;
 pub mod key_reader;
 pub mod key_writer;
@@ -35,5 +35,4 @@ mod metrics;
 pub mod relay;
 pub mod service;
 pub mod session;
-mod stall;
 pub mod stripe;

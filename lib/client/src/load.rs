@@ -4,7 +4,7 @@
 //! The work of other gateways shows indirectly. Where it fills a disk's queue, this gateway's work
 //! takes longer and so piles up.
 //!
-//! Not here: the choices (`loans`, `key_reader`).
+//! Not here: the choices (`loans`, `block_reader`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan
 //! up when its token is about to expire, when a datanode refused its container, when the container
 //! was degraded, or when its session has ended. The unused ids go back to OM. If possible, a writer
-//! gets no loan whose pipeline has a datanode that failed recently.
+//! gets no loan whose pipeline has a datanode that is suspected or full.
 //!
 //! A block goes to the first loan whose datanodes are idle, so a store with one writer fills one
 //! container, and short blocks share syncs. If all are busy, the block goes to those with the least
@@ -36,7 +36,7 @@ use wire::status::{Failure, Status};
 
 use crate::admission::weight;
 use crate::error::failure_of;
-use crate::failed_nodes::FailedNodes;
+use crate::health::HealthMonitor;
 use crate::load::{DatanodeLoads, LoadCounter, LoadGuard};
 use crate::session::Session;
 
@@ -70,6 +70,8 @@ const SHARED_BYTES: u64 = 1 << 20;
 const EXTRA_TIMEOUT: Duration = Duration::from_millis(250);
 /// If there is no extra loan, it is this long before one is asked for again.
 const EXTRA_PAUSE: Duration = Duration::from_secs(2);
+/// How long a datanode that lacked space is avoided. SCM knows of it by then.
+const FULL_DATANODE_TTL: Duration = Duration::from_secs(10);
 
 /// A block to write: its id, its datanodes, and the token that permits the write.
 #[derive(Debug)]
@@ -101,7 +103,9 @@ type LoanFetch = Shared<BoxFuture<'static, Result<bool, Failure>>>;
 /// All loans of a gateway.
 pub(crate) struct Loans {
     session: Arc<Session>,
-    failed: Arc<FailedNodes>,
+    health: Arc<HealthMonitor>,
+    /// Until when each datanode that lacked space is avoided.
+    full: Mutex<BTreeMap<DatanodeId, Instant>>,
     /// Bytes under way.
     loads: DatanodeLoads,
     pools: Mutex<BTreeMap<Replication, LoanPool>>,
@@ -183,9 +187,28 @@ impl OpenLoan {
 }
 
 impl Loans {
-    pub(crate) fn new(session: Arc<Session>, failed: Arc<FailedNodes>) -> Arc<Self> {
-        let (loads, pools, avoid) = Default::default();
-        Arc::new(Self { session, failed, loads, pools, avoid })
+    pub(crate) fn new(session: Arc<Session>, health: Arc<HealthMonitor>) -> Arc<Self> {
+        let (full, loads, pools, avoid) = Default::default();
+        Arc::new(Self { session, health, full, loads, pools, avoid })
+    }
+
+    /// Records that datanodes work but have no space.
+    pub(crate) fn note_full(&self, datanodes: BTreeSet<DatanodeId>) {
+        let until = Instant::now() + FULL_DATANODE_TTL;
+        self.full.lock().extend(datanodes.into_iter().map(|datanode| (datanode, until)));
+    }
+
+    fn full(&self) -> Vec<DatanodeId> {
+        let mut full = self.full.lock();
+        full.retain(|_, until| *until > Instant::now());
+        full.keys().copied().collect()
+    }
+
+    /// Returns the datanodes that should get no new blocks.
+    pub(crate) fn avoided(&self) -> BTreeSet<DatanodeId> {
+        let mut avoided = self.health.avoided();
+        avoided.extend(self.full());
+        avoided
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {
@@ -202,13 +225,13 @@ impl Loans {
     }
 
     /// Returns an id for a block of about `length` bytes, from a loan at hand or a new one. It
-    /// avoids datanodes that failed recently, if possible.
+    /// avoids datanodes that are suspected or full, if possible.
     pub(crate) async fn take(
         self: &Arc<Self>,
         replication: Replication,
         length: u64,
     ) -> Result<LentBlock, Failure> {
-        let failed = self.failed.all();
+        let failed = self.avoided();
         if length >= SHARED_BYTES {
             // After the timeout, the least busy loan at hand is used.
             let _ = timeout(EXTRA_TIMEOUT, self.fetch_until_idle(replication, &failed)).await;
@@ -216,16 +239,6 @@ impl Loans {
 
         if !failed.is_empty()
             && let Some(block) = self.take_avoiding(replication, length, &failed).await
-        {
-            return Ok(block);
-        }
-
-        // If many datanodes failed, no pipeline may avoid them all. Then avoid only the one that
-        // failed last.
-        if failed.len() > 1
-            && let Some(latest) = self.failed.latest()
-            && let Some(block) =
-                self.take_avoiding(replication, length, &BTreeSet::from([latest])).await
         {
             return Ok(block);
         }
@@ -238,13 +251,13 @@ impl Loans {
         }
     }
 
-    /// Returns an id in a coded container, if there is one without a datanode that failed recently.
+    /// Returns an id in a coded container, if there is one without a datanode that is avoided.
     pub(crate) async fn take_coded(
         self: &Arc<Self>,
         code: ErasureCode,
         length: u64,
     ) -> Option<LentBlock> {
-        let (replication, failed) = (Replication::Coded(code), self.failed.all());
+        let (replication, failed) = (Replication::Coded(code), self.avoided());
         let _ = timeout(EXTRA_TIMEOUT, self.fetch_until_idle(replication, &failed)).await;
         self.take_avoiding(replication, length, &failed).await
     }
@@ -456,7 +469,11 @@ impl Loans {
                 avoid: avoid.clone(),
                 avoid_datanodes: avoid_datanodes.clone(),
                 held: held.iter().copied().collect(),
-                full_datanodes: self.failed.full_among(&datanodes),
+                full_datanodes: self
+                    .full()
+                    .into_iter()
+                    .filter(|it| datanodes.contains(it))
+                    .collect(),
             }
         };
 
@@ -464,6 +481,7 @@ impl Loans {
         let loan = self.session.command(make).await.map_err(failure_of)?;
         let pipeline = Arc::new(loan.pipeline.clone());
         let session = *session.lock();
+        pipeline.members.iter().for_each(|member| self.health.introduce(member));
         let of_members = pipeline.members.iter().map(|member| self.loads.of(member.id));
         let loads = std::iter::once(LoadCounter::default()).chain(of_members).collect();
         let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms, loads };

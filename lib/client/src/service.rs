@@ -7,7 +7,7 @@
 //!
 //! Not here: what the calls mean (see `wire::om`, `wire::scm`, `wire::datanode`, `wire::gateway`).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -16,16 +16,18 @@ use futures_util::Stream;
 use parking_lot::RwLock;
 use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
-use wire::datanode::{
-    BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, ReplicaPiece, WriteBlock,
-};
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::gateway::{GatewayCall, GatewayReply, GatewayRequest};
+use wire::health::ProbedDisks;
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::om::{OmCall, OmReply, OmRequest, Rejection};
 use wire::recovery::{NodeCall, NodeReply, NodeRequest};
 use wire::scm::{ScmCall, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+
+use crate::health::HealthMonitor;
+use crate::load::DatanodeLoads;
 
 /// Why a call to OM returned no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,9 +97,9 @@ pub trait DatanodeService: Send + Sync + 'static {
     /// the stub checks the chunks again.
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure>;
 
-    /// Answers at once, even if the disks are busy. This tells a busy datanode from a sick or dead
-    /// one.
-    async fn ping(&self, _request: Ping) -> Result<PingReply, Failure> {
+    /// Returns the figures of its disk at once, even if that is busy. Over HTTP it returns those of
+    /// all datanodes of its node.
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
         Err(Failure::new(Status::Internal, "this datanode cannot be asked"))
     }
 
@@ -167,8 +169,16 @@ pub type DatanodeConnector =
 
 /// The datanodes that a gateway can reach, in its own process or by their address.
 pub struct Datanodes {
+    directory: Arc<DatanodeDirectory>,
+    health: Arc<HealthMonitor>,
+    /// The number of reads that are under way.
+    pub(crate) read_loads: DatanodeLoads,
+}
+
+/// Finds the service of a datanode.
+pub(crate) struct DatanodeDirectory {
     /// The datanodes in this process. Their addresses are ignored.
-    local: RwLock<HashMap<DatanodeId, Arc<dyn DatanodeService>>>,
+    local: RwLock<BTreeMap<DatanodeId, Arc<dyn DatanodeService>>>,
     /// One stub per datanode, with the address for which it was made. If a datanode moves, its stub
     /// is replaced.
     remote: RwLock<HashMap<DatanodeId, RemoteDatanode>>,
@@ -183,7 +193,22 @@ struct RemoteDatanode {
 impl Datanodes {
     /// Creates an empty set. `connect` makes stubs for datanodes in other processes.
     pub fn new(connect: Box<DatanodeConnector>) -> Self {
-        Self { local: RwLock::default(), remote: RwLock::default(), connect }
+        let directory = DatanodeDirectory::new(connect);
+        let health = HealthMonitor::new(directory.clone());
+        Self { directory, health, read_loads: DatanodeLoads::default() }
+    }
+
+    /// Returns a set that reaches all datanodes through `connect`, and shares what this one knows of
+    /// their health.
+    #[must_use]
+    pub fn with_connector(&self, connect: Box<DatanodeConnector>) -> Self {
+        let (directory, health) = (DatanodeDirectory::new(connect), self.health.clone());
+        Self { directory, health, read_loads: DatanodeLoads::default() }
+    }
+
+    /// Returns what is known of the health of the datanodes.
+    pub fn health(&self) -> &Arc<HealthMonitor> {
+        &self.health
     }
 
     /// Creates a set that can reach only datanodes in this process.
@@ -198,23 +223,45 @@ impl Datanodes {
 
     /// Adds a datanode of this process.
     pub fn insert(&self, id: DatanodeId, datanode: Arc<dyn DatanodeService>) {
-        self.local.write().insert(id, datanode);
+        self.directory.local.write().insert(id, datanode);
     }
 
     /// Whether a datanode runs in this process.
     pub fn is_local(&self, id: DatanodeId) -> bool {
-        self.local.read().contains_key(&id)
+        self.directory.is_local(id)
     }
 
     /// Returns a datanode that runs in this process.
     pub fn local(&self, id: DatanodeId) -> Option<Arc<dyn DatanodeService>> {
-        self.local.read().get(&id).cloned()
+        self.directory.local.read().get(&id).cloned()
+    }
+
+    /// Returns all datanodes that run in this process, in the order of their ids.
+    pub fn all_local(&self) -> Vec<Arc<dyn DatanodeService>> {
+        self.directory.local.read().values().cloned().collect()
     }
 
     /// Returns the datanode at `address`.
     pub fn get(&self, address: &DatanodeAddress) -> Result<Arc<dyn DatanodeService>, Failure> {
-        if let Some(datanode) = self.local(address.id) {
-            return Ok(datanode);
+        self.directory.get(address)
+    }
+}
+
+impl DatanodeDirectory {
+    fn new(connect: Box<DatanodeConnector>) -> Arc<Self> {
+        Arc::new(Self { local: RwLock::default(), remote: RwLock::default(), connect })
+    }
+
+    pub(crate) fn is_local(&self, id: DatanodeId) -> bool {
+        self.local.read().contains_key(&id)
+    }
+
+    pub(crate) fn get(
+        &self,
+        address: &DatanodeAddress,
+    ) -> Result<Arc<dyn DatanodeService>, Failure> {
+        if let Some(datanode) = self.local.read().get(&address.id) {
+            return Ok(datanode.clone());
         }
         if let Some(remote) = self.remote.read().get(&address.id)
             && remote.address == address.address
@@ -280,7 +327,7 @@ mod tests {
         }
 
         assert_eq!(*asked.lock(), vec![at(id, 1), at(id, 2)]);
-        assert_eq!(datanodes.remote.read().len(), 1);
+        assert_eq!(datanodes.directory.remote.read().len(), 1);
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! descriptor even for an empty piece. So every shard lists every block, and any one of them is
 //! enough to check what is read from the others.
 //!
-//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_cursor`, `coded_write`).
+//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_reader`, `coded_write`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 const DESCRIPTOR_END_BYTES: u64 = 16;
 /// Size of the longest block's descriptor in bytes.
 pub const DESCRIPTOR_BYTES_MAX: u64 = descriptor_bytes(BLOCK_BYTES_MAX);
-/// Size in bytes of the runs in which parity is sent.
-const PARITY_RUN_BYTES: usize = 4 * CHUNK_BYTES;
+/// Size in bytes of the runs in which parity is computed and data is decoded.
+const COMPUTED_RUN_BYTES: usize = 4 * CHUNK_BYTES;
 
 /// Returns the size of the descriptor of a block of `length` bytes.
 pub const fn descriptor_bytes(length: u64) -> u64 {
@@ -99,28 +99,32 @@ impl Stripe {
 
     fn parity(&self, data: &[Vec<ChunkRun>], piece: u8) -> Vec<ChunkRun> {
         let factors = reed_solomon::encoding_factors(self.code.data(), piece);
-        let length = self.piece_bytes(piece);
-
-        // One run at a time, so that the sum stays in the CPU's cache.
-        let parity_run = |start: u64| {
-            let end = length.min(start + PARITY_RUN_BYTES as u64);
-            let mut sum = vec![0; (end - start) as usize];
-            for (factor, runs) in factors.iter().zip(data) {
-                let mut at = 0;
-                for run in slice_runs(runs, start..end) {
-                    reed_solomon::multiply_add(&mut sum[at..], *factor, &run.data);
-                    at += run.data.len();
-                }
-            }
-            ChunkRun::new(sum.into())
-        };
-        (0..length).step_by(PARITY_RUN_BYTES).map(parity_run).collect()
+        combine(&factors, data, self.piece_bytes(piece))
     }
+}
+
+/// Returns the first `length` bytes of the sum of `inputs`, each times its factor. Shorter inputs
+/// count as padded with zeros.
+pub(crate) fn combine(factors: &[u8], inputs: &[Vec<ChunkRun>], length: u64) -> Vec<ChunkRun> {
+    // One run at a time, so that the sum stays in the CPU's cache.
+    let sum_from = |start: u64| {
+        let end = length.min(start + COMPUTED_RUN_BYTES as u64);
+        let mut sum = vec![0; (end - start) as usize];
+        for (factor, runs) in factors.iter().zip(inputs) {
+            let mut at = 0;
+            for run in slice_runs(runs, start..end) {
+                reed_solomon::multiply_add(&mut sum[at..], *factor, &run.data);
+                at += run.data.len();
+            }
+        }
+        ChunkRun::new(sum.into())
+    };
+    (0..length).step_by(COMPUTED_RUN_BYTES).map(sum_from).collect()
 }
 
 /// Returns the bytes `range` of consecutive runs. The range must begin at the start of a chunk, and
 /// end at the end of one.
-pub(crate) fn slice_runs(runs: &[ChunkRun], range: Range<u64>) -> Vec<ChunkRun> {
+pub fn slice_runs(runs: &[ChunkRun], range: Range<u64>) -> Vec<ChunkRun> {
     let mut start = 0;
     let part = |run: &ChunkRun| {
         let within = |offset: u64| (offset.saturating_sub(start) as usize).min(run.data.len());

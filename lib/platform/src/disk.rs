@@ -40,6 +40,8 @@ pub struct DiskSpace {
 pub enum OpenMode {
     /// The file must exist.
     Existing,
+    /// The file must exist, and is only read. That also works on a disk that has become read-only.
+    ReadOnly,
     /// The file is created, or truncated if it exists.
     Fresh,
     /// The file is created if it does not exist.
@@ -80,6 +82,9 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     fn prefetch(&self, _offset: u64, _length: u64) -> io::Result<()> {
         Ok(())
     }
+
+    /// Hints that exactly this range will be read soon, so that the system may fetch it at once.
+    fn start_reading(&self, _range: Range<u64>) {}
 
     /// Returns whether the file has no name any more, so that closing it destroys it.
     fn is_unlinked(&self) -> io::Result<bool> {
@@ -308,9 +313,9 @@ impl DiskIo for Directory {
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
         check_fence()?;
         let mut options = OpenOptions::new();
-        options.read(true).write(self.is_writable);
+        options.read(true).write(self.is_writable && mode != OpenMode::ReadOnly);
         match mode {
-            OpenMode::Existing => {}
+            OpenMode::Existing | OpenMode::ReadOnly => {}
             OpenMode::Fresh => {
                 options.create(true).truncate(true);
             }
@@ -587,6 +592,15 @@ impl BlockFile for SystemFile {
             // Without holes the data must go all the same, so it is overwritten.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(self, offset, length),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    fn start_reading(&self, range: Range<u64>) {
+        // Reads that find their pages start no read-ahead of their own. This is only a hint, so errors
+        // do not matter.
+        for start in range.clone().step_by(HINT_BYTES as usize) {
+            let length = std::num::NonZeroU64::new(HINT_BYTES.min(range.end - start));
+            let _ = rustix::fs::fadvise(&self.file, start, length, Advice::WillNeed);
         }
     }
 

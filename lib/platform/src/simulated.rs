@@ -644,7 +644,9 @@ impl DiskIo for SimulatedDisk {
                 file
             }
             (Some(file), _) => file,
-            (None, OpenMode::Existing) => return Err(io::ErrorKind::NotFound.into()),
+            (None, OpenMode::Existing | OpenMode::ReadOnly) => {
+                return Err(io::ErrorKind::NotFound.into());
+            }
             (None, _) => {
                 let file = shared.next_file;
                 shared.next_file += 1;

@@ -122,6 +122,22 @@ pub fn spawn_blocking<T: Send + 'static>(
     spawn_boxed_blocking(Box::new(work))
 }
 
+/// Like [`spawn_blocking`], and keeps `guard` for as long as the work waits for its disk. In the
+/// simulator that wait comes after the work has returned (see `disk_time`).
+pub fn spawn_blocking_holding<T: Send + 'static>(
+    guard: impl Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    if !is_simulated() {
+        return spawn_blocking(move || (work(), guard).0);
+    }
+    Spawner::current().spawn_as_thread(Box::pin(async move {
+        let outcome = work();
+        tokio::task::yield_now().await;
+        (outcome, guard).0
+    }))
+}
+
 fn spawn_boxed_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
     match is_simulated() {
         false => tokio::task::spawn_blocking(work),

@@ -51,6 +51,8 @@ pub struct ReadBlock {
     pub offset: u64,
     /// The number of bytes to read, at least 1.
     pub length: u64,
+    /// The number of bytes after these that will be asked for soon. The disk fetches them too.
+    pub ahead_bytes: u64,
     /// The length of the whole block in bytes. The datanode and the reader both check it against
     /// the digest.
     pub block_length: u64,
@@ -58,42 +60,9 @@ pub struct ReadBlock {
     pub digest: BlockDigest,
 }
 
-/// Asks a datanode why a read or write makes no progress. It answers from memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ping {
-    /// The block that is being read or written.
-    pub block: BlockId,
-}
-
-/// The answer to [`Ping`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PingReply {
-    /// Milliseconds since the last sign that the transfer will go on. If it waits for the disk,
-    /// that is when the disk last completed any work. If it waits for data, it is when that wait
-    /// began. None if the datanode is not working on the block.
-    pub inactive_ms: Option<u64>,
-    /// Bytes per second that the block's disk completes. This is `peak_rate` unless the disk is
-    /// saturated now.
-    pub rate: u64,
-    /// The most bytes per second that the disk has written since the datanode started.
-    pub peak_rate: u64,
-}
-
-/// A disk counts as sick if it is this many times slower than both its past and its peers. Load
-/// alone costs a hard disk up to a factor of three.
-const SLOWDOWN_FACTOR: u64 = 8;
-
-impl PingReply {
-    /// Whether the disk is many times slower than `rate`, in bytes per second.
-    pub const fn is_far_below(&self, rate: u64) -> bool {
-        self.rate.saturating_mul(SLOWDOWN_FACTOR) < rate
-    }
-
-    /// Whether the disk is many times slower than it has been.
-    pub const fn has_slowed(&self) -> bool {
-        self.is_far_below(self.peak_rate)
-    }
-}
+/// The maximum number of bytes that a datanode has its disk fetch at once for a read. A hard disk
+/// then spends a tenth of its time on seeks.
+pub const READ_AHEAD_BYTES_MAX: u64 = 8 << 20;
 
 /// Fetches a sealed replica or a part of it, for a copy or a repair on another datanode. The answer
 /// is a stream of [`ReplicaPiece`]s.

@@ -9,8 +9,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use crate::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use crate::gateway::{GatewayReply, GatewayRequest};
+use crate::health::{Probe, ProbeReply};
 use crate::message_pack::Error;
 use crate::om::{OmReply, OmRequest, Rejection};
 use crate::recovery::{NodeReply, NodeRequest};
@@ -60,6 +61,6 @@ messages! {
     OmRequest, ScmRequest, RpcResponse<OmReply>, RpcResponse<ScmReply>,
     GatewayRequest, RpcResponse<GatewayReply>, NodeRequest, RpcResponse<NodeReply>,
     WriteBlock, ReadBlock, FetchReplica, RpcResponse<BlockReceipt>,
-    Ping, RpcResponse<PingReply>,
+    Probe, RpcResponse<ProbeReply>,
     (), RpcResponse<()>, Failure,
 }

@@ -12,6 +12,7 @@ use crate::block::{BlockEntry, DatanodeAddress, Replication};
 use crate::clock::UnixMs;
 use crate::domain::FailureDomain;
 use crate::erasure::{CodeChoice, ErasureCode};
+use crate::health::Health;
 use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
 use crate::lifecycle::Lifecycle;
@@ -86,10 +87,17 @@ pub struct DatanodeInfo {
     pub node: String,
     /// Its rack, or an empty string if it has none.
     pub rack: String,
-    /// How long ago SCM heard from it.
+    /// How long ago SCM heard from it. It also counts as silent while its disk is stalled, or while
+    /// most nodes cannot reach it.
     pub liveness: LivenessInfo,
     /// The same in milliseconds. None if SCM has not heard from it since the leader was elected.
     pub silent_ms: Option<u64>,
+    /// The health of its disk, by its last report.
+    #[serde(default)]
+    pub health: Health,
+    /// The nodes whose calls have not reached it for some seconds.
+    #[serde(default)]
+    pub unreachable_from: Vec<String>,
     /// Its operational state.
     pub operational: OperationalInfo,
     /// The time at which a maintenance ends by itself.

@@ -15,6 +15,7 @@ use crate::clock::UnixMs;
 use crate::domain::SetFailureDomain;
 use crate::erasure::{GetCoding, SetCoding, Shard, WriteCoding};
 use crate::group::{GroupInfo, MembershipChange};
+use crate::health::{DiskFigures, ProbeTargets, ReportLinks};
 use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use crate::operator::{
     CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
@@ -296,6 +297,7 @@ service_calls! {
     read ListPausedWorkers => BTreeSet<String>,
     change PauseWorker => (),
     change SetFailureDomain => (),
+    once ReportLinks => ProbeTargets,
     once ReportProcess => BTreeSet<String>,
     read ListProcesses => Vec<ProcessInfo>,
     read GetFeatureLevel => FeatureLevel,
@@ -391,7 +393,7 @@ pub struct DiskReport {
     pub capacity_bytes: u64,
     /// The free space in bytes.
     pub available_bytes: u64,
-    /// Whether it is out of service after an error.
+    /// Whether it is out of service after an error. `figures` tells whether it is still read.
     pub is_failed: bool,
     /// When it was last verified, and what was repaired on it.
     #[serde(default)]
@@ -410,6 +412,9 @@ pub struct DiskReport {
     /// space. None if it is not known.
     #[serde(default)]
     pub file_system: Option<String>,
+    /// What its health is judged by.
+    #[serde(default)]
+    pub figures: DiskFigures,
 }
 
 /// The size and the free space of disks, in bytes.

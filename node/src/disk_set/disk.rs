@@ -23,9 +23,10 @@ use platform::{fs, task};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use wire::domain::NodeHardware;
 use wire::group::Member;
+use wire::health::ProbedDisks;
 use wire::host::HostPort;
 use wire::recovery::Stamp;
 use wire::status::{Failure, Status};
@@ -209,7 +210,7 @@ impl Disk {
             bail!(why);
         }
         if self.datanode().is_some_and(Datanode::has_failed) {
-            bail!("its datanode met an error, which the log describes");
+            bail!(WriteFailure);
         }
 
         // The file is opened for writing, which fails if the disk has become read-only.
@@ -221,6 +222,9 @@ impl Disk {
         };
         match run_detached(limit, read).await.and_then(|read| read) {
             Err(error) if is_process_error(&error) => Ok(()),
+            Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
+                Err(WriteFailure).context(format!("open {LIST_NAME}: {error}"))
+            }
             Err(error) => Err(error).context(format!("read {LIST_NAME}")),
             Ok(bytes) => match serde_json::from_slice::<ListFile>(&bytes) {
                 Ok(file) if file.disk == self.id => Ok(()),
@@ -231,17 +235,22 @@ impl Disk {
 
     /// Takes the disk out of service. Its datanode then reports all replicas as lost.
     pub(super) fn take_out(&self, why: &str) {
-        if self.fault.set(why.to_owned()).is_err() {
-            return;
-        }
-        tracing::error!(disk = %self.name(), why, "a disk was taken out of service");
+        self.stop_writing(why);
         if let Some(datanode) = self.datanode() {
             datanode.fail_disk(why);
         }
         // This answers the callers that wait for the disk.
         self.bulkhead.stop(why);
-        *self.backups.lock() = Default::default();
         *self.report.lock() = None;
+    }
+
+    /// Takes the disk out of service, except that its datanode still reads its sealed replicas.
+    pub(super) fn stop_writing(&self, why: &str) {
+        if self.fault.set(why.to_owned()).is_ok() {
+            tracing::error!(disk = %self.name(), why, "a disk was taken out of service");
+            self.datanode().inspect(|datanode| datanode.stop_writing(why));
+            *self.backups.lock() = Default::default();
+        }
     }
 
     /// Shuts the datanode down in order, if the disk allows that.
@@ -257,6 +266,11 @@ impl Disk {
         *self.report.lock() = None;
     }
 }
+
+/// The error of a disk that cannot be written, but may still be read.
+#[derive(Debug, thiserror::Error)]
+#[error("its datanode met an error, which the log describes")]
+pub(super) struct WriteFailure;
 
 /// Returns the name under which operators see the disk in a directory.
 pub(super) fn name_of(config: &Config, dir: &Path) -> String {
@@ -316,9 +330,9 @@ impl DatanodeService for IsolatedDatanode {
         Ok(self.disk.bulkhead.clone().run_stream(runs, self.out_of_service()))
     }
 
-    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
         // This never touches the disk, and it must not wait behind calls that do.
-        self.datanode.ping(request).await
+        self.datanode.probe().await
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {

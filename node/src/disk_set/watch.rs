@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use wire::operator::{DatanodeChange, ListDatanodes, SetDatanode};
 
 use super::disk::Disk;
+use super::disk::WriteFailure;
 use super::list::REPLACE_NAME;
 use super::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 use super::{DiskSet, PROBE_INTERVAL};
@@ -60,7 +61,8 @@ impl DiskSet {
         };
 
         let why = format!("{error:#}");
-        disk.take_out(&why);
+        let readable = disk.datanode().filter(|_| error.is::<WriteFailure>());
+        disk.stop_writing(&why);
         let replicas = self
             .links
             .om_voters
@@ -71,6 +73,14 @@ impl DiskSet {
             .filter(|replica| replica.disk.id == disk.id)
             .for_each(|replica| replica.bulkhead.stop(&why));
         self.spawn(self.clone().await_replacement(disk.path.clone()));
+
+        // Repair and readers use the disk for as long as it can be read.
+        let is_in_place =
+            || matches!(self.disks.lock().get(&disk.path), Some(Ok(it)) if Arc::ptr_eq(it, &disk));
+        while readable.is_some_and(|datanode| !datanode.is_gone()) && is_in_place() {
+            sleep(PROBE_INTERVAL).await;
+        }
+        disk.take_out(&why);
     }
 
     /// Waits until an operator has put an empty disk into an unused directory, and takes it into

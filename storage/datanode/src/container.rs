@@ -287,7 +287,7 @@ impl Container {
             return Ok(file.clone());
         }
 
-        let opened = self.disk.io.open(&file_name(self.id()), OpenMode::Existing);
+        let opened = self.disk.io.open(&file_name(self.id()), self.disk.open_mode());
         // The file of a dropped replica is gone, or another replica's file has its name. The disk
         // is fine.
         if self.state.lock().is_dropped {
@@ -365,7 +365,7 @@ impl Container {
         if removed.is_some() {
             // If the whole disk is gone, the missing name says nothing about this file.
             self.disk.probe();
-            self.disk.check(self.id())?;
+            self.disk.check_readable(self.id())?;
         }
 
         let mut state = self.state.lock();
@@ -738,7 +738,7 @@ impl Container {
 
     /// Looks up where `local` lies and keeps it from being punched while the returned value lives.
     pub(crate) fn pin(self: &Arc<Self>, local: LocalId) -> Result<PinnedBlock, BlockError> {
-        self.disk.check(self.id())?;
+        self.disk.check_readable(self.id())?;
         self.disk.scrub.note_client();
         let recent = {
             let mut state = self.state.lock();
@@ -791,7 +791,7 @@ impl Container {
         local: LocalId,
         extent: Extent,
     ) -> Result<PinnedBlock, BlockError> {
-        self.disk.check(self.id())?;
+        self.disk.check_readable(self.id())?;
 
         let mut state = self.state.lock();
         if state.is_dropped {
@@ -959,7 +959,10 @@ impl Container {
     /// closes it.
     pub(crate) fn report(&self) -> ReplicaReport {
         let state = self.state.lock();
-        let is_lost = self.disk.is_failed() || state.removed == Some(RemovedFile::Lost);
+        // A replica that can no longer be sealed is no source for a copy.
+        let is_lost = self.disk.is_gone()
+            || (self.disk.is_failed() && !state.is_sealed)
+            || state.removed == Some(RemovedFile::Lost);
         ReplicaReport {
             container: self.id(),
             generation: self.header.generation,
@@ -987,7 +990,7 @@ impl Container {
                 .collect(),
             repair: RepairReport {
                 digest_sum: state.digest_sum,
-                needs_replacement: state.needs_replacement(),
+                needs_replacement: state.needs_replacement() || self.disk.is_failing(),
                 finished_ticket: state.repair.finished_ticket,
                 changed_blocks: state.repair.changed_blocks,
             },

@@ -420,7 +420,7 @@ impl CopyFile {
         node.copies.check(id)?;
 
         let permits = self.disk.permit_copy(self.buffer.len() as u64).await?;
-        let written = task::spawn_blocking(move || {
+        let written = self.disk.load.clone().spawn_blocking(move || {
             self.write_pages()?;
             self.disk.commits.written(id, &self.file, permits);
             Ok::<_, BlockError>(self)

@@ -9,11 +9,17 @@
 //! ```
 //!
 //! Three loops serve a disk: one commits (`group_commit`), one updates the index, one zero-fills
-//! ahead. Each is a `platform::actor`, a thread in production. An input or output error takes the
-//! disk out of service until the process ends; only a few failed reads are tolerated. After an
-//! error it is unknown what the disk holds. Finding out means reading all of it past the page
-//! cache, which the next start does. Errors that say nothing about the disk
-//! (`platform::disk::is_process_error`) must therefore never count.
+//! ahead. Each is a `platform::actor`, a thread in production.
+//!
+//! ```text
+//!   in service --many reads fail--> failing: SCM replaces its replicas
+//!       `--a write or sync fails--> failed: nothing is written, but sealed replicas are still read
+//!                                     `--it vanishes, or its index fails--> gone: nothing is read
+//! ```
+//!
+//! After a failed write it is unknown what the disk holds. Finding out means reading all of it past
+//! the page cache, which the next start does. Reads stay safe, because every chunk is checked.
+//! Errors that say nothing about the disk (`platform::disk::is_process_error`) must never count.
 //!
 //! Invariant: once [`Disk::is_failed`] is true, no write to this disk is answered with success.
 //!
@@ -28,6 +34,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use wire::clock::UnixMs;
+use wire::health::DiskFigures;
 use wire::ids::{ContainerId, Generation};
 use wire::limits::{CONTAINERS_PER_DISK_MIN, container_share_bytes};
 
@@ -38,7 +45,7 @@ use crate::error::BlockError;
 use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
-use crate::index::{ContainerRow, Index, IndexBatch, IndexError};
+use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
 use crate::turns::{Stretch, TurnQueue};
@@ -52,6 +59,8 @@ pub(crate) const CLEAN_NAME: &str = "clean";
 /// Name of a file that only takes up space. It is removed when the disk is full, to let the index
 /// record deletions.
 pub(crate) const BALLAST_NAME: &str = "ballast";
+/// Name of a file that exists only while the speed of a slow disk is tested.
+const TEST_NAME: &str = "speed-test";
 /// The index is not written with less free space than this: an error inside redb would take the
 /// disk out of service.
 const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
@@ -64,8 +73,8 @@ const INDEXER_QUEUE: usize = 1;
 /// Maximum number of containers waiting to be zero-filled. Others are left out, since their next
 /// writer asks again.
 const PREPARE_QUEUE: usize = 64;
-/// Maximum number of failed reads since the start of the process. After more, the disk leaves
-/// service.
+/// Maximum number of failed reads since the start of the process. After more, the disk is
+/// failing.
 const READ_ERRORS_MAX: u64 = 64;
 /// Number of changes waiting for the index above which its loop is woken early.
 const RECENT_WAKE: usize = 4096;
@@ -76,7 +85,7 @@ pub(crate) struct Disk {
     pub(crate) index: Index,
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
-    pub(crate) load: DiskLoad,
+    pub(crate) load: Arc<DiskLoad>,
     pub(crate) turns: TurnQueue,
     /// The turn that all copies share. Locked by the one that waits for permits.
     pub(crate) copy_stretch: tokio::sync::Mutex<Stretch>,
@@ -92,6 +101,7 @@ pub(crate) struct Disk {
     growth_step: u64,
     reserve: u64,
     failed: AtomicBool,
+    is_gone: AtomicBool,
     /// Held during a sync. See [`Disk::sync`].
     syncing: Mutex<()>,
     /// Content of the identity file at the start.
@@ -170,7 +180,7 @@ impl Disk {
             index,
             files,
             commits: CommitQueue::default(),
-            load: DiskLoad::default(),
+            load: Arc::default(),
             turns: TurnQueue::default(),
             copy_stretch: tokio::sync::Mutex::default(),
             index_writer: Mutex::new(()),
@@ -183,6 +193,7 @@ impl Disk {
                 .min(space.capacity / 16),
             syncing: Mutex::new(()),
             failed: AtomicBool::new(false),
+            is_gone: AtomicBool::new(false),
             identity: identity.encode(),
             read_errors: AtomicU64::new(0),
             big_writes: AtomicUsize::new(0),
@@ -239,16 +250,54 @@ impl Disk {
         self.growth_step.min(PREPARE_AHEAD_BYTES)
     }
 
+    /// Whether nothing may be written.
     pub(crate) fn is_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// Returns an error if the disk is out of service.
+    /// Whether nothing can be read either.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_gone.load(Ordering::Acquire)
+    }
+
+    /// Whether its replicas must be replaced.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failed() || self.read_errors.load(Ordering::Relaxed) > READ_ERRORS_MAX
+    }
+
+    pub(crate) fn figures(&self) -> DiskFigures {
+        DiskFigures {
+            is_failing: self.is_failing(),
+            is_gone: self.is_gone(),
+            ..self.load.figures()
+        }
+    }
+
+    /// Returns an error if the disk cannot be read.
+    pub(crate) fn check_readable(&self, container: ContainerId) -> Result<(), BlockError> {
+        if self.is_gone() { Err(BlockError::DiskFailed(container)) } else { Ok(()) }
+    }
+
+    /// Returns how its existing files are opened.
+    pub(crate) fn open_mode(&self) -> OpenMode {
+        if self.is_failed() { OpenMode::ReadOnly } else { OpenMode::Existing }
+    }
+
+    /// Returns an error if the disk may not be written.
     pub(crate) fn check(&self, container: ContainerId) -> Result<(), BlockError> {
         if self.is_failed() { Err(BlockError::DiskFailed(container)) } else { Ok(()) }
     }
 
-    /// Takes the disk out of service.
+    /// Takes the disk out of service, also for reads.
+    pub(crate) fn lose(&self, doing: &str, error: &dyn std::fmt::Display) {
+        if !self.is_gone.swap(true, Ordering::AcqRel) && self.is_failed() {
+            tracing::error!(disk = %self.io.name(), doing, %error, "a failed disk is no longer read");
+            self.changes.urgent.notify_one();
+        }
+        self.fail(doing, error);
+    }
+
+    /// Takes the disk out of service for writes.
     pub(crate) fn fail(&self, doing: &str, error: &dyn std::fmt::Display) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             tracing::error!(disk = %self.io.name(), doing, %error, "disk taken out of service");
@@ -266,17 +315,14 @@ impl Disk {
         error
     }
 
-    /// Handles a failed read. A bad sector only loses what is stored there. A disk that does not
-    /// respond at all, or has many bad sectors, leaves service.
+    /// Handles a failed read. A bad sector only loses what is stored there. A disk with many
+    /// of them is failing, and one that does not respond at all is gone.
     pub(crate) fn read_failed(&self, doing: &str, error: io::Error) -> BlockError {
         if is_process_error(&error) {
             return BlockError::Short(error);
         }
         let count = self.read_errors.fetch_add(1, Ordering::Relaxed) + 1;
         tracing::error!(disk = %self.io.name(), doing, %error, count, "a disk does not read");
-        if count > READ_ERRORS_MAX {
-            self.fail("read: too many errors", &error);
-        }
         self.probe();
         self.changes.urgent.notify_one();
         BlockError::Unreadable
@@ -292,21 +338,44 @@ impl Disk {
     /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
     /// replaced or remounted read-only.
     pub(crate) fn probe(&self) {
-        if self.is_failed() {
+        if self.is_gone() {
             return;
         }
 
-        let found = self.io.open(IDENTITY_NAME, OpenMode::Existing).and_then(|file| {
+        let mode = self.open_mode();
+        let found = self.io.open(IDENTITY_NAME, mode).and_then(|file| {
             file.drop_cached(u64::MAX)?;
             file.read_at(0, self.identity.len() + 1)
         });
         match found {
-            Ok(bytes) if bytes == self.identity => {}
-            Ok(_) => self.fail("look at the disk", &"its identity is not what it was"),
+            Ok(bytes) if bytes == self.identity => self.load.record_progress(),
+            Ok(_) => self.lose("look at the disk", &"its identity is not what it was"),
             // This says nothing about the disk. The next probe will tell.
             Err(error) if is_process_error(&error) => {}
-            Err(error) => self.fail("look at the disk", &error),
+            Err(error) if mode == OpenMode::ReadOnly => self.lose("look at the disk", &error),
+            Err(error) => {
+                self.fail("look at the disk", &error);
+                self.probe();
+            }
         }
+    }
+
+    /// Writes `bytes` to a file of their own, to find out whether a slow disk has recovered.
+    pub(crate) fn test_speed(&self, bytes: u64) -> Result<(), BlockError> {
+        if self.is_failed() || !self.has_space(bytes)? {
+            return Ok(());
+        }
+        let failed = |error| self.io_failed("test the speed", error);
+        // Some file systems do not store zeros.
+        let data = wire::random::array::<4096>().repeat(bytes as usize / 4096);
+        let file = self.io.open(TEST_NAME, OpenMode::Fresh).map_err(failed)?;
+
+        let begun_ns = wire::clock::steady_ns();
+        let written = file.write_at(0, &[&data]).and_then(|()| file.sync_data());
+        if written.is_ok() {
+            self.load.record_test(bytes, wire::clock::steady_ns() - begun_ns);
+        }
+        written.and(self.io.remove(TEST_NAME)).map_err(failed)
     }
 
     /// Runs one sync of a container's file. Any error, even that the disk is full, takes the disk
@@ -321,6 +390,7 @@ impl Disk {
         container: ContainerId,
         sync: impl FnOnce() -> io::Result<()>,
     ) -> Result<(), BlockError> {
+        let _wait = self.load.begin_wait();
         let _one_at_a_time = self.syncing.lock();
         self.check(container)?;
         sync().map_err(|error| {
@@ -472,6 +542,8 @@ impl Disk {
         self.check_index_space()?;
 
         batch.put_disk_rows.extend(self.scrub.take_unsaved_repairs());
+        let best_rate = self.load.take_unsaved_best_rate();
+        batch.put_disk_rows.extend(best_rate.map(|rate| DiskRow::BestRate.with(&rate)));
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         let deletions: BTreeMap<_, _> =
             deletions.iter().map(|it| (it.container.id(), it)).collect();
@@ -490,7 +562,7 @@ impl Disk {
         }
         if let Err(error) = self.index.commit(&batch, is_durable) {
             // redb accepts no writes after an error, so blocks could no longer be recorded here.
-            self.fail("write the index", &error);
+            self.lose("write the index", &error);
             return Err(BlockError::Index(error.to_string()));
         }
 

@@ -131,7 +131,7 @@ impl ReplicaSender {
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<(Self, ReplicaPiece), BlockError> {
         let (id, disk) = (container.id(), container.disk.clone());
-        disk.check(id)?;
+        disk.check_readable(id)?;
         let _writer = disk.index_writer.lock();
         let deletion_done = {
             let mut state = container.state.lock();

@@ -31,6 +31,7 @@ use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::PAGE_BYTES;
 use crate::index::Extent;
+use crate::load::DiskWait;
 use crate::metrics;
 
 /// A write whose bytes are in place but not yet durable.
@@ -40,6 +41,8 @@ pub(crate) struct PendingCommit {
     /// The permits of a short block. Those of a long block belong to its runs.
     pub(crate) permit: Option<UnsyncedPermit>,
     pub(crate) done: oneshot::Sender<Result<(), BlockError>>,
+    /// It waits for the disk even if its writer has given up.
+    pub(crate) _wait: Arc<DiskWait>,
 }
 
 /// Maximum number of queued writers; others wait for a slot. One batch takes all of them.
@@ -201,6 +204,7 @@ impl Disk {
     /// Waits for the permits to write a run of a long block. They must be passed to
     /// [`CommitQueue::written`].
     pub(crate) async fn permit_run(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
+        let _wait = self.load.begin_wait();
         self.permit(&self.commits.permits, bytes).await
     }
 
@@ -351,10 +355,10 @@ mod tests {
             length: 100,
             digest: BlockDigest(1),
         };
-        let (done, result) = oneshot::channel();
+        let ((done, result), _wait) = (oneshot::channel(), Arc::new(disk.load.begin_wait()));
         disk.commits
             .sender
-            .try_send(Some(PendingCommit { reservation, extent, permit: None, done }))
+            .try_send(Some(PendingCommit { reservation, extent, permit: None, done, _wait }))
             .unwrap();
         result
     }

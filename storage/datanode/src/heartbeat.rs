@@ -120,8 +120,8 @@ impl Worker for Heartbeats {
 struct ReportHistory {
     /// Time of the last full report, on the steady clock.
     full_at_ns: u64,
-    /// Whether the replicas were reported as lost because the disk has failed.
-    is_failure_reported: bool,
+    /// Whether the disk was failing, failed and gone when all replicas were last reported.
+    disk_state: [bool; 3],
     /// Number of reports sent since the start.
     sequence: u64,
 }
@@ -182,10 +182,10 @@ async fn send_heartbeat(
     let now_ns = wire::clock::steady_ns();
     let is_full = now_ns.saturating_sub(history.full_at_ns) > FULL_REPORT_MS * 1_000_000;
 
-    // The disk comes first. If it has failed, this report must list its replicas as lost.
+    // The disk comes first. If it has become worse, this report must list all its replicas.
     let disks = vec![node.disk_report()];
-    let has_failed = node.disk.is_failed();
-    if has_failed && !history.is_failure_reported {
+    let disk_state = [node.disk.is_failing(), node.disk.is_failed(), node.disk.is_gone()];
+    if disk_state != history.disk_state {
         node.containers.read().keys().for_each(|id| node.changes.add(*id));
     }
 
@@ -209,7 +209,7 @@ async fn send_heartbeat(
 
     let response = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
     node.remove_delivered(&absence_reports);
-    history.is_failure_reported = has_failed;
+    history.disk_state = disk_state;
     if is_full {
         history.full_at_ns = now_ns;
     }

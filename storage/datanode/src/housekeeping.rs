@@ -21,6 +21,8 @@ const PROBE_MS: u64 = 10_000;
 /// Milliseconds between two rounds of housekeeping, which seals closing containers and punches
 /// deleted blocks.
 const HOUSEKEEPING_MS: u64 = 1000;
+/// The maximum number of rounds between two tests of a slow disk. Each failed test doubles them.
+const TEST_ROUNDS_MAX: u32 = 300;
 
 /// Wakes the index loop if there is work for it, so that an idle disk's threads sleep.
 pub(crate) struct IndexFlush;
@@ -42,14 +44,17 @@ impl Worker for IndexFlush {
     }
 }
 
-/// Seals closing containers, punches deleted blocks that have no readers left, and probes the disk.
+/// Seals closing containers, punches deleted blocks that have no readers left, probes the disk, and
+/// tests whether a slow one has recovered.
 pub(crate) struct Housekeeping {
     probed_at_ns: u64,
+    /// The rounds since the last test of a slow disk, and how many there must be before the next.
+    test_rounds: (u32, u32),
 }
 
 impl Housekeeping {
     pub(crate) fn new() -> Self {
-        Self { probed_at_ns: clock::steady_ns() }
+        Self { probed_at_ns: clock::steady_ns(), test_rounds: (1, 1) }
     }
 }
 
@@ -71,18 +76,25 @@ impl Worker for Housekeeping {
             self.probed_at_ns = now_ns;
         }
 
+        let panicked = |_| Failure::new(Status::Internal, "a round of housekeeping panicked");
+        let (load, disk) = (&node.disk.load, node.disk.clone());
+        let (waited, pause) = self.test_rounds;
+        self.test_rounds = if load.figures().has_slowed { (waited + 1, pause) } else { (1, 1) };
+        if let Some(bytes) = load.test_bytes().filter(|_| waited >= pause) {
+            self.test_rounds = (0, (2 * pause).min(TEST_ROUNDS_MAX));
+            load.spawn_blocking(move || disk.test_speed(bytes)).await.map_err(panicked)??;
+        } else if is_probe_due {
+            load.spawn_blocking(move || disk.probe()).await.map_err(panicked)?;
+        }
+
         let node = node.clone();
-        let round = task::spawn_blocking(move || run_round(&node, is_probe_due)).await;
-        round.map_err(|_| Failure::new(Status::Internal, "a round of housekeeping panicked"))?;
+        task::spawn_blocking(move || run_round(&node, is_probe_due)).await.map_err(panicked)?;
         Ok(Progress::done(1))
     }
 }
 
 /// Runs one round of housekeeping.
 fn run_round(node: &DatanodeInner, is_probe_due: bool) {
-    if is_probe_due {
-        node.disk.probe();
-    }
     node.disk.restore_ballast();
 
     for container in node.all_containers() {

@@ -75,6 +75,8 @@ pub(crate) enum DiskRow {
     Repairs = 2,
     /// The container whose rows describe its rewritten file, if any.
     Rewrite = 3,
+    /// The most bytes per second that the disk has written.
+    BestRate = 4,
 }
 
 impl DiskRow {

@@ -1,39 +1,35 @@
-//! Measures what a disk completes, so that callers can tell a busy disk from a sick one.
+//! Measures what a disk completes, so that a busy disk can be told from a sick one.
 //!
 //! A transfer that waits behind many others makes no progress, although the disk works at full
-//! speed. So a ping asks when the *disk* last completed work, and at what rate.
+//! speed. So what counts is when the *disk* last completed work, and at what rate.
 //!
 //! Rates are bytes per second of elapsed time, over windows of at least a second. The duration of a
 //! single sync would overstate them, because the kernel writes ahead of it. A window shows the
-//! disk's speed only if the disk was *saturated*, which means that writers waited for it. Any other
-//! window gives a lower bound.
+//! disk's speed only if the disk was *saturated*, which means that work waited for it for three
+//! quarters of the time. Any other window gives a lower bound.
 //!
-//! Not here: what callers conclude (`client::block_write`, `client::key_reader`), the limit that
-//! follows from the write rate (`group_commit`).
+//! Not here: the verdict (`wire::health`), the limit that follows from the write rate
+//! (`group_commit`), test writes (`housekeeping`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use wire::clock::steady_ns;
-use wire::datanode::PingReply;
-use wire::ids::BlockId;
+use wire::health::{DiskFigures, PROBE_INTERVAL, PROGRESS_TIMEOUT, SLOW_AFTER, SLOWDOWN_FACTOR};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Minimum length of a window in nanoseconds. It holds several syncs.
 const WINDOW_NS: u64 = SECOND_NS;
-/// Minimum length in nanoseconds of a sample of the traffic that operators see.
-const SAMPLE_NS: u64 = 3 * SECOND_NS;
-/// A disk counts as slowed only after this many saturated windows in a row.
-const SLOW_WINDOWS: usize = 3;
-/// Saturated windows say nothing about the present after this many nanoseconds without a sync.
-const SATURATION_TTL_NS: u64 = 2 * SECOND_NS;
+const SLOW_AFTER_NS: u64 = SLOW_AFTER.as_nanos() as u64;
 /// A read that takes fewer nanoseconds may have come from the page cache, which also works while
 /// the disk hangs. Reads of a disk with a long queue take much longer.
 const DISK_READ_NS_MIN: u64 = 50_000_000;
-/// A read counts as at least this many bytes, which a hard disk moves in the time of a seek.
-const SEEK_BYTES: u64 = 1 << 20;
+/// The number of reads or syncs per second that count as much as the disk's best rate. A hard disk
+/// seeks about as often.
+const SEEKS_PER_SECOND: u64 = 100;
 
 /// The work of one disk. All times are nanoseconds on the steady clock.
 #[derive(Default)]
@@ -43,10 +39,10 @@ pub(crate) struct DiskLoad {
     pub(crate) read: TrafficMeter,
     /// When the disk last completed a sync or a read.
     progress_ns: AtomicU64,
-    /// The write rate in bytes per second: that of the last saturated window, or a higher one since.
+    /// The write rate in bytes per second: that of the last window in which writers ran out of
+    /// permits, or a higher one since.
     write_rate: AtomicU64,
-    rates: Mutex<DiskRates>,
-    transfers: Mutex<BTreeMap<BlockId, TransferState>>,
+    state: Mutex<LoadState>,
 }
 
 /// Counts bytes, and tells how many there were per second lately.
@@ -59,59 +55,165 @@ pub(crate) struct TrafficMeter {
 }
 
 impl TrafficMeter {
-    /// Returns bytes per second, as of at most `SAMPLE_NS` ago.
+    /// Returns bytes per second, as of a few seconds ago.
     pub(crate) fn rate(&self) -> u64 {
         let (mut sample, now_ns) = (self.sample.lock(), steady_ns());
         let length_ns = now_ns.saturating_sub(sample.0);
-        if length_ns >= SAMPLE_NS {
-            let bytes = self.bytes.swap(0, Ordering::Relaxed);
-            *sample = (now_ns, bytes.saturating_mul(1000) / (length_ns / 1_000_000));
+        if length_ns >= SLOW_AFTER_NS {
+            *sample = (now_ns, per_second(self.bytes.swap(0, Ordering::Relaxed), length_ns));
         }
         sample.1
     }
 }
 
+fn per_second(bytes: u64, length_ns: u64) -> u64 {
+    bytes.saturating_mul(1000) / (length_ns / 1_000_000).max(1)
+}
+
 #[derive(Default)]
-struct DiskRates {
+struct LoadState {
+    /// When each wait for the disk began, by its number. The first is the oldest.
+    waits: BTreeMap<u64, u64>,
+    last_wait: u64,
+    /// Since when nothing waits.
+    idle_since_ns: u64,
     window: Window,
-    /// The rates of the latest windows, reads included, as long as all were saturated.
-    saturated: Vec<u64>,
-    peak: u64,
-    last_sync_ns: u64,
+    /// The most bytes per second that the disk has ever written, and that number as it is in the
+    /// index.
+    best_rate: u64,
+    saved_best_rate: u64,
+    /// The rate and the end of the last window, if that was saturated.
+    saturated: Option<(u64, u64)>,
+    /// The start of the saturated windows in a row that were far below `best_rate`.
+    slowing_since_ns: Option<u64>,
+    /// Their rate, from when they have lasted until the disk proves to be faster.
+    slow_rate: Option<u64>,
+    /// Whether one such window was that long by itself. Only a test tells it from a stall.
+    needs_test: bool,
+    last_sync: Range<u64>,
 }
 
 #[derive(Default)]
 struct Window {
     start_ns: u64,
     written_bytes: u64,
-    read_bytes: u64,
-    /// How long syncs ran for which writers waited.
-    saturated_ns: u64,
+    /// The bytes of reads and syncs, where each counts at least as a seek.
+    work_bytes: u64,
+    /// How long nothing waited for the disk.
+    idle_ns: u64,
+    /// How long syncs ran while writers waited for permits.
+    throttled_ns: u64,
 }
 
-#[derive(Default)]
-struct TransferState {
-    /// Number of reads and writes of the block that are under way.
-    count: u32,
-    /// Since when its write waits for data. None while it waits for the disk.
-    receiving_since_ns: Option<u64>,
-    /// When its write last received data.
-    received_ns: Option<u64>,
-    /// The longest time for which its write has taken no data.
-    longest_pause_ns: u64,
+/// Marks that something waits for the disk while it lives.
+pub(crate) struct DiskWait {
+    load: Arc<DiskLoad>,
+    number: u64,
 }
 
-/// Marks a block as being read or written while it lives.
-pub(crate) struct TransferGuard<'a> {
-    load: &'a DiskLoad,
-    block: BlockId,
+impl Drop for DiskWait {
+    fn drop(&mut self) {
+        self.load.state.lock().end_wait(self.number, steady_ns);
+    }
+}
+
+impl LoadState {
+    fn begin_wait(&mut self, now_ns: u64) -> u64 {
+        if self.waits.is_empty() {
+            let idle_ns = now_ns.saturating_sub(self.idle_since_ns);
+            self.window.idle_ns += idle_ns;
+            if idle_ns >= WINDOW_NS {
+                self.window = Window { start_ns: now_ns, ..Window::default() };
+                self.slowing_since_ns = None;
+            }
+        }
+        self.last_wait += 1;
+        self.waits.insert(self.last_wait, now_ns);
+        self.last_wait
+    }
+
+    fn end_wait(&mut self, number: u64, now_ns: impl FnOnce() -> u64) {
+        self.waits.remove(&number);
+        if self.waits.is_empty() {
+            self.idle_since_ns = now_ns();
+        }
+    }
+
+    fn add_work(&mut self, bytes: u64) {
+        self.window.work_bytes += bytes.max(self.best_rate / SEEKS_PER_SECOND);
+    }
+
+    /// Ends the window if it is long enough, and returns it with its length.
+    fn end_window(&mut self, now_ns: u64) -> Option<(Window, u64)> {
+        let length_ns = now_ns.saturating_sub(self.window.start_ns);
+        if length_ns < WINDOW_NS {
+            return None;
+        }
+        let next = Window { start_ns: now_ns, ..Window::default() };
+        let mut window = std::mem::replace(&mut self.window, next);
+        if self.waits.is_empty() {
+            window.idle_ns += now_ns.saturating_sub(self.idle_since_ns);
+            self.idle_since_ns = now_ns;
+        }
+
+        let (rate, write_rate) =
+            (per_second(window.work_bytes, length_ns), per_second(window.written_bytes, length_ns));
+        let is_saturated = window.idle_ns <= length_ns / 4;
+        let limit = self.best_rate / SLOWDOWN_FACTOR;
+        self.best_rate = self.best_rate.max(write_rate);
+        self.saturated = is_saturated.then_some((rate, now_ns));
+
+        // One long window is a stall, from which the disk may have recovered. Reads prove no
+        // recovery, because they may have come from the page cache.
+        if !is_saturated || rate >= limit {
+            self.slowing_since_ns = None;
+            if write_rate >= limit {
+                (self.slow_rate, self.needs_test) = (None, false);
+            }
+        } else if self.slowing_since_ns.is_some_and(|since_ns| now_ns - since_ns >= SLOW_AFTER_NS) {
+            self.slow_rate = Some(rate);
+        } else {
+            self.slowing_since_ns.get_or_insert(window.start_ns);
+            self.needs_test |= length_ns >= SLOW_AFTER_NS;
+        }
+        Some((window, length_ns))
+    }
+
+    fn figures(&self, progress_ns: u64, now_ns: u64) -> DiskFigures {
+        // The next sync may take as long as the last one.
+        let sync_ns = self.last_sync.end - self.last_sync.start;
+        let expected_ns = sync_ns.min(PROGRESS_TIMEOUT.as_nanos() as u64 / 3);
+        let due_ns = self.waits.values().next().map(|since| progress_ns.max(*since) + expected_ns);
+        let recent = self.saturated.filter(|(_, end_ns)| now_ns < end_ns + SLOW_AFTER_NS);
+        DiskFigures {
+            overdue_ms: due_ns.map_or(0, |due_ns| now_ns.saturating_sub(due_ns) / 1_000_000),
+            rate: self.slow_rate.or(recent.map(|(rate, _)| rate)).unwrap_or(self.best_rate),
+            has_slowed: self.slow_rate.is_some(),
+            ..DiskFigures::default()
+        }
+    }
 }
 
 impl DiskLoad {
-    /// Records that a read or write of a block begins.
-    pub(crate) fn begin_transfer(&self, block: BlockId) -> TransferGuard<'_> {
-        self.transfers.lock().entry(block).or_default().count += 1;
-        TransferGuard { load: self, block }
+    /// Records that something begins to wait for the disk.
+    pub(crate) fn begin_wait(self: &Arc<Self>) -> DiskWait {
+        DiskWait { load: self.clone(), number: self.state.lock().begin_wait(steady_ns()) }
+    }
+
+    /// Like [`Self::begin_wait`], unless the disk has work or has just shown that it works.
+    pub(crate) fn begin_wait_if_idle(self: &Arc<Self>) -> Option<DiskWait> {
+        let is_idle = self.inactive_ms() >= PROBE_INTERVAL.as_millis() as u64
+            && self.state.lock().waits.is_empty();
+        is_idle.then(|| self.begin_wait())
+    }
+
+    /// Runs work that waits for the disk on a blocking thread. It counts as waiting even if the
+    /// caller has given up.
+    pub(crate) fn spawn_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
+        platform::task::spawn_blocking_holding(self.begin_wait(), work)
     }
 
     /// Records that the disk has just completed some work.
@@ -122,49 +224,40 @@ impl DiskLoad {
     /// Records a successful read that began at `begun_ns`.
     pub(crate) fn record_read(&self, bytes: u64, begun_ns: u64) {
         self.read.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if steady_ns().saturating_sub(begun_ns) >= DISK_READ_NS_MIN {
-            self.record_progress();
-            self.rates.lock().window.read_bytes += bytes.max(SEEK_BYTES);
+        let now_ns = steady_ns();
+        if now_ns.saturating_sub(begun_ns) >= DISK_READ_NS_MIN {
+            self.progress_ns.store(now_ns, Ordering::Relaxed);
+        }
+
+        // While there are writes, windows end with a sync, so that its bytes fall into its time.
+        let mut state = self.state.lock();
+        state.add_work(bytes);
+        if state.last_sync.end + SLOW_AFTER_NS < now_ns {
+            state.end_window(now_ns);
         }
     }
 
-    /// Records a group commit that made `bytes` durable during `time_ns`.
-    pub(crate) fn record_sync(&self, bytes: u64, time_ns: Range<u64>, is_saturated: bool) {
+    /// Records a group commit that made `bytes` durable during `time_ns`. `is_throttled` tells that
+    /// writers wait for permits.
+    pub(crate) fn record_sync(&self, bytes: u64, time_ns: Range<u64>, is_throttled: bool) {
         self.written.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let mut rates = self.rates.lock();
-        if time_ns.start.saturating_sub(rates.last_sync_ns) >= SATURATION_TTL_NS {
-            rates.saturated.clear();
-            rates.window = Window { start_ns: time_ns.start, ..Window::default() };
-        }
-        rates.last_sync_ns = time_ns.end;
-        rates.window.written_bytes += bytes;
+        let mut state = self.state.lock();
+        state.add_work(bytes);
+        state.window.written_bytes += bytes;
         // Writers that take turns may leave permits unused, even on a very slow disk.
         let took_ns = time_ns.end - time_ns.start;
-        if is_saturated || took_ns >= WINDOW_NS {
-            rates.window.saturated_ns += took_ns;
+        if is_throttled || took_ns >= WINDOW_NS {
+            state.window.throttled_ns += took_ns;
         }
+        state.window.start_ns = state.window.start_ns.min(time_ns.start);
+        state.last_sync = time_ns.clone();
 
-        let length_ns = time_ns.end.saturating_sub(rates.window.start_ns);
-        if length_ns < WINDOW_NS {
-            return;
-        }
-
-        // The window is complete.
-        let next = Window { start_ns: time_ns.end, ..Window::default() };
-        let window = std::mem::replace(&mut rates.window, next);
-        let per_second = |bytes: u64| bytes.saturating_mul(1000) / (length_ns / 1_000_000);
-        let write_rate = per_second(window.written_bytes);
-        rates.peak = rates.peak.max(write_rate);
-
-        if window.saturated_ns >= length_ns / 4 * 3 {
+        let Some((window, length_ns)) = state.end_window(time_ns.end) else { return };
+        let write_rate = per_second(window.written_bytes, length_ns);
+        if window.throttled_ns >= length_ns / 4 * 3 {
             self.write_rate.store(write_rate, Ordering::Relaxed);
-            if rates.saturated.len() == SLOW_WINDOWS {
-                rates.saturated.remove(0);
-            }
-            rates.saturated.push(write_rate + per_second(window.read_bytes));
         } else {
             self.write_rate.fetch_max(write_rate, Ordering::Relaxed);
-            rates.saturated.clear();
         }
     }
 
@@ -178,175 +271,149 @@ impl DiskLoad {
         steady_ns().saturating_sub(self.progress_ns.load(Ordering::Relaxed)) / 1_000_000
     }
 
-    /// Answers a ping about a block of this disk.
-    pub(crate) fn ping(&self, block: BlockId) -> PingReply {
-        let now_ns = steady_ns();
-        let inactive_ms = self.transfers.lock().get(&block).map(|transfer| {
-            // While nobody reads, TCP doubles the time between its tries. So after a pause, the
-            // data may take as long again.
-            let waited_ms =
-                |since_ns| now_ns.saturating_sub(since_ns + transfer.longest_pause_ns) / 1_000_000;
-            transfer.receiving_since_ns.map_or_else(|| self.inactive_ms(), waited_ms)
-        });
-        let (rate, peak_rate) = self.rates.lock().current_and_peak(now_ns);
-        PingReply { inactive_ms, rate, peak_rate }
-    }
-}
-
-impl DiskRates {
-    fn current_and_peak(&self, now_ns: u64) -> (u64, u64) {
-        let is_saturated = self.saturated.len() == SLOW_WINDOWS
-            && now_ns.saturating_sub(self.last_sync_ns) < SATURATION_TTL_NS;
-        let best = self.saturated.iter().copied().max().filter(|_| is_saturated);
-        (best.unwrap_or(self.peak), self.peak)
-    }
-}
-
-impl TransferGuard<'_> {
-    /// Waits for data from the writer. Meanwhile the transfer does not wait for the disk.
-    pub(crate) async fn receive<T>(&self, data: impl Future<Output = T>) -> T {
-        self.begin_receiving(steady_ns());
-        let data = data.await;
-        self.end_receiving(steady_ns());
-        data
+    /// Returns the figures of the disk's speed.
+    pub(crate) fn figures(&self) -> DiskFigures {
+        self.state.lock().figures(self.progress_ns.load(Ordering::Relaxed), steady_ns())
     }
 
-    fn begin_receiving(&self, now_ns: u64) {
-        if let Some(transfer) = self.load.transfers.lock().get_mut(&self.block) {
-            let pause_ns = now_ns.saturating_sub(transfer.received_ns.unwrap_or(now_ns));
-            transfer.longest_pause_ns = transfer.longest_pause_ns.max(pause_ns);
-            transfer.receiving_since_ns = Some(now_ns);
+    /// Returns the size in bytes of a test write, if the disk may be slow and has nothing to do. It
+    /// takes half a second at the rate that is needed to pass.
+    pub(crate) fn test_bytes(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let bytes = (state.best_rate / SLOWDOWN_FACTOR / 2).clamp(256 << 10, 16 << 20);
+        ((state.slow_rate.is_some() || state.needs_test) && state.waits.is_empty()).then_some(bytes)
+    }
+
+    /// Records how long a test write took.
+    pub(crate) fn record_test(&self, bytes: u64, took_ns: u64) {
+        let mut state = self.state.lock();
+        let rate = per_second(bytes, took_ns);
+        state.slow_rate = (rate < state.best_rate / SLOWDOWN_FACTOR).then_some(rate);
+        (state.needs_test, state.saturated, state.slowing_since_ns) = (false, None, None);
+        if state.slow_rate.is_none() {
+            state.last_sync.start = state.last_sync.end;
         }
     }
 
-    fn end_receiving(&self, now_ns: u64) {
-        if let Some(transfer) = self.load.transfers.lock().get_mut(&self.block) {
-            (transfer.receiving_since_ns, transfer.received_ns) = (None, Some(now_ns));
-        }
+    /// Sets the best rate that the index has.
+    pub(crate) fn restore_best_rate(&self, rate: u64) {
+        let mut state = self.state.lock();
+        (state.best_rate, state.saved_best_rate) = (rate, rate);
     }
-}
 
-impl Drop for TransferGuard<'_> {
-    fn drop(&mut self) {
-        let mut transfers = self.load.transfers.lock();
-        let Some(transfer) = transfers.get_mut(&self.block) else { return };
-        transfer.count -= 1;
-        if transfer.count == 0 {
-            transfers.remove(&self.block);
-        }
+    /// Returns the best rate if it has grown by a quarter since the last call.
+    pub(crate) fn take_unsaved_best_rate(&self) -> Option<u64> {
+        let mut state = self.state.lock();
+        let has_grown = state.best_rate > state.saved_best_rate + state.saved_best_rate / 4;
+        has_grown.then(|| {
+            state.saved_best_rate = state.best_rate;
+            state.best_rate
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-    use wire::ids::{ContainerId, LocalId};
-
     use super::*;
 
     const MIB: u64 = 1 << 20;
 
-    /// A disk whose syncs take a quarter of a second each and follow one another.
-    struct SyncingDisk {
+    /// A disk with a clock of its own.
+    struct TimedDisk {
         load: DiskLoad,
         now_ns: u64,
     }
 
-    impl SyncingDisk {
+    impl TimedDisk {
         fn new() -> Self {
             Self { load: DiskLoad::default(), now_ns: 100 * SECOND_NS }
         }
 
+        /// Syncs `bytes` while one writer waits.
+        fn sync(&mut self, bytes: u64, took_ns: u64, is_throttled: bool) {
+            let wait = self.load.state.lock().begin_wait(self.now_ns);
+            self.load.record_sync(bytes, self.now_ns..self.now_ns + took_ns, is_throttled);
+            self.now_ns += took_ns;
+            self.load.state.lock().end_wait(wait, || self.now_ns);
+        }
+
+        /// Writes at `rate`, in four syncs per second. Unless it is saturated, they take no time.
         fn write(&mut self, seconds: u64, rate: u64, is_saturated: bool) {
             for _ in 0..4 * seconds {
-                let end_ns = self.now_ns + SECOND_NS / 4;
-                self.load.record_sync(rate / 4, self.now_ns..end_ns, is_saturated);
-                self.now_ns = end_ns;
+                let took_ns = if is_saturated { SECOND_NS / 4 } else { 0 };
+                self.now_ns += SECOND_NS / 4 - took_ns;
+                self.sync(rate / 4, took_ns, is_saturated);
             }
         }
 
-        fn has_slowed(&self) -> bool {
-            let (rate, peak_rate) = self.load.rates.lock().current_and_peak(self.now_ns);
-            PingReply { inactive_ms: None, rate, peak_rate }.has_slowed()
+        fn figures(&self) -> DiskFigures {
+            self.load.state.lock().figures(0, self.now_ns)
         }
     }
 
     #[test]
     fn only_a_saturated_disk_lowers_its_write_rate() {
-        let mut disk = SyncingDisk::new();
-        disk.write(2, 100 * MIB, false);
+        let mut disk = TimedDisk::new();
+        disk.write(2, 100 * MIB, true);
         disk.write(10, MIB, false);
         assert_eq!(disk.load.write_rate(), 100 * MIB);
-        assert!(!disk.has_slowed(), "it has little to do");
+        assert!(!disk.figures().has_slowed, "it has little to do");
 
         disk.write(1, 16 * MIB, true);
         assert_eq!(disk.load.write_rate(), 16 * MIB);
     }
 
     #[test]
-    fn a_disk_has_slowed_while_it_stays_far_below_its_peak() {
-        let mut disk = SyncingDisk::new();
+    fn a_disk_has_slowed_until_it_passes_a_test() {
+        let mut disk = TimedDisk::new();
         disk.write(2, 100 * MIB, true);
         disk.write(5, 30 * MIB, true);
-        assert!(!disk.has_slowed());
-
         disk.write(2, 5 * MIB, true);
-        assert!(!disk.has_slowed(), "it may be a hiccup");
+        assert!(!disk.figures().has_slowed, "it may be a hiccup");
         disk.write(1, 5 * MIB, true);
-        assert!(disk.has_slowed());
+        assert!(disk.figures().has_slowed);
 
-        disk.now_ns += SATURATION_TTL_NS;
-        assert!(!disk.has_slowed(), "it may have recovered");
-        disk.write(1, 5 * MIB, true);
-        assert!(!disk.has_slowed());
+        disk.now_ns += 1000 * SECOND_NS;
+        disk.write(5, MIB, false);
+        let bytes = disk.load.test_bytes().unwrap();
+        disk.load.record_test(bytes, SECOND_NS);
+        assert_eq!((disk.figures().has_slowed, disk.figures().rate), (true, bytes));
+        disk.load.record_test(bytes, SECOND_NS / 4);
+        assert_eq!((disk.figures().has_slowed, disk.figures().rate), (false, 100 * MIB));
     }
 
     #[test]
-    fn long_syncs_show_that_a_disk_has_slowed() {
-        let mut disk = SyncingDisk::new();
+    fn one_long_sync_is_a_stall_and_several_are_slowness() {
+        let mut disk = TimedDisk::new();
         disk.write(2, 16 * MIB, true);
-        for _ in 0..SLOW_WINDOWS {
-            disk.load.record_sync(MIB, disk.now_ns..disk.now_ns + SECOND_NS, false);
-            disk.now_ns += SECOND_NS;
-        }
-        assert!(disk.has_slowed());
+        disk.sync(MIB, 12 * SECOND_NS, false);
+        assert!(!disk.figures().has_slowed && disk.load.test_bytes().is_some());
+        disk.sync(MIB, SECOND_NS, false);
+        assert!(disk.figures().has_slowed);
     }
 
     #[test]
-    fn a_disk_that_is_busy_with_reads_has_not_slowed() {
-        let mut disk = SyncingDisk::new();
+    fn seeks_and_reads_count_as_work() {
+        let mut disk = TimedDisk::new();
         disk.write(2, 100 * MIB, true);
+        (0..500).for_each(|_| disk.sync(4096, SECOND_NS / 50, false));
         for _ in 0..5 {
-            disk.load.rates.lock().window.read_bytes += 90 * MIB;
+            disk.load.state.lock().add_work(90 * MIB);
             disk.write(1, 5 * MIB, true);
         }
-        assert!(!disk.has_slowed());
+        assert!(!disk.figures().has_slowed);
     }
 
     #[test]
-    fn a_ping_tells_what_a_transfer_waits_for() {
-        let load = DiskLoad::default();
-        let block = BlockId { container: ContainerId(1), local: LocalId(1) };
-        let transfer = load.begin_transfer(block);
-        drop(load.begin_transfer(block));
+    fn progress_is_overdue_only_while_something_waits() {
+        let mut disk = TimedDisk::new();
+        disk.write(2, 100 * MIB, true);
+        disk.now_ns += 100 * SECOND_NS;
+        assert_eq!(disk.figures().overdue_ms, 0);
 
-        // The disk's last work lies in the future, so a transfer that waits for it is active.
-        load.progress_ns.store(u64::MAX, Ordering::Relaxed);
-        assert_eq!(load.ping(block).inactive_ms, Some(0));
-
-        transfer.begin_receiving(0);
-        let before_ms = steady_ns() / 1_000_000;
-        assert!(load.ping(block).inactive_ms >= Some(before_ms));
-        transfer.receive(async {}).now_or_never();
-        assert_eq!(load.ping(block).inactive_ms, Some(0));
-
-        // Data may be as late as the write has paused before.
-        transfer.end_receiving(0);
-        transfer.begin_receiving(u64::MAX / 2);
-        transfer.begin_receiving(0);
-        assert_eq!(load.ping(block).inactive_ms, Some(0));
-
-        drop(transfer);
-        assert_eq!(load.ping(block).inactive_ms, None);
+        let (mut state, now_ns) = (disk.load.state.lock(), disk.now_ns);
+        state.begin_wait(now_ns);
+        assert_eq!(state.figures(0, now_ns + 2 * SECOND_NS).overdue_ms, 1750);
+        assert_eq!(state.figures(now_ns + 2 * SECOND_NS, now_ns + 2 * SECOND_NS).overdue_ms, 0);
     }
 }

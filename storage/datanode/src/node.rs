@@ -72,6 +72,8 @@ pub(crate) struct DatanodeInner {
     /// The number of the latest request for a scrub that SCM has sent, or 0.
     pub(crate) scrub_request: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
+    /// Spawns in the bulkhead of its disk.
+    pub(crate) spawner: task::Spawner,
     loops: Mutex<Vec<ActorExit>>,
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
@@ -112,6 +114,7 @@ impl Datanode {
                 term: AtomicU64::new(0),
                 scrub_request: AtomicU64::new(0),
                 is_stopping: AtomicBool::new(false),
+                spawner: task::Spawner::current(),
                 loops: Mutex::new(loops),
                 tasks: Mutex::default(),
             }),
@@ -146,9 +149,19 @@ impl Datanode {
         self.node.disk.is_failed()
     }
 
-    /// Takes its disk out of service, without touching it.
-    pub fn fail_disk(&self, why: &str) {
+    /// Returns whether its disk cannot even be read.
+    pub fn is_gone(&self) -> bool {
+        self.node.disk.is_gone()
+    }
+
+    /// Ends all writes to its disk. Sealed replicas are still read.
+    pub fn stop_writing(&self, why: &str) {
         self.node.disk.fail("watch the disk", &why);
+    }
+
+    /// Takes its disk out of service, also for reads, without touching it.
+    pub fn fail_disk(&self, why: &str) {
+        self.node.disk.lose("watch the disk", &why);
     }
 
     /// Shuts down in order: writes under way finish or fail, and the index is durable. The next
@@ -409,6 +422,7 @@ impl DatanodeInner {
             write_rate: disk.load.written.rate(),
             read_rate: disk.load.read.rate(),
             file_system: disk.io.file_system(),
+            figures: disk.figures(),
         }
     }
 

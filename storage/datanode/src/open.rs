@@ -33,11 +33,14 @@ use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
 use crate::identity::{self, Identity};
-use crate::index::{ContainerRow, Index, IndexBatch, IndexError, IndexHealth, SALVAGE_NOTE_NAME};
+use crate::index::{
+    ContainerRow, DiskRow, Index, IndexBatch, IndexError, IndexHealth, SALVAGE_NOTE_NAME,
+};
 use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::metrics;
 use crate::recovery::{ContainerScan, scan};
 use crate::rewrite_recovery;
+use crate::scrub_ledger::unless_corrupt;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
 use platform::pages::{Commit, DamagedPage, ReadFrom};
 use platform::read_ahead::ReadAhead;
@@ -223,6 +226,8 @@ fn recover_disk(
 
     let is_empty = opened.containers.is_empty();
     disk.scrub.load(&disk.index, is_empty, now_ms, &mut batch).map_err(index_failed)?;
+    let best_rate = unless_corrupt(disk.index.disk_row(DiskRow::BestRate)).map_err(index_failed)?;
+    disk.load.restore_best_rate(best_rate.unwrap_or(0));
 
     // Durable before the seals are written, because a seal states that the index knows the file.
     disk.index.commit(&batch, true).map_err(index_failed)?;

@@ -9,16 +9,14 @@
 //! Not here: which pieces are wanted, and where they are written (`shard`, `repair`).
 
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
-use client::block_cursor::{BlockCursor, BlockSources, is_permanent};
-use client::service::Datanodes;
-use client::stripe::{Descriptor, Stripe};
+use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat, is_permanent};
+use client::stripe::{Descriptor, Stripe, slice_runs};
 use futures_util::future::join_all;
 use wire::block::ReplicaLocation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
-use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::datanode::{FetchReplica, FetchScope, READ_AHEAD_BYTES_MAX, ReplicaPiece};
 use wire::erasure::Shard;
 use wire::ids::{BlockId, LocalId};
 use wire::limits::CHUNK_BYTES;
@@ -28,10 +26,8 @@ use crate::read::RUN_CHUNKS;
 use crate::source::{next, open_source};
 use crate::stored_block::{ChunkList, byte_range};
 
-/// How long a source may send nothing while its disk completes nothing. No client waits.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of bytes that are computed at once.
-const RUN_BYTES: u64 = RUN_CHUNKS * CHUNK_BYTES as u64;
+/// Size of a chunk in bytes.
+const CHUNK: u64 = CHUNK_BYTES as u64;
 
 /// Computes one piece with its descriptor.
 pub(crate) struct PieceBuilder {
@@ -40,35 +36,31 @@ pub(crate) struct PieceBuilder {
     descriptor: Descriptor,
     /// Whether the sources are shards of the same code.
     has_same_code: bool,
-    /// Memory in bytes for decoding a run from the sources.
-    decode_bytes: usize,
-    /// One cursor for each data piece that is read.
-    cursors: Vec<BlockCursor>,
+    reader: BlockReader,
+    /// The chunks that were computed last, with the number of the first.
+    computed: Option<(u64, ChunkRun)>,
 }
 
 impl PieceBuilder {
     /// Asks the sources for a block's descriptor. Only one that has done the deletion transaction
     /// `deletion_done` may supply it.
     pub(crate) async fn open(
-        datanodes: &Datanodes,
         sources: &BlockSources,
         shard: Shard,
         local: LocalId,
         deletion_done: u64,
     ) -> Result<Self, Failure> {
-        let descriptor = find_descriptor(datanodes, sources, local, deletion_done).await?;
+        let descriptor = find_descriptor(sources, local, deletion_done).await?;
         let stripe = Stripe { code: shard.code, local, length: descriptor.length };
         let piece = stripe.piece_in(shard.index);
 
-        let count = if piece < shard.code.data() { 1 } else { shard.code.data() };
-        let cursor = |_| BlockCursor::with_descriptor(sources.clone(), local, descriptor.clone());
         let code = sources.location.coded.map(|coded| coded.code);
         Ok(Self {
             stripe,
             piece,
             has_same_code: code == Some(shard.code),
-            decode_bytes: RUN_BYTES as usize * code.map_or(1, |code| usize::from(code.data()) + 1),
-            cursors: (0..count).map(cursor).collect(),
+            reader: BlockReader::with_descriptor(sources.clone(), local, descriptor.clone()),
+            computed: None,
             descriptor,
         })
     }
@@ -83,14 +75,30 @@ impl PieceBuilder {
         (0..chunk_count(self.stored_bytes())).step_by(RUN_CHUNKS as usize)
     }
 
-    /// Returns the run that begins with the chunk `first`, and reads ahead for the next one.
+    /// Returns the run that begins with the chunk `first`. Several are computed at once, so that
+    /// the sources together are asked for one long read.
     pub(crate) async fn run(&mut self, first: u64) -> Result<ChunkRun, Failure> {
-        self.compute(first..first + RUN_CHUNKS, u64::MAX).await
+        let has_run = |(start, all): &(u64, ChunkRun)| {
+            (*start..start + all.crcs.len() as u64).contains(&first)
+        };
+        let (start, all) = match self.computed.take().filter(has_run) {
+            Some(computed) => computed,
+            None => {
+                let runs = READ_AHEAD_BYTES_MAX / CHUNK / RUN_CHUNKS;
+                let runs = (runs / u64::from(self.stripe.code.data())).max(1);
+                (first, self.compute(first..first + runs * RUN_CHUNKS).await?)
+            }
+        };
+
+        let bytes = (first - start) * CHUNK..(first - start + RUN_CHUNKS) * CHUNK;
+        let run = slice_runs(std::slice::from_ref(&all), bytes).pop();
+        self.computed = Some((start, all));
+        run.ok_or_else(|| Failure::new(Status::Internal, "a run lies outside its piece"))
     }
 
     /// Returns one chunk.
     pub(crate) async fn chunk(&mut self, number: u64) -> Result<ChunkRun, Failure> {
-        self.compute(number..number + 1, 0).await
+        self.compute(number..number + 1).await
     }
 
     /// Computes all of the piece, and returns the chunk list with which `stored` holds it.
@@ -103,8 +111,8 @@ impl PieceBuilder {
         Ok(ChunkList { length, digest: BlockDigest::new(stored, length, &crcs), crcs: crcs.into() })
     }
 
-    /// Returns chunks of what the shard stores. Sources may read ahead to the row `ahead_end`.
-    async fn compute(&mut self, chunks: Range<u64>, ahead_end: u64) -> Result<ChunkRun, Failure> {
+    /// Returns chunks of what the shard stores.
+    async fn compute(&self, chunks: Range<u64>) -> Result<ChunkRun, Failure> {
         let (stripe, piece) = (self.stripe, self.piece);
         let stored = byte_range(self.stored_bytes(), &chunks);
         let rows = byte_range(stripe.piece_bytes(piece), &chunks);
@@ -113,10 +121,11 @@ impl PieceBuilder {
         let mut inputs = Vec::new();
         let mut data = None;
         if is_parity && self.has_same_code {
-            data = self.cursors[0].read_parity(piece, rows.clone()).await;
+            data = self.reader.read_parity(piece, rows.clone()).await;
         }
         if data.is_none() && !rows.is_empty() {
-            inputs = self.read_rows(if is_parity { 0 } else { piece }, &rows, ahead_end).await?;
+            let pieces = if is_parity { 0..stripe.code.data() } else { piece..piece + 1 };
+            inputs = self.read_rows(pieces, &rows).await?;
             data = if is_parity { Some(parity(&inputs, piece)) } else { inputs.pop() };
         }
 
@@ -136,19 +145,17 @@ impl PieceBuilder {
         Ok(run)
     }
 
-    /// Reads the same rows with all cursors, from the data piece `first` and those after it.
-    async fn read_rows(
-        &mut self,
-        first: u8,
-        rows: &Range<u64>,
-        ahead_end: u64,
-    ) -> Result<Vec<Bytes>, Failure> {
-        let (stripe, decode_bytes) = (self.stripe, self.decode_bytes);
-        let reads = self.cursors.iter_mut().zip(first..).map(|(cursor, piece)| {
-            let range = stripe.data_range(piece);
+    /// Reads the same rows of some data pieces.
+    async fn read_rows(&self, pieces: Range<u8>, rows: &Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        let options =
+            ReadOptions { ahead_bytes: 0, decode_bytes: READ_AHEAD_BYTES_MAX, is_patient: true };
+        let reads = pieces.map(|piece| async move {
+            let range = self.stripe.data_range(piece);
             let at = |row: u64| range.start.saturating_add(row).min(range.end);
-            let (start, end) = (at(rows.start), at(rows.end));
-            cursor.read_exact(start..at(ahead_end).max(end), end - start, decode_bytes)
+            match at(rows.start)..at(rows.end) {
+                range if range.is_empty() => Ok(Bytes::new()),
+                range => self.reader.read(range, options).await.map(concat),
+            }
         });
         join_all(reads).await.into_iter().collect()
     }
@@ -172,14 +179,13 @@ fn parity(inputs: &[Bytes], piece: u8) -> Bytes {
 
 /// Returns a block's descriptor from the first source that has it intact.
 async fn find_descriptor(
-    datanodes: &Datanodes,
     sources: &BlockSources,
     local: LocalId,
     deletion_done: u64,
 ) -> Result<Descriptor, Failure> {
     let mut failed = Failure::new(Status::NotFound, format!("no source has block {local}"));
     for replica in sources.by_health() {
-        match descriptor_at(datanodes, sources, replica, local, deletion_done).await {
+        match descriptor_at(sources, replica, local, deletion_done).await {
             Ok(Some(descriptor)) => return Ok(descriptor),
             Ok(None) => {}
             Err(failure) => {
@@ -192,7 +198,6 @@ async fn find_descriptor(
 }
 
 async fn descriptor_at(
-    datanodes: &Datanodes,
     sources: &BlockSources,
     replica: &ReplicaLocation,
     local: LocalId,
@@ -205,9 +210,9 @@ async fn descriptor_at(
         token: sources.token.clone(),
         scope: FetchScope::Block { local, chunks: 0..0 },
     };
-    let (head, mut pieces) = open_source(datanodes, &replica.datanode, request).await?;
+    let (head, mut pieces) = open_source(&sources.datanodes, &replica.datanode, request).await?;
     if head.deletion_done < deletion_done {
-        return Err(Failure::new(Status::Retry, "a source is behind with its deletions"));
+        return Err(Failure::new(Status::Refused, "a source is behind with its deletions"));
     }
     let ReplicaPiece::Block { length, digest, .. } = next(&mut pieces).await? else {
         return Ok(None);

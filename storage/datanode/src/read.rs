@@ -3,7 +3,8 @@
 //! The chunk list is checked against the digest that the reader asks for, and each chunk against
 //! the list. A small block is one read of its extent, on the caller's task if the page cache holds
 //! it. A large block is read in runs on blocking threads, one run ahead of its reader. A stalled
-//! reader therefore occupies two runs of memory but no thread.
+//! reader therefore occupies two runs of memory but no thread. The disk fetches the whole range at
+//! once, into the page cache.
 //!
 //! Invariant: a chunk that fails its check is never sent, and its replica is reported as unhealthy.
 
@@ -15,7 +16,7 @@ use futures_util::TryStreamExt;
 use tokio::task::JoinHandle;
 use wire::block::BlockOperation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
-use wire::datanode::ReadBlock;
+use wire::datanode::{READ_AHEAD_BYTES_MAX, ReadBlock};
 use wire::ids::BlockId;
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
@@ -24,9 +25,9 @@ use crate::container::{Container, EMPTY_EXTENT, PinnedBlock};
 use crate::error::BlockError;
 use crate::extent::decode_crcs;
 use crate::index::Extent;
+use crate::load::DiskLoad;
 use crate::metrics;
 use platform::disk::is_process_error;
-use platform::task;
 
 /// Maximum size of an extent that is read at once.
 pub(crate) const WHOLE_READ_BYTES_MAX: u64 = 128 << 10;
@@ -36,6 +37,7 @@ pub(crate) async fn read(
     container: Arc<Container>,
     request: ReadBlock,
 ) -> Result<ChunkStream, BlockError> {
+    let _wait = container.disk.load.begin_wait();
     let pinned = match container.pin(request.block.local) {
         Err(BlockError::NoBlock(_)) => {
             // Only a client's block is known to be live.
@@ -61,11 +63,11 @@ pub(crate) async fn read(
     let reader =
         Arc::new(StoredBlockReader { pinned, offset: request.offset, length: request.length });
     let stream = if extent.size > WHOLE_READ_BYTES_MAX {
-        reader.read_runs().await?
+        reader.read_runs(request.ahead_bytes).await?
     } else {
         match reader.clone().read_whole().await {
             // The bad sector may lie outside the range.
-            Err(BlockError::Unreadable) => reader.read_runs().await?,
+            Err(BlockError::Unreadable) => reader.read_runs(0).await?,
             read => read?,
         }
     };
@@ -119,6 +121,10 @@ impl StoredBlockReader {
         &self.pinned.container
     }
 
+    fn load(&self) -> &Arc<DiskLoad> {
+        &self.container().disk.load
+    }
+
     fn damaged(&self, what: &'static str) -> BlockError {
         self.container().record_damaged_block(self.pinned.local, what);
         BlockError::Corrupt(self.block(), what)
@@ -139,9 +145,8 @@ impl StoredBlockReader {
 
     fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, BlockError> {
         let container = self.container();
-        container.disk.check(container.id())?;
+        container.disk.check_readable(container.id())?;
         container.disk.scrub.note_client();
-        let _transfer = container.disk.load.begin_transfer(self.block());
         let begun_ns = wire::clock::steady_ns();
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
@@ -170,7 +175,7 @@ impl StoredBlockReader {
             Ok(None) | Err(_) => {
                 let reader = self.clone();
                 let read = move || reader.read_at(extent.offset, extent.size as usize);
-                task::spawn_blocking(read).await.map_err(|_| BlockError::Stopping)??
+                self.load().spawn_blocking(read).await.map_err(|_| BlockError::Stopping)??
             }
         };
         Ok(Box::pin(futures_util::stream::iter([Ok(self.run_of(bytes)?)])))
@@ -228,10 +233,26 @@ impl StoredBlockReader {
         self.check_run(data, &crcs[first as usize..end as usize])
     }
 
-    async fn read_runs(self: Arc<Self>) -> Result<ChunkStream, BlockError> {
+    /// Has the disk fetch the range and `ahead_bytes` more in one sweep. A single run needs no hint.
+    fn start_reading(&self, ahead_bytes: u64) -> Result<(), BlockError> {
+        let (extent, data_offset) = (self.pinned.extent, self.container().layout.data_offset());
+        let longest = READ_AHEAD_BYTES_MAX + READ_AHEAD_BYTES_MAX / 8;
+        let end = self.offset + self.length.saturating_add(ahead_bytes).min(longest);
+        let is_whole = self.offset == 0 && end >= extent.length;
+        if is_whole || end - self.offset > RUN_CHUNKS * CHUNK_BYTES as u64 {
+            // The chunk list follows the data.
+            let end = if end >= extent.length { extent.size } else { data_offset + end };
+            let start = data_offset + self.bytes_of(self.chunks().0, self.chunks().1).0;
+            self.container().file()?.start_reading(extent.offset + start..extent.offset + end);
+        }
+        Ok(())
+    }
+
+    async fn read_runs(self: Arc<Self>, ahead_bytes: u64) -> Result<ChunkStream, BlockError> {
         let (first, end) = self.chunks();
         let reader = self.clone();
-        let begun = task::spawn_blocking(move || {
+        let begun = self.load().spawn_blocking(move || {
+            reader.start_reading(ahead_bytes)?;
             let crcs = Arc::new(reader.read_crcs()?);
             let until = end.min(first + RUN_CHUNKS);
             // The first run is read before the answer begins, so that damage in it gives an error,
@@ -273,7 +294,8 @@ impl RunPrefetcher {
         let (reader, crcs, first) = (self.reader.clone(), self.crcs.clone(), self.next);
         let end = self.end.min(first + RUN_CHUNKS);
         self.next = end;
-        self.ahead = Some(task::spawn_blocking(move || reader.read_run(&crcs, first, end)));
+        self.ahead =
+            Some(self.reader.load().spawn_blocking(move || reader.read_run(&crcs, first, end)));
     }
 
     async fn take(&mut self) -> Option<Result<ChunkRun, Failure>> {

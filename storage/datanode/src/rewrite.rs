@@ -411,7 +411,7 @@ impl Rewrite {
         // After any error the file's name is unknown, and only a start can complete the rewrite.
         let named = disk.io.rename(&rewrite_name(id), &file_name(id));
         if let Err(error) = named.and_then(|()| disk.io.sync_names()) {
-            disk.fail("name a rewritten container", &error);
+            disk.lose("name a rewritten container", &error);
             return Err(BlockError::DiskFailed(id));
         }
         wire::failpoint::hit("datanode_rewrite_named");

@@ -100,7 +100,10 @@ impl ScrubLedger {
     }
 }
 
-fn unless_corrupt<T>(row: Result<Option<T>, IndexError>) -> Result<Option<T>, IndexError> {
+/// Treats a damaged row as one that is missing.
+pub(crate) fn unless_corrupt<T>(
+    row: Result<Option<T>, IndexError>,
+) -> Result<Option<T>, IndexError> {
     match row {
         Err(IndexError::Corrupt(_)) => Ok(None),
         row => row,

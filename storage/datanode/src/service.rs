@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
+use platform::task::spawn_blocking_holding;
 use wire::block::{BlockOperation, BlockToken, TokenError};
 use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use wire::erasure::Shard;
+use wire::health::ProbedDisks;
 use wire::ids::BlockId;
 use wire::status::Failure;
 
@@ -50,17 +52,19 @@ impl DatanodeService for Datanode {
         Ok(read::read(container, request).await?)
     }
 
-    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
         if self.node.is_stopping() {
             return Err(BlockError::Stopping.into());
         }
-        if let Ok(container) = self.node.container(request.block.container) {
-            return Ok(container.disk.load.ping(request.block));
-        }
 
-        // The first write of a container waits while its replica is created.
-        let inactive_ms = self.node.creating.is_locked().then(|| self.node.disk.load.inactive_ms());
-        Ok(PingReply { inactive_ms, ..PingReply::default() })
+        // A disk without work would look healthy although it hangs. A writer could then blame the one
+        // disk that has work for a pause of all.
+        if let Some(wait) = self.node.disk.load.begin_wait_if_idle() {
+            let disk = self.node.disk.clone();
+            let probe = move || disk.probe();
+            self.node.spawner.spawn(async { spawn_blocking_holding(wait, probe).await });
+        }
+        Ok(vec![(self.node.id, self.node.disk.figures())])
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
@@ -94,7 +98,12 @@ impl Datanode {
             None => {
                 let (node, claim) = (self.node.clone(), claim.clone());
                 let create = move || node.container_or_create(&claim, shard);
-                platform::task::spawn_blocking(create).await.map_err(|_| BlockError::Stopping)??
+                self.node
+                    .disk
+                    .load
+                    .spawn_blocking(create)
+                    .await
+                    .map_err(|_| BlockError::Stopping)??
             }
         };
         if container.header.shard != shard {

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::block_cursor::{BlockSources, is_permanent};
+use client::block_reader::{BlockSources, is_permanent};
 use client::service::Datanodes;
 use client::stripe::descriptor_bytes;
 use wire::block::{ContainerLocation, ReplicaLocation};
@@ -28,7 +28,7 @@ use wire::status::{Failure, Status};
 use crate::copy::{CopyFile, CopyOrder};
 use crate::error::BlockError;
 use crate::node::DatanodeInner;
-use crate::piece::{PieceBuilder, READ_TIMEOUT};
+use crate::piece::PieceBuilder;
 use crate::source::{SourceSummary, next, open_source};
 
 /// How often a source is asked for its blocks. It sends few lists at once, and all targets of a
@@ -47,17 +47,20 @@ pub(crate) async fn build(
 ) -> Result<u64, BlockError> {
     let id = order.container;
     node.copies.check(id)?;
-    let mut sources =
-        BlockSources::new(datanodes.clone(), location.clone(), order.token.clone(), READ_TIMEOUT);
+    let mut sources = BlockSources {
+        datanodes,
+        location: Arc::new(location.clone()),
+        token: order.token.clone(),
+    };
     let is_conversion = location.coded.is_none_or(|coded| coded.container != id);
 
     // Find the blocks, and about how much space their pieces take. Every shard lists every block,
     // so one that fails must not hold up a reconstruction.
     let lists = if is_conversion { usize::MAX } else { shard.code.data().into() };
-    let (blocks, mut head) = list_blocks(&datanodes, &sources, FetchScope::BlockIds, lists).await?;
+    let (blocks, mut head) = list_blocks(&sources, FetchScope::BlockIds, lists).await?;
     if is_conversion {
         let scope = FetchScope::BlockAndSuspectIds;
-        let (all, _) = list_blocks(&datanodes, &sources, scope, lists).await?;
+        let (all, _) = list_blocks(&sources, scope, lists).await?;
         if all != blocks {
             return Err(BlockError::Refused(id, "a source has the remains of an unfinished block"));
         }
@@ -71,7 +74,7 @@ pub(crate) async fn build(
         node.copies.check(id)?;
         sources.token = node.copies.token(id).unwrap_or(sources.token);
         let outcome;
-        (copy, outcome) = match PieceBuilder::open(&datanodes, &sources, shard, local, 0).await {
+        (copy, outcome) = match PieceBuilder::open(&sources, shard, local, 0).await {
             Ok(piece) => add_piece(copy, local, piece).await?,
             Err(failure) => (copy, Err(failure)),
         };
@@ -105,7 +108,6 @@ async fn add_piece(
 /// and the lowest deletion number, so that the shard is sent every deletion that it may lack.
 /// Sources may fail if `lists_min` others answer.
 async fn list_blocks(
-    datanodes: &Datanodes,
     sources: &BlockSources,
     scope: FetchScope,
     lists_min: usize,
@@ -115,7 +117,7 @@ async fn list_blocks(
     for replica in &sources.location.replicas {
         let mut attempts = 1;
         heads.extend(loop {
-            match list_one(datanodes, sources, replica, scope.clone(), &mut blocks).await {
+            match list_one(sources, replica, scope.clone(), &mut blocks).await {
                 Err(error) if error.status() == Status::Retry && attempts < LIST_ATTEMPTS => {
                     attempts += 1;
                     tokio::time::sleep(LIST_PAUSE).await;
@@ -140,7 +142,6 @@ async fn list_blocks(
 }
 
 async fn list_one(
-    datanodes: &Datanodes,
     sources: &BlockSources,
     replica: &ReplicaLocation,
     scope: FetchScope,
@@ -149,7 +150,7 @@ async fn list_one(
     let container = sources.stored_block(LocalId(0)).container;
     let token = sources.token.clone();
     let request = FetchReplica { container, generation: replica.generation, token, scope };
-    let (head, mut pieces) = open_source(datanodes, &replica.datanode, request).await?;
+    let (head, mut pieces) = open_source(&sources.datanodes, &replica.datanode, request).await?;
     while let ReplicaPiece::SkippedBlocks(more) = next(&mut pieces).await? {
         blocks.extend(more);
     }

@@ -3,18 +3,14 @@
 //!
 //! Not here: the sending end (`fetch`).
 
-use std::time::Duration;
-
 use client::service::{Datanodes, ReplicaStream};
 use futures_util::StreamExt;
 use wire::block::{DatanodeAddress, Replication};
 use wire::datanode::{FetchReplica, ReplicaPiece};
+use wire::health::PROGRESS_TIMEOUT;
 use wire::status::{Failure, Status};
 
 use crate::error::BlockError;
-
-/// A fetch fails if its source sends nothing for this long.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The content of [`ReplicaPiece::Head`].
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +28,7 @@ pub(crate) async fn open_source(
     request: FetchReplica,
 ) -> Result<(SourceSummary, ReplicaStream), BlockError> {
     let source = datanodes.get(source).map_err(BlockError::Stream)?;
-    let fetched = tokio::time::timeout(SOURCE_TIMEOUT, source.fetch_replica(request)).await;
+    let fetched = tokio::time::timeout(PROGRESS_TIMEOUT, source.fetch_replica(request)).await;
     let mut pieces = fetched.map_err(|_| source_timed_out())?.map_err(BlockError::Stream)?;
 
     let ReplicaPiece::Head { replication, deletion_done, block_count, used_bytes } =
@@ -49,7 +45,7 @@ fn source_timed_out() -> BlockError {
 
 /// Waits for the next piece of a source.
 pub(crate) async fn next(pieces: &mut ReplicaStream) -> Result<ReplicaPiece, BlockError> {
-    let piece = tokio::time::timeout(SOURCE_TIMEOUT, pieces.next())
+    let piece = tokio::time::timeout(PROGRESS_TIMEOUT, pieces.next())
         .await
         .map_err(|_| source_timed_out())?;
     let early = || Err(Failure::new(Status::Retry, "a source ended early"));

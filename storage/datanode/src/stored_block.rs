@@ -103,8 +103,8 @@ impl ExtentReader {
 
     /// Reads bytes at an offset in the extent. Returns None if they are lost.
     pub(crate) fn read(&self, offset: u64, length: u64) -> Result<Option<Vec<u8>>, BlockError> {
-        self.disk.check(self.header.container)?;
-        let begun_ns = wire::clock::steady_ns();
+        self.disk.check_readable(self.header.container)?;
+        let (_wait, begun_ns) = (self.disk.load.begin_wait(), wire::clock::steady_ns());
         match self.file.read_at(self.extent.offset + offset, length as usize) {
             Ok(bytes) => {
                 self.disk.load.record_read(length, begun_ns);
@@ -113,7 +113,7 @@ impl ExtentReader {
             Err(error) if is_process_error(&error) => Err(BlockError::Short(error)),
             Err(_) => {
                 self.disk.probe();
-                self.disk.check(self.header.container).map(|()| None)
+                self.disk.check_readable(self.header.container).map(|()| None)
             }
         }
     }

@@ -28,10 +28,10 @@ use crate::error::BlockError;
 use crate::extent::{ExtentTrailer, PAGE_BYTES, encode_crcs};
 use crate::group_commit::{PendingCommit, UnsyncedPermit};
 use crate::index::Extent;
+use crate::load::DiskWait;
 use crate::metrics;
 use crate::turns::Stretch;
 use platform::disk::BlockFile;
-use platform::task;
 
 /// Maximum length of a block that is written with one pwrite on the caller's task. That takes about
 /// 0.1 ms.
@@ -58,7 +58,7 @@ pub(crate) async fn write_small(
 
     check_chunks(&run, 0)?;
     let digest = BlockDigest::new(request.block, length, &run.crcs);
-    let _transfer = container.disk.load.begin_transfer(request.block);
+    let wait = Arc::new(container.disk.load.begin_wait());
     let permit = container.disk.permit_short(length).await?;
     // The final length is known, so the extent has exactly this size.
     let reservation = match begin(&container, &request, length, true).await? {
@@ -70,7 +70,7 @@ pub(crate) async fn write_small(
     let file = container.file()?;
     file.write_at(reservation.offset, &[&bytes])
         .map_err(|error| container.disk.io_failed("write a block", error))?;
-    commit(reservation, length, digest, Some(permit)).await
+    commit(reservation, length, digest, Some(permit), wait).await
 }
 
 /// Writes a block that arrives as a stream of runs.
@@ -80,11 +80,10 @@ pub(crate) async fn write_stream(
     mut body: ChunkStream,
 ) -> Result<BlockReceipt, BlockError> {
     check_lengths(&request)?;
-    let transfer = container.disk.load.begin_transfer(request.block);
     let reservation = match begin(&container, &request, request.length, request.is_exact).await? {
         WriteTarget::Reserved(reservation) => reservation,
         WriteTarget::Exists(extent) => {
-            let (length, digest) = transfer.receive(digest_of(&request, body)).await?;
+            let (length, digest) = digest_of(&request, body).await?;
             return repeat(&container, &request, extent, length, digest);
         }
     };
@@ -95,12 +94,12 @@ pub(crate) async fn write_stream(
     let mut cut_short = container.when_cut_short();
     let mut stretch = Stretch::default();
 
-    let mut next = transfer.receive(next_run(&container, &mut body, &mut cut_short)).await;
+    let mut next = next_run(&container, &mut body, &mut cut_short).await;
     while let Some(run) = next? {
         let (bytes, rest_bytes) = (run.data.len() as u64, request.length - writer.length);
         container.disk.wait_for_turn(&mut stretch, bytes, rest_bytes).await?;
         let permits = container.disk.permit_run(bytes).await?;
-        let step = task::spawn_blocking(move || {
+        let step = container.disk.load.spawn_blocking(move || {
             writer.write(run)?;
             // Released here, so that writers waiting for permits wait only for disks and never for
             // this block's client.
@@ -108,13 +107,13 @@ pub(crate) async fn write_stream(
             Ok::<_, BlockError>(writer)
         });
         // The next run arrives while this one is written.
-        next = transfer.receive(next_run(&container, &mut body, &mut cut_short)).await;
+        next = next_run(&container, &mut body, &mut cut_short).await;
         writer = step.await.map_err(|_| BlockError::Stopping)??;
     }
 
-    let finish = task::spawn_blocking(move || writer.finish());
+    let finish = container.disk.load.spawn_blocking(move || writer.finish());
     let (reservation, length, digest) = finish.await.map_err(|_| BlockError::Stopping)??;
-    commit(reservation, length, digest, None).await
+    commit(reservation, length, digest, None, Arc::new(container.disk.load.begin_wait())).await
 }
 
 /// Returns the next run, or refuses the block if the container has been closing for too long.
@@ -158,9 +157,8 @@ async fn begin(
         WriteAdmission::MustWait => {}
     }
 
-    let container = container.clone();
-    let begun =
-        task::spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
+    let (load, container) = (&container.disk.load, container.clone());
+    let begun = load.spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
     match begun.await.map_err(|_| BlockError::Stopping)?? {
         WriteAdmission::Reserved(reservation) => Ok(WriteTarget::Reserved(reservation)),
         WriteAdmission::Exists(extent) => Ok(WriteTarget::Exists(extent)),
@@ -276,11 +274,14 @@ async fn commit(
     length: u64,
     digest: BlockDigest,
     permit: Option<UnsyncedPermit>,
+    wait: Arc<DiskWait>,
 ) -> Result<BlockReceipt, BlockError> {
     let extent = Extent { offset: reservation.offset, size: reservation.size, length, digest };
     let disk = reservation.container.disk.clone();
     let (done, result) = oneshot::channel();
-    disk.commits.push(PendingCommit { reservation, extent, permit, done }).await;
+    disk.commits
+        .push(PendingCommit { reservation, extent, permit, done, _wait: wait.clone() })
+        .await;
     result.await.map_err(|_| BlockError::Stopping)??;
     metrics::block_written(length);
     Ok(BlockReceipt { length, digest })

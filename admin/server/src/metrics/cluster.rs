@@ -140,7 +140,7 @@ fn add_datanode(samples: &mut Samples, datanode: &DatanodeInfo, disk_full_percen
     }
     for disk in &datanode.disks {
         let labels = [labels[0], labels[1], ("disk", &disk.path)];
-        samples.set("disk_failed", &labels, disk.is_failed);
+        samples.set("disk_failed", &labels, disk.is_failed || disk.figures.is_failing);
         if disk.is_failed {
             continue;
         }

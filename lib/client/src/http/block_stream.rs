@@ -6,7 +6,7 @@
 //!            longer:       head(WriteBlock)         -->  <-- go
 //!                          run run .. end           -->  <-- receipt
 //!   read   POST /block/v1/read  head(ReadBlock)     -->  <-- run run .. end | error
-//!   ping   POST /block/v1/ping  head(Ping)          -->  <-- RpcResponse<PingReply>
+//!   probe  POST /block/v1/probe head(Probe)         -->  <-- RpcResponse<ProbeReply>
 //! ```
 //!
 //! The query of each request is the id of the datanode, because a node has one for each disk.
@@ -36,7 +36,8 @@ use tokio::time::timeout;
 use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
-use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::health::{Probe, ProbeReply, ProbedDisks};
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::limits::{CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
@@ -54,7 +55,7 @@ use super::rpc::{decode_outcome, encode_outcome, only_failure};
 use super::transport::{Transport, VerifiedResponse, in_parts};
 use super::upload::{UploadTarget, next_run};
 use super::{
-    BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PING_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,
+    BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PROBE_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,
     WRITE_DEADLINE, WRITE_PATH,
 };
 use crate::service::{CallError, ChunkStream, DatanodeService, ReplicaStream};
@@ -195,10 +196,11 @@ impl DatanodeService for DatanodeStub {
         }
     }
 
-    async fn ping(&self, request: Ping) -> Result<PingReply, Failure> {
-        let reply = self.send_request(PING_PATH, request.encode().into()).await?;
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
+        let reply = self.send_request(PROBE_PATH, Probe::default().encode().into()).await?;
         let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
-        only_failure(decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??))
+        let reply = decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??);
+        only_failure(reply).map(|reply: ProbeReply| reply.disks)
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
@@ -249,12 +251,12 @@ async fn read_short(
     Ok(ChunkRun { data: data.freeze(), crcs })
 }
 
-/// Finds the datanode that a call names.
-pub type DatanodeLookup = dyn Fn(DatanodeId) -> Option<Arc<dyn DatanodeService>> + Send + Sync;
+/// Finds the datanode that a call names, or all datanodes of this process for `None`.
+pub type DatanodeLookup = dyn Fn(Option<DatanodeId>) -> Vec<Arc<dyn DatanodeService>> + Send + Sync;
 
 /// Returns a router that passes all calls to one datanode, whichever they name.
 pub fn datanode_router(datanode: Arc<dyn DatanodeService>, verifier: Arc<Verifier>) -> Router {
-    datanodes_router(Arc::new(move |_| Some(datanode.clone())), verifier)
+    datanodes_router(Arc::new(move |_| vec![datanode.clone()]), verifier)
 }
 
 /// Returns a router that serves the blocks of this process's datanodes.
@@ -262,7 +264,7 @@ pub fn datanodes_router(lookup: Arc<DatanodeLookup>, verifier: Arc<Verifier>) ->
     Router::new()
         .route(WRITE_PATH, put(serve_write))
         .route(READ_PATH, post(serve_read))
-        .route(PING_PATH, post(serve_ping))
+        .route(PROBE_PATH, post(serve_probe))
         .route(REPLICA_PATH, post(serve_fetch))
         .with_state(DatanodeRouterState { lookup, verifier })
 }
@@ -276,7 +278,7 @@ struct DatanodeRouterState {
 impl DatanodeRouterState {
     fn datanode(&self, request: &Request<Body>) -> Result<Arc<dyn DatanodeService>, Failure> {
         let id = request.uri().query().and_then(|id| id.parse().ok());
-        let found = (self.lookup)(DatanodeId(id.unwrap_or_default()));
+        let found = (self.lookup)(Some(DatanodeId(id.unwrap_or_default()))).pop();
         found.ok_or_else(|| Failure::new(Status::Retry, "the datanode does not run on this node"))
     }
 }
@@ -343,17 +345,20 @@ async fn serve_read(
     exchange.stream(pieces.flat_map(stream::iter))
 }
 
-async fn serve_ping(
+async fn serve_probe(
     State(router_state): State<DatanodeRouterState>,
     request: Request<Body>,
 ) -> Response {
-    let datanode = router_state.datanode(&request);
-    let (exchange, request) = match receive_request(&router_state.verifier, request).await {
+    let (exchange, echo) = match receive_request(&router_state.verifier, request).await {
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    let outcome = async { datanode?.ping(request).await }.await;
-    exchange.respond_bytes(encode_outcome(outcome.map_err(CallError::Failed)))
+    // A datanode that does not serve is left out, which tells the caller so.
+    let mut disks = Vec::new();
+    for datanode in (router_state.lookup)(None) {
+        disks.extend(datanode.probe().await.unwrap_or_default());
+    }
+    exchange.respond_bytes(encode_outcome(Ok(ProbeReply { disks, echo })))
 }
 
 async fn serve_fetch(

@@ -78,8 +78,8 @@ pub const WRITE_PATH: &str = "/block/v1";
 /// The path at which a datanode sends blocks.
 pub const READ_PATH: &str = "/block/v1/read";
 
-/// The path at which a datanode answers pings.
-pub const PING_PATH: &str = "/block/v1/ping";
+/// The path at which a node answers probes.
+pub const PROBE_PATH: &str = "/block/v1/probe";
 /// The path at which a datanode sends whole replicas.
 pub const REPLICA_PATH: &str = "/block/v1/replica";
 /// The path at which a member of a Raft group receives streams of messages.
@@ -98,7 +98,7 @@ pub const ROUTES: &[(&str, &str)] = &[
     ("POST", NODE_PATH),
     ("PUT", WRITE_PATH),
     ("POST", READ_PATH),
-    ("POST", PING_PATH),
+    ("POST", PROBE_PATH),
     ("POST", REPLICA_PATH),
     ("POST", PEER_MESSAGES_PATH),
     ("POST", PEER_SNAPSHOT_PATH),

@@ -40,14 +40,12 @@ use super::auth::{
 };
 use super::frame::FrameReader;
 use super::tls::Tls;
-use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE, WRITE_DEADLINE};
+use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PROBE_PATH, RPC_DEADLINE, WRITE_DEADLINE};
+use crate::health::PROBES_MAX;
 
 /// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
 const CALLS_PER_PEER_MAX: usize = 512;
-/// Maximum number of pings from this process to one peer. They are counted apart, because pings are
-/// needed just when the calls use all their places.
-const PINGS_PER_PEER_MAX: usize = 16;
 /// Maximum number of idle connections kept per peer. Each one takes a place at the peer's listener,
 /// which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
@@ -96,7 +94,8 @@ pub struct Transport {
 
 struct TransportPeer {
     calls: Semaphore,
-    pings: Semaphore,
+    /// Probes are counted apart, because they are needed just when the calls use all their places.
+    probes: Semaphore,
     clock_off: metrics::Gauge,
     warned_ms: Mutex<UnixMs>,
 }
@@ -142,7 +141,7 @@ impl Transport {
     ) -> Result<VerifiedResponse, Failure> {
         let path = target.split_once('?').map_or(target, |(path, _)| path);
         let state = self.peer(peer);
-        let permits = if path == PING_PATH { &state.pings } else { &state.calls };
+        let permits = if path == PROBE_PATH { &state.probes } else { &state.calls };
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
 
         let nonce: Nonce = wire::random::array();
@@ -220,9 +219,9 @@ impl Transport {
         }
 
         let clock_off = crate::metrics::peer_clock_off(peer);
-        let (calls, pings) =
-            (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PINGS_PER_PEER_MAX));
-        let state = Arc::new(TransportPeer { calls, pings, clock_off, warned_ms: Mutex::new(0) });
+        let (calls, probes) =
+            (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PROBES_MAX as usize));
+        let state = Arc::new(TransportPeer { calls, probes, clock_off, warned_ms: Mutex::new(0) });
         peers.insert(peer.clone(), state.clone());
         state
     }

@@ -210,6 +210,7 @@ fn read_request(local: u64, length: u64) -> ReadBlock {
         token: token(BlockOperation::Read),
         offset: 0,
         length,
+        ahead_bytes: 0,
         block_length: length,
         digest,
     }

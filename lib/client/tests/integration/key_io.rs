@@ -73,7 +73,7 @@ async fn bodies_come_back_where_memory_is_scarce() {
                 let from = length / 3;
                 let range = from as u64..length as u64;
                 let mut cursor = reader.cursor(bucket(), WriteId::default(), page, range);
-                cursor.set_read_ahead(false);
+                cursor.set_memory(client::key_reader::PIECES_BYTES);
 
                 let mut position = from;
                 while let Some(piece) = cursor.next().await.unwrap() {

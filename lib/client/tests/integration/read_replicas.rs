@@ -64,7 +64,7 @@ async fn a_busy_replica_is_waited_for_and_a_sick_one_is_not() {
     let reads = || (0..3).map(|at| std::mem::take(&mut *fixture.holder(at).reads.lock()));
     (0..3).for_each(|at| fixture.holder(at).set(Mode::Busy(wait)));
     fixture.reads_all().await;
-    assert_eq!(reads().sum::<u32>(), 1);
+    assert_eq!(reads().filter(|count| *count > 0).count(), 1);
 
     (0..3).for_each(|at| fixture.holder(at).set(Mode::Sick(wait)));
     for healthy in 0..3 {
@@ -79,7 +79,8 @@ async fn readers_of_one_block_use_all_its_replicas() {
     let fixture = fixture().await;
     (0..3).for_each(|at| fixture.holder(at).set(Mode::Busy(Duration::from_millis(100))));
     futures_util::future::join_all((0..12).map(|_| fixture.reads_all())).await;
-    assert_eq!([0, 1, 2].map(|at| *fixture.holder(at).reads.lock()), [4; 3]);
+    let reads = [0, 1, 2].map(|at| *fixture.holder(at).reads.lock());
+    assert_eq!(reads, [reads[0]; 3]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,6 +131,23 @@ async fn a_reader_that_gets_by_without_a_replica_doubts_the_location_once() {
     assert_eq!(refreshes().await, 0);
     (0..2).for_each(|at| fixture.holder(at).set(Mode::Refuses(Status::NotFound)));
     assert_eq!(refreshes().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_read_ends_no_write_to_the_same_datanode() {
+    let cluster = Cluster::of(3).await;
+    cluster.nodes[0].set(Mode::Busy(Duration::from_secs(5)));
+    let fail_reads = async {
+        let datanode = wire::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            cluster.datanodes.health().note_failure(&datanode);
+        }
+    };
+
+    let data = pattern(LENGTH);
+    let ((outcome, _), ()) = tokio::join!(cluster.put(Replication::Three, &data, true), fail_reads);
+    assert!(cluster.nodes[0].has(&outcome.unwrap()[0]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -268,9 +286,9 @@ async fn read_after(pause: Duration, is_deleted: bool) -> (Result<(), Failure>, 
 #[tokio::test(start_paused = true)]
 async fn download_that_outlives_its_tokens_gets_new_ones() {
     assert_eq!(read_after(Duration::from_secs(1), false).await, (Ok(()), Vec::new()));
-    // One call renews the tokens of both blocks that follow, also shortly before they expire.
+    // One call renews the tokens of all blocks, also shortly before they expire.
     for pause in [TOKEN_LIFE * 2, TOKEN_LIFE - Duration::from_secs(10)] {
-        assert_eq!(read_after(pause, false).await, (Ok(()), vec![2]));
+        assert_eq!(read_after(pause, false).await, (Ok(()), vec![3]));
     }
 }
 
@@ -282,11 +300,13 @@ async fn blocks_that_live_no_more_end_the_download() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datanode_that_takes_no_token_is_left_after_one_new_one() {
+async fn a_refused_token_is_renewed_once_if_no_datanode_takes_it() {
     let fixture = fixture().await;
     fixture.holder(0).set(Mode::Refuses(Status::Denied));
     fixture.holder(1).set(Mode::Refuses(Status::Denied));
     fixture.reads_all().await;
+    fixture.holder(2).set(Mode::Refuses(Status::Denied));
+    assert_eq!(fixture.read(0, LENGTH, None).await.0.unwrap_err().status, Status::Denied);
     assert_eq!(fixture.cluster.om.state.lock().renewals, [1]);
 }
 

@@ -92,7 +92,7 @@ async fn a_writer_that_is_short_of_cpu_blames_nobody() {
         let cluster = Cluster::of(3).await;
         cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
 
-        // This task takes 100 ms of each round of the scheduler, so a ping takes a second.
+        // This task takes 100 ms of each round of the scheduler, so a probe takes a second.
         let hog = tokio::spawn(async {
             loop {
                 tokio::time::advance(Duration::from_millis(100)).await;

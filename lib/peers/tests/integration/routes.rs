@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::http::{
     DatanodeStub, GATEWAY_PATH, GatewayStub, NODE_PATH, NodeStub, OM_PATH, OM_RELAY_PATH, OmStub,
-    PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, PING_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH,
+    PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, PROBE_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH,
     SCM_RELAY_PATH, ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router,
     gateway_router, node_router, om_relay_router, om_router, scm_relay_router, scm_router,
 };
@@ -27,8 +27,9 @@ use wire::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey}
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::clock::{Clock, SystemClock, UnixMs};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, FetchReplica, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use wire::gateway::{ExplainRefusal, GatewayReply, GatewayRequest};
+use wire::health::ProbedDisks;
 use wire::host::HostPort;
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::limits::CLOCK_SKEW_MS;
@@ -91,8 +92,8 @@ impl DatanodeService for CountingServices {
         self.note()
     }
 
-    async fn ping(&self, _: Ping) -> Result<PingReply, Failure> {
-        self.note().map(|()| PingReply::default())
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
+        self.note().map(|()| Vec::new())
     }
 
     async fn fetch_replica(&self, _: FetchReplica) -> Result<ReplicaStream, Failure> {
@@ -175,11 +176,18 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
         }
         READ_PATH => {
             let (token, digest) = (token(BlockOperation::Read), BlockDigest(1));
-            let request =
-                ReadBlock { block: BLOCK, token, offset: 0, length: 5, block_length: 5, digest };
+            let request = ReadBlock {
+                block: BLOCK,
+                token,
+                offset: 0,
+                length: 5,
+                ahead_bytes: 0,
+                block_length: 5,
+                digest,
+            };
             drop(datanode.read_block(request).await);
         }
-        PING_PATH => drop(datanode.ping(Ping { block: BLOCK }).await),
+        PROBE_PATH => drop(datanode.probe().await),
         REPLICA_PATH => {
             let token = token(BlockOperation::CopyReplica);
             let request = FetchReplica {

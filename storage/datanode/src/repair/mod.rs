@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::block_cursor::is_permanent;
+use client::block_reader::is_permanent;
 use client::service::Datanodes;
 use parking_lot::Mutex;
 use platform::task;

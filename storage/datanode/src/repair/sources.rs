@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::block_cursor::BlockSources;
+use client::block_reader::BlockSources;
 use client::service::{Datanodes, ReplicaStream};
 use wire::block::ContainerLocation;
 use wire::chunk::BlockDigest;
@@ -23,7 +23,7 @@ use wire::status::{Failure, Status};
 
 use super::BlockIds;
 use crate::error::BlockError;
-use crate::piece::{PieceBuilder, READ_TIMEOUT};
+use crate::piece::PieceBuilder;
 use crate::source::{next, open_source};
 use crate::stored_block::{ChunkList, StoredBlock};
 
@@ -155,18 +155,14 @@ impl Sources {
             let coded = Some(CodedContainer { container: self.container, code: shard.code });
             let location =
                 ContainerLocation { container: shard.origin, replicas, coded, is_settled: false };
-            BlockSources::new(
-                self.datanodes.clone(),
-                location,
-                self.order.token.clone(),
-                READ_TIMEOUT,
-            )
+            let (datanodes, token) = (self.datanodes.clone(), self.order.token.clone());
+            BlockSources { datanodes, location: Arc::new(location), token }
         });
 
         // If something of the block is still here, it was not deleted.
         let is_purged = self.deletion_done <= self.order.purged;
         let deletions = if ours.extent().is_some() || is_purged { 0 } else { self.deletion_done };
-        PieceBuilder::open(&self.datanodes, sources, shard, local, deletions).await
+        PieceBuilder::open(sources, shard, local, deletions).await
     }
 
     /// Sends a request and returns the pieces after the head. With `needs_deletions`, a source that

@@ -291,7 +291,7 @@ fn replicas_of_a_disk_that_fails_are_reported_lost() {
 
             wait_for_report(&node, 1, ReplicaCondition::Lost).await;
             assert_eq!(reports_sent(&node, 1).pop().unwrap().generation, Generation(1));
-            assert!(node.read(&lost, 0, 1).await.is_err());
+            assert_eq!(node.read(&lost, 0, 1).await.is_ok(), fault == "sync");
             assert!(node.datanode.report().0.is_failed, "{fault}");
 
             // It takes no new replica, neither from a writer nor for a command.
@@ -299,6 +299,28 @@ fn replicas_of_a_disk_that_fails_are_reported_lost() {
             node.command(3, DatanodeAction::Close).await;
             wait_for_report(&node, 3, ReplicaCondition::Lost).await;
         }
+    });
+}
+
+#[test]
+fn a_sealed_replica_is_still_read_after_a_failed_sync() {
+    simulated(4, async {
+        let node = TestDatanode::new().await;
+        let sealed = node.write(1, 1, &pattern(1, 300_000)).await.unwrap();
+        node.write(2, 1, b"open").await.unwrap();
+        node.command(1, DatanodeAction::Close).await;
+        node.until(|node| node.datanode.report().1[0].is_sealed).await;
+
+        node.disk.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
+        assert!(node.write(2, 2, b"never acknowledged").await.is_err());
+        wait_for_report(&node, 2, ReplicaCondition::Lost).await;
+        let report = reports_sent(&node, 1).pop().unwrap();
+        assert!(report.condition == ReplicaCondition::Whole && report.repair.needs_replacement);
+        assert!(node.read(&sealed, 0, 300_000).await.unwrap() == pattern(1, 300_000));
+
+        node.disk.set_gone(true);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        assert_eq!(reports_sent(&node, 1).pop().unwrap().condition, ReplicaCondition::Lost);
     });
 }
 

@@ -562,7 +562,7 @@ async fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
     assert!(node.datanode.report().0.is_failed);
     let syncs = node.disk.sync_count();
     assert_eq!(node.write(1, 3, b"more").await.unwrap_err().status, Status::Internal);
-    assert_eq!(node.read(&entry, 0, 1).await.unwrap_err().status, Status::Internal);
+    assert_eq!(node.read(&entry, 0, 6).await.unwrap(), b"before");
     assert_eq!(node.disk.sync_count(), syncs, "no further sync is tried");
 }
 

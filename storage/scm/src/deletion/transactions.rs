@@ -86,7 +86,8 @@ pub(crate) fn lagging_report<'a>(
         return None;
     }
     let report = fleet.report(replica.datanode, id, replica.generation)?;
-    (report.is_stored() && report.deletion_done < row.last_deletion).then_some(report)
+    let is_behind = report.is_stored() && report.deletion_done < row.last_deletion;
+    (is_behind && !fleet.is_read_only(replica.datanode)).then_some(report)
 }
 
 /// Returns the orders for the next transactions of a replica that has reported this.
@@ -154,7 +155,9 @@ pub(crate) fn pass_deletions(container: &ContainerView<'_>) -> Option<Command> {
     let last_done = |replica: &Replica<'_>| {
         // A lost shard stays VALID until there is a disk to rebuild it on. If it turns up again,
         // reconciliation finds the blocks that it has missed to delete.
-        let is_lost = (row.is_coded() || row.is_standby()) && replica.health == ReplicaHealth::Gone;
+        let cannot_delete = replica.health == ReplicaHealth::Gone
+            || container.cluster.fleet.is_read_only(replica.datanode);
+        let is_lost = (row.is_coded() || row.is_standby()) && cannot_delete;
         let done = if is_lost { row.last_deletion } else { replica.report?.deletion_done };
         Some((replica.datanode, replica.generation, done))
     };

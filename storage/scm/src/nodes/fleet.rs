@@ -11,14 +11,17 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use wire::block::DatanodeAddress;
 use wire::domain::FailureDomain;
 use wire::erasure::ErasureCode;
+use wire::health::{DiskFigures, Health, ProbeTargets, ReportLinks, judge};
 use wire::ids::{ContainerId, DatanodeId, Generation};
 pub(crate) use wire::operator::LivenessInfo as Liveness;
 use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
 
+use super::links::Links;
 use super::reports::{ReportedReplica, ReportedReplicas, StoredReplicaId};
 use crate::config::ScmConfig;
 use crate::schema::DatanodeRow;
@@ -41,6 +44,8 @@ pub(crate) struct RegisteredDatanode {
     pub(crate) incarnation: u64,
     pub(crate) address: DatanodeAddress,
     last_report_ns: u64,
+    /// Since when it has reported without a long pause. Older complaints of other nodes say nothing.
+    reporting_since_ns: u64,
     /// The number of the newest report received.
     sequence: u64,
     /// When a writer last failed there.
@@ -94,6 +99,7 @@ pub(crate) struct Fleet {
     /// The code that `auto` means with these rows and a failure domain, once it was computed.
     pub(crate) auto_code: Cell<Option<(FailureDomain, Option<ErasureCode>)>>,
     copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
+    links: Links,
     /// When replicas were last seen being converted to a code, on the steady clock.
     pub(crate) converting_ns: Option<u64>,
 }
@@ -129,6 +135,7 @@ impl Fleet {
             rows_index: None,
             auto_code: Cell::default(),
             copies: BTreeMap::new(),
+            links: Links::default(),
             converting_ns: None,
         }
     }
@@ -181,6 +188,7 @@ impl Fleet {
             incarnation: node_report.incarnation,
             address,
             last_report_ns: now_ns,
+            reporting_since_ns: now_ns,
             sequence: node_report.sequence,
             failed_ns,
             clock_off: u32::from(node_report.is_clock_off),
@@ -213,6 +221,9 @@ impl Fleet {
             return true;
         }
 
+        if !is_recent(node.last_report_ns, now_ns) {
+            node.reporting_since_ns = now_ns;
+        }
         node.last_report_ns = now_ns;
         node.sequence = node_report.sequence;
         node.disks = node_report.disks;
@@ -303,9 +314,71 @@ impl Fleet {
         self.waiting_ns.remove(&id);
     }
 
-    /// Returns how long the datanode has been silent. If it is silent since this leader began,
-    /// counts from then.
+    /// Records what a node says of its links, and returns whom it should probe next.
+    pub(crate) fn record_links(&mut self, report: ReportLinks, now_ns: u64) -> ProbeTargets {
+        let datanodes = self.nodes.values().map(|node| &node.address);
+        let nodes = datanodes.filter_map(|it| Some((it.address.as_ref()?, it.clone()))).collect();
+        self.links.record(report, &nodes, now_ns)
+    }
+
+    /// Returns the nodes that have not reached a datanode for as long as would make it silent,
+    /// although it sends heartbeats.
+    pub(crate) fn unreachable_from(
+        &self,
+        config: &ScmConfig,
+        id: DatanodeId,
+        now_ns: u64,
+    ) -> Vec<String> {
+        let node = self.nodes.get(&id).filter(|node| is_recent(node.last_report_ns, now_ns));
+        let callers = node.and_then(|node| {
+            let time_ns = (node.reporting_since_ns, config.write_silence_ms * 1_000_000);
+            Some(self.links.cut_off_from(node.address.address.as_ref()?, time_ns, now_ns))
+        });
+        callers.unwrap_or_default()
+    }
+
+    /// Returns the health of a datanode's disk, by its last report.
+    pub(crate) fn health(&self, id: DatanodeId) -> Health {
+        let figures = self.nodes.get(&id).map(RegisteredDatanode::figures).unwrap_or_default();
+        judge(&figures, Duration::ZERO, || self.peer_rates(id))
+    }
+
+    /// Whether a datanode's disk can no longer be written, so that it neither deletes nor repairs.
+    pub(crate) fn is_read_only(&self, id: DatanodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.disks.iter().any(|disk| disk.is_failed))
+    }
+
+    /// Whether a datanode's disk is slow. That stays so while it is also stalled for a moment.
+    pub(crate) fn is_slow(&self, id: DatanodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| {
+            let figures = DiskFigures { overdue_ms: 0, ..node.figures() };
+            judge(&figures, Duration::ZERO, || self.peer_rates(id)) == Health::Slow
+        })
+    }
+
+    fn peer_rates(&self, id: DatanodeId) -> Vec<u64> {
+        let peers = self.nodes.iter().filter(|(peer, _)| **peer != id);
+        peers.map(|(_, node)| node.figures().rate).collect()
+    }
+
+    /// Returns how long the datanode has been of no use: it has not reported, its disk has stalled,
+    /// or most nodes have not reached it.
     pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
+        let unheard_ms = self.unheard_ms(id, now_ns);
+        let Some(node) = self.nodes.get(&id) else { return unheard_ms };
+        let peer = node.address.address.as_ref();
+        let blamed_ns = peer.and_then(|peer| self.links.blamed_since_ns(peer, now_ns));
+        let blamed_ns = blamed_ns.map_or(now_ns, |since_ns| since_ns.max(node.reporting_since_ns));
+
+        // The replicas of a disk that is gone are lost, and need not be waited for.
+        let figures = node.figures();
+        let stalled_ms = if figures.is_gone { 0 } else { figures.overdue_ms };
+        unheard_ms.max(stalled_ms).max(now_ns.saturating_sub(blamed_ns) / 1_000_000)
+    }
+
+    /// Returns how long the datanode has not reported. If it has not since this leader began, counts
+    /// from then.
+    pub(crate) fn unheard_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
         let reported_ns = self.nodes.get(&id).map(|node| node.last_report_ns);
         let heard_ns = reported_ns.or_else(|| self.waiting_ns.get(&id).copied());
         now_ns.saturating_sub(heard_ns.unwrap_or(self.since_ns)) / 1_000_000
@@ -332,11 +405,12 @@ impl Fleet {
         }
     }
 
-    /// Whether new writes may go there: it has just reported, its clock is right, and no writer has
-    /// just failed there.
+    /// Whether new writes may go there: it has just reported, its clock is right, its disk is not
+    /// slow, and no writer has just failed there.
     pub(crate) fn is_writable(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
         self.is_responsive(config, id, now_ns)
             && self.write_failure_age_ms(config, id, now_ns).is_none()
+            && !self.is_slow(id)
     }
 
     /// Returns how many milliseconds ago a writer failed there. None if never, or too long ago
@@ -352,7 +426,7 @@ impl Fleet {
             .filter(|ago_ms| *ago_ms < config.failed_writer_ms)
     }
 
-    /// Like `is_writable`, but a writer may just have failed there.
+    /// Like `is_writable`, but it may be slow, and a writer may just have failed there.
     pub(crate) fn is_responsive(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
         let Some(node) = self.nodes.get(&id) else { return false };
         self.liveness(config, id, now_ns) == Liveness::Live && node.clock_off < CLOCK_OFF_MIN
@@ -393,9 +467,13 @@ impl Fleet {
 }
 
 impl RegisteredDatanode {
-    /// Returns the disks that are in service.
+    fn figures(&self) -> DiskFigures {
+        self.disks.first().map(|disk| disk.figures).unwrap_or_default()
+    }
+
+    /// Returns the disks that take new blocks.
     pub(crate) fn working_disks(&self) -> impl Iterator<Item = &DiskReport> {
-        self.disks.iter().filter(|disk| !disk.is_failed)
+        self.disks.iter().filter(|disk| !disk.is_failed && !disk.figures.is_failing)
     }
 
     /// Returns the free bytes on working disks. None if no disk works.

@@ -1,9 +1,10 @@
-//! What the leader knows of datanodes: their liveness, their reports, and the states that operators
+//! What the leader knows of datanodes: their liveness, their links, their reports, and the states that operators
 //! have set.
 //!
 //! Not here: what follows from this for a container (`containers`).
 
 mod fleet;
+mod links;
 mod operational;
 mod reports;
 mod view;

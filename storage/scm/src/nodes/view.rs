@@ -39,6 +39,7 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) now_ms: UnixMs,
     pub(crate) now_ns: u64,
     candidates: OnceCell<Vec<PlacementCandidate>>,
+    slow: OnceCell<Vec<PlacementCandidate>>,
     is_space_short: OnceCell<bool>,
     alive_by_node: OnceCell<Vec<Vec<DatanodeId>>>,
 }
@@ -71,6 +72,7 @@ impl<'a> ClusterView<'a> {
             now_ms,
             now_ns,
             candidates: OnceCell::new(),
+            slow: OnceCell::new(),
             is_space_short: OnceCell::new(),
             alive_by_node: OnceCell::new(),
         })
@@ -154,6 +156,13 @@ impl<'a> ClusterView<'a> {
     pub(crate) fn candidates(&self) -> Vec<PlacementCandidate> {
         let is_writable = |id| self.fleet.is_writable(self.config, id, self.now_ns);
         self.candidates.get_or_init(|| self.in_service(is_writable)).clone()
+    }
+
+    /// Returns the datanodes that take copies. A slow one is better than none.
+    pub(crate) fn copy_candidates(&self) -> Vec<PlacementCandidate> {
+        let is_slow =
+            |id| self.fleet.is_responsive(self.config, id, self.now_ns) && self.fleet.is_slow(id);
+        [self.candidates(), self.slow.get_or_init(|| self.in_service(is_slow)).clone()].concat()
     }
 
     /// Returns the candidates, and datanodes that still send heartbeats although a writer has just

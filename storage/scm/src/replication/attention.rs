@@ -163,7 +163,15 @@ impl Attention {
                 has_disk: cluster.available_bytes(*id).is_some(),
                 operational: row.operational,
             };
-            changed.extend((self.datanodes.insert(*id, facts) != Some(facts)).then_some(*id));
+            let was = self.datanodes.insert(*id, facts);
+            changed.extend((was != Some(facts)).then_some(*id));
+
+            // It can be reached again, which no heartbeat tells.
+            if was.is_some_and(|was| was.liveness == Liveness::Dead)
+                && facts.liveness != Liveness::Dead
+            {
+                self.owe_pass();
+            }
         }
         changed
     }

@@ -62,7 +62,7 @@ pub(crate) fn due_repair<'a>(
     datanode: DatanodeId,
 ) -> Option<DueRepair<'a>> {
     let row = container.row;
-    if row.state != ContainerState::Closed {
+    if row.state != ContainerState::Closed || container.cluster.fleet.is_read_only(datanode) {
         return None;
     }
     let readable: Vec<_> = container.readable().map(|(it, report)| (it.row, report)).collect();

@@ -16,7 +16,9 @@
 //! Not here: when copies are begun and ended (`planner`).
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
+use wire::health::PROGRESS_TIMEOUT;
 use wire::ids::DatanodeId;
 use wire::scm::ReplicaCondition;
 
@@ -32,6 +34,10 @@ use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
 use crate::nodes::{Liveness, PlacementCandidate};
 use crate::placement::{choose_one, farthest};
 use crate::schema::ReplicaState;
+
+/// A copy is given up if its target is silent for this long. A shorter pause must not cost what has
+/// been copied.
+const TARGET_SILENCE_TIMEOUT: Duration = Duration::from_secs(PROGRESS_TIMEOUT.as_secs() / 2);
 
 /// A new replica that can begin now.
 #[derive(Debug)]
@@ -87,7 +93,7 @@ pub(super) fn has_target(container: &ContainerView<'_>) -> bool {
     })
 }
 
-/// Whether a copy has failed or stalled, or its datanode is dead or has no working disk.
+/// Whether a copy has failed or stalled, or its datanode is silent or has no working disk.
 pub(super) fn has_failed(container: &ContainerView<'_>, copy: &Replica<'_>) -> bool {
     use ReplicaCondition::{CopyFailed, Dropped, Lost};
 
@@ -97,11 +103,13 @@ pub(super) fn has_failed(container: &ContainerView<'_>, copy: &Replica<'_>) -> b
     });
     let stalled_ms =
         cluster.fleet.copy_stalled_ms(copy.datanode, (*id, copy.generation), cluster.now_ns);
+    let silence_ms = cluster.fleet.silence_ms(copy.datanode, cluster.now_ns);
 
     is_reported
         || cluster.fleet.node(copy.datanode).is_some_and(|node| node.available_bytes().is_none())
         || stalled_ms >= cluster.config.copy_silence_ms
         || copy.liveness == Liveness::Dead
+        || u128::from(silence_ms) >= TARGET_SILENCE_TIMEOUT.as_millis()
 }
 
 /// Chooses one more replica for an under-replicated or mis-replicated container.
@@ -145,9 +153,13 @@ fn copy_replica(
     // A copy does not wait for a read-back, so it takes the replica that looks most complete.
     let load = |datanode| slots.transfers(datanode);
     let source = container.readable().min_by_key(|(replica, report)| {
-        let lacks = (report.unreadable.len(), report.is_unhealthy, Reverse(report.block_count));
+        // One that cannot be written has the most blocks because it has missed deletions.
+        let is_stale = cluster.fleet.is_read_only(replica.datanode);
+        let lacks =
+            (report.unreadable.len(), report.is_unhealthy, is_stale, Reverse(report.block_count));
         let lacks = (!wire::planted::missing_block_spreads()).then_some(lacks);
-        (lacks, load(replica.datanode), replica.datanode)
+        let health = (replica.liveness != Liveness::Live, cluster.fleet.health(replica.datanode));
+        (lacks, health, load(replica.datanode), replica.datanode)
     });
     let (source, report) = source.ok_or(Deferral::Blocked)?;
     if !slots.has(TaskKind::Replicate, source.datanode) {
@@ -258,13 +270,25 @@ fn replica_targets(container: &ContainerView<'_>, bytes: u64) -> Vec<PlacementCa
     let occupied =
         container.datanodes(|it| matches!(it.standing, Standing::Counted | Standing::Copying));
     let topology = container.cluster.topology();
-    let mut targets = container.cluster.candidates();
+    let mut targets = container.cluster.copy_candidates();
     targets.retain(|it| it.available_bytes > bytes && topology.is_apart(&occupied, it.id));
 
     let state_on = |target: &PlacementCandidate| container.on(target.id).map(|there| there.state);
     let has_empty = targets.iter().any(|target| state_on(target).is_none());
     let wanted = if has_empty { None } else { Some(ReplicaState::Invalid) };
     targets.retain(|target| state_on(target) == wanted);
+    without_slow(container, targets)
+}
+
+/// Leaves out the slow targets, unless all are slow.
+fn without_slow(
+    container: &ContainerView<'_>,
+    mut targets: Vec<PlacementCandidate>,
+) -> Vec<PlacementCandidate> {
+    let is_fast = |target: &PlacementCandidate| !container.cluster.fleet.is_slow(target.id);
+    if targets.iter().any(is_fast) {
+        targets.retain(is_fast);
+    }
     targets
 }
 
@@ -280,7 +304,7 @@ fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<Pl
         let is_empty = is_invalid && there.stored.is_none();
         is_lost && (there.index == index || is_empty)
     };
-    let mut targets = cluster.candidates();
+    let mut targets = cluster.copy_candidates();
     targets.retain(|target| {
         let is_free = match container.on(target.id) {
             Some(there) => may_replace(there),
@@ -295,5 +319,5 @@ fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<Pl
     if targets.iter().any(has_room) || container.shard(index).any(Replica::is_reachable) {
         targets.retain(has_room);
     }
-    targets
+    without_slow(container, targets)
 }

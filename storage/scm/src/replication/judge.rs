@@ -56,15 +56,18 @@ impl ReplicationManager {
         now_ns: u64,
     ) -> bool {
         let was = fleet.liveness(config, id, now_ns);
-        if !matches!(was, Liveness::Live | Liveness::Unknown) {
-            self.note_return(id, was);
-        }
 
         // The hourly full report mostly repeats what is known.
         let is_long = report.replicas.len() > FRESH_MAX;
         let news = report.replicas.iter().filter(|replica| !is_long || !fleet.knows(id, replica));
         self.attention.mark(news.map(|replica| replica.container).collect::<Vec<_>>().into_iter());
-        fleet.heartbeat(id, report, now_ns)
+        let is_known = fleet.heartbeat(id, report, now_ns);
+        if !matches!(was, Liveness::Live | Liveness::Unknown)
+            && fleet.liveness(config, id, now_ns) != was
+        {
+            self.note_return(id, was);
+        }
+        is_known
     }
 
     fn note_return(&mut self, id: DatanodeId, was: Liveness) {

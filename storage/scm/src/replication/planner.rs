@@ -152,7 +152,14 @@ fn invalidate_dead(container: &ContainerView<'_>) -> Option<Command> {
         return None;
     }
 
-    let out: Vec<_> = container.valid().filter(|replica| !replica.is_reachable()).collect();
+    let cluster = container.cluster;
+    let still_reports = |replica: &Replica<'_>| {
+        replica.health == ReplicaHealth::Dead
+            && cluster.fleet.unheard_ms(replica.datanode, cluster.now_ns)
+                < cluster.config.dead_silence_ms
+    };
+    let out: Vec<_> =
+        container.valid().filter(|it| !it.is_reachable() && !still_reports(it)).collect();
     let is_one_left =
         container.valid().any(|it| it.is_reachable() && it.liveness != Liveness::Unknown);
     invalidate(container, &out)

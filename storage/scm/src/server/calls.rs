@@ -34,7 +34,7 @@ use crate::containers::leases;
 use crate::deletion::transactions::split_deletions;
 use crate::error::store_failure;
 use crate::metrics;
-use crate::nodes::{DatanodeReport, Liveness};
+use crate::nodes::DatanodeReport;
 use crate::orders::{OrderWriter, note_orders};
 use crate::replication::findings::Label;
 use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
@@ -304,7 +304,7 @@ impl Scm {
         let Some(node) = fleet.node(id) else { return Ok(()) };
         let is_other = node.incarnation != request.incarnation && node.address != request.datanode;
         let is_reporting =
-            fleet.liveness(&self.config, id, self.clock.steady_ns()) == Liveness::Live;
+            fleet.unheard_ms(id, self.clock.steady_ns()) < self.config.write_silence_ms;
         if !(is_other && is_reporting) {
             return Ok(());
         }
@@ -562,6 +562,9 @@ impl ScmService for Scm {
             Q::BlocksReadBack(reply) => {
                 leader.replication.lock().record_result(reply, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
+            }
+            Q::ReportLinks(report) => {
+                Ok(A::ReportLinks(leader.fleet.lock().record_links(report, self.clock.steady_ns())))
             }
             Q::ReportProcess(report) => {
                 self.report_workers(leader, report).await.map(A::ReportProcess)

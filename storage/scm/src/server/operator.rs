@@ -161,7 +161,7 @@ impl Scm {
     async fn wait_for_silence(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
         let mut silence_before_ms = 0;
         for _ in 0..SILENCE_TIMEOUT_MS / SILENCE_POLL_MS {
-            let silence_ms = leader.fleet.lock().silence_ms(id, self.clock().steady_ns());
+            let silence_ms = leader.fleet.lock().unheard_ms(id, self.clock().steady_ns());
             if silence_ms >= self.config().write_silence_ms {
                 return Ok(());
             }

@@ -198,6 +198,8 @@ fn datanode_infos(cluster: &ClusterView<'_>, findings: &ReplicationFindings) -> 
             rack: row.rack.clone(),
             liveness: cluster.liveness(*id),
             silent_ms: node.map(|_| cluster.fleet.silence_ms(*id, cluster.now_ns)),
+            health: cluster.fleet.health(*id),
+            unreachable_from: cluster.fleet.unreachable_from(cluster.config, *id, cluster.now_ns),
             operational: operational_info(row.operational),
             maintenance_until_ms: row.maintenance_until_ms,
             disks: node.map(|node| node.disks.clone()).unwrap_or_default(),

@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep};
 use wire::block::*;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, Ping, PingReply, ReadBlock, WriteBlock};
+use wire::datanode::{BlockReceipt, ReadBlock, WriteBlock};
+use wire::health::{DiskFigures, ProbedDisks};
 use wire::host::HostPort;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
@@ -76,11 +77,21 @@ pub(crate) struct MemoryDatanode {
     pub closed: Mutex<BTreeSet<ContainerId>>,
     /// Number of reads it was asked for.
     pub reads: Mutex<u32>,
+    /// When its disk last began a pause, in which it completes nothing.
+    paused_at: Arc<Mutex<Instant>>,
 }
 
 impl MemoryDatanode {
     fn mode(&self) -> Mode {
         *self.mode.lock()
+    }
+
+    fn pause(&self) -> impl Fn(Duration) -> tokio::time::Sleep + use<> {
+        let paused_at = self.paused_at.clone();
+        move |pause| {
+            *paused_at.lock() = Instant::now();
+            sleep(pause)
+        }
     }
 
     async fn wait_in_queue(&self) {
@@ -137,7 +148,7 @@ impl DatanodeService for MemoryDatanode {
                         "it is closing, and the block came too slowly",
                     ));
                 }
-                Mode::Slow(pause) => sleep(pause).await,
+                Mode::Slow(pause) => self.pause()(pause).await,
                 _ => {}
             }
 
@@ -165,7 +176,7 @@ impl DatanodeService for MemoryDatanode {
         let length = data.len() as u64;
         assert!(length == request.length || (!request.is_exact && length < request.length));
         match self.mode() {
-            Mode::AcksAfter(pause) => sleep(pause).await,
+            Mode::AcksAfter(pause) => self.pause()(pause).await,
             Mode::Dead => return Err(dead()),
             Mode::Hangs => std::future::pending().await,
             _ => {}
@@ -188,20 +199,27 @@ impl DatanodeService for MemoryDatanode {
         self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await
     }
 
-    async fn ping(&self, _: Ping) -> Result<PingReply, Failure> {
-        // A real ping passes through several tasks.
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
+        // A real probe passes through several tasks.
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
 
-        let idle = PingReply { inactive_ms: None, rate: 100 << 20, peak_rate: 100 << 20 };
-        match self.mode() {
+        let idle = DiskFigures { rate: 100 << 20, ..DiskFigures::default() };
+        let figures = match self.mode() {
             Mode::Hangs | Mode::HangsAfter(_) => std::future::pending().await,
-            Mode::Dead | Mode::DiesAfter(_) => Err(dead()),
-            Mode::Busy(_) => Ok(PingReply { inactive_ms: Some(200), ..idle }),
-            Mode::Sick(_) => Ok(PingReply { inactive_ms: Some(200), rate: 5 << 20, ..idle }),
-            _ => Ok(idle),
-        }
+            Mode::Dead | Mode::DiesAfter(_) => return Err(dead()),
+            Mode::AcksAfter(pause) | Mode::Slow(pause) => {
+                let overdue_ms = self.paused_at.lock().elapsed().as_millis() as u64;
+                DiskFigures {
+                    overdue_ms: overdue_ms * u64::from(overdue_ms < pause.as_millis() as u64),
+                    ..idle
+                }
+            }
+            Mode::Sick(_) => DiskFigures { rate: 5 << 20, has_slowed: true, ..idle },
+            _ => idle,
+        };
+        Ok(vec![(self.id, figures)])
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
@@ -243,10 +261,10 @@ impl DatanodeService for MemoryDatanode {
                 Box::pin(runs.take(count).chain(error))
             }
             Mode::HangsAfter(count) => Box::pin(runs.take(count).chain(stream::pending())),
-            Mode::Slow(pause) => Box::pin(runs.then(move |run| async move {
-                sleep(pause).await;
-                run
-            })),
+            Mode::Slow(pause) => {
+                let sleep = self.pause();
+                Box::pin(runs.then(move |run| futures_util::FutureExt::map(sleep(pause), |()| run)))
+            }
             _ => Box::pin(runs),
         })
     }
@@ -709,6 +727,7 @@ fn nodes(count: usize) -> Vec<Arc<MemoryDatanode>> {
         blocks: Mutex::default(),
         closed: Mutex::default(),
         reads: Mutex::default(),
+        paused_at: Arc::new(Mutex::new(Instant::now())),
     };
     (0..count).map(|number| Arc::new(node(number))).collect()
 }

@@ -264,6 +264,7 @@ impl TestDatanode {
             token: self.token(BlockOperation::Read, entry.block.container.0),
             offset,
             length,
+            ahead_bytes: 0,
             block_length: entry.block_length,
             digest: entry.digest,
         }

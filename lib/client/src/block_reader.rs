@@ -1,0 +1,744 @@
+//! Reads a range of one block from its replicas or shards. Downloads, copies of objects and the
+//! building of shards all use it. A replica counts as a code with one data piece.
+//!
+//! ```text
+//!   all pieces of the range are asked for at once, each from its best holder
+//!     `- it fails, stalls or is slow --> also another replica, or the same rows of k other pieces
+//!          `- too few are healthy --> also the suspects
+//!               `- too few are left --> one chunk at a time, also where damage was reported
+//! ```
+//!
+//! Invariant: every byte that is returned has the CRC that the gateway computed when it wrote the
+//! block. A replica's datanode checks the list of these CRCs against the block's digest. For pieces,
+//! that list is the descriptor, which is checked here.
+//!
+//! Not here: the layout of pieces (`stripe`), reading ahead and asking OM for new locations
+//! (`key_reader`), who is suspected (`health`).
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use wire::block::{BlockToken, ContainerLocation, ReplicaLocation};
+use wire::chunk::{BlockDigest, ChunkRun};
+use wire::datanode::ReadBlock;
+use wire::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
+use wire::ids::{BlockId, LocalId};
+use wire::limits::CHUNK_BYTES;
+use wire::status::{Failure, Status};
+
+use crate::load::LoadGuard;
+use crate::metrics;
+use crate::service::Datanodes;
+use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, slice_runs};
+
+/// Size of a chunk in bytes.
+const CHUNK: u64 = CHUNK_BYTES as u64;
+
+/// Where the blocks of a container are read from.
+#[derive(Clone)]
+pub struct BlockSources {
+    /// How datanodes are reached.
+    pub datanodes: Arc<Datanodes>,
+    /// The replicas or shards.
+    pub location: Arc<ContainerLocation>,
+    /// Permission to read from them.
+    pub token: BlockToken,
+}
+
+impl BlockSources {
+    /// Returns the id of a block as OM knows it.
+    pub fn block(&self, local: LocalId) -> BlockId {
+        BlockId { container: self.location.container, local }
+    }
+
+    /// Returns the id under which the datanodes store a block or its pieces.
+    pub fn stored_block(&self, local: LocalId) -> BlockId {
+        let coded = self.location.coded.map(|coded| coded.container);
+        BlockId { container: coded.unwrap_or(self.location.container), local }
+    }
+
+    /// Returns the replicas, the healthiest first.
+    pub fn by_health(&self) -> Vec<&ReplicaLocation> {
+        let mut replicas: Vec<_> = self.location.replicas.iter().collect();
+        replicas.sort_by_cached_key(|replica| self.health(replica));
+        replicas
+    }
+
+    fn health(&self, replica: &ReplicaLocation) -> Health {
+        self.datanodes.health().verdict(&replica.datanode).health
+    }
+
+    /// Records that a replica could not be read.
+    pub fn note_failure(&self, replica: &ReplicaLocation, local: LocalId, failure: &Failure) {
+        let (block, datanode) = (self.stored_block(local), replica.datanode.id);
+        metrics::read_replica_failed();
+        match failure.status {
+            Status::NotFound => tracing::debug!(%block, %datanode, "a replica lacked a block"),
+            _ => tracing::warn!(%block, %datanode, %failure, "a replica failed a read"),
+        }
+        // A bad block, a bad token or a refusal says nothing about the datanode.
+        if matches!(failure.status, Status::Retry | Status::Unknown | Status::Internal) {
+            self.datanodes.health().note_failure(&replica.datanode);
+        }
+    }
+
+    /// Reads the descriptor from a shard that stores `stored_bytes` for a block.
+    ///
+    /// # Errors
+    /// Fails if the shard cannot be read, or if its descriptor is not that of the block.
+    pub async fn read_descriptor(
+        &self,
+        shard: &ReplicaLocation,
+        local: LocalId,
+        stored_bytes: u64,
+    ) -> Result<Descriptor, Failure> {
+        let range = chunk_start(stored_bytes.saturating_sub(DESCRIPTOR_BYTES_MAX))..stored_bytes;
+        let request = self.request(local, stored_bytes, BlockDigest::default(), range);
+        let tail = timeout(PROGRESS_TIMEOUT, self.fetch(shard, request)).await;
+        let tail = joined(tail.map_err(|_| no_progress(shard))??);
+        Descriptor::decode(self.block(local), &tail).ok_or_else(|| self.wrong_bytes(local))
+    }
+
+    fn request(
+        &self,
+        local: LocalId,
+        block_length: u64,
+        digest: BlockDigest,
+        range: Range<u64>,
+    ) -> ReadBlock {
+        let (block, token) = (self.stored_block(local), self.token.clone());
+        let (offset, length) = (range.start, range.end - range.start);
+        ReadBlock { block, token, offset, length, ahead_bytes: 0, block_length, digest }
+    }
+
+    /// Returns the chunks that hold the range of a request, which must begin with a chunk.
+    async fn fetch(
+        &self,
+        replica: &ReplicaLocation,
+        request: ReadBlock,
+    ) -> Result<Vec<ChunkRun>, Failure> {
+        let (mut runs, mut left) = (Vec::new(), request.length);
+        let mut body = self.datanodes.get(&replica.datanode)?.read_block(request).await?;
+        // The body is read to its end, so that the connection can be used again.
+        while let Some(run) = body.next().await.transpose()? {
+            let length = run.data.len() as u64;
+            if left == 0 || length == 0 || (length < left && !length.is_multiple_of(CHUNK)) {
+                return Err(Failure::new(Status::Internal, "a datanode sent another range"));
+            }
+            left = left.saturating_sub(length);
+            runs.push(run);
+        }
+        let early = || Failure::new(Status::Retry, "a datanode ended a block early");
+        (left == 0).then_some(runs).ok_or_else(early)
+    }
+
+    fn wrong_bytes(&self, local: LocalId) -> Failure {
+        let message = format!("block {} was read with other bytes than it had", self.block(local));
+        Failure::new(Status::Corrupt, message)
+    }
+}
+
+/// Returns whether a failure means that the data is damaged or absent, and not just out of reach.
+pub fn is_permanent(failure: &Failure) -> bool {
+    matches!(failure.status, Status::NotFound | Status::Corrupt)
+}
+
+/// Ranks a failure by how much hope it gives. A datanode that is away may come back, but a damaged
+/// block may not recover.
+pub(crate) fn recoverability(failure: &Failure) -> u8 {
+    match failure.status {
+        Status::NotFound => 0,
+        Status::Corrupt => 1,
+        Status::Internal | Status::Denied | Status::Invalid => 2,
+        _ => 3,
+    }
+}
+
+fn no_progress(replica: &ReplicaLocation) -> Failure {
+    Failure::new(Status::Retry, format!("datanode {} makes no progress", replica.datanode.id))
+}
+
+const fn chunk_start(offset: u64) -> u64 {
+    offset / CHUNK * CHUNK
+}
+
+fn joined(runs: Vec<ChunkRun>) -> Bytes {
+    concat(runs.into_iter().map(|run| run.data).collect())
+}
+
+/// Joins parts. A single one is not copied.
+pub fn concat(mut parts: Vec<Bytes>) -> Bytes {
+    if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
+}
+
+/// How a range is read.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadOptions {
+    /// The number of bytes after the range that will be read soon. Disks then fetch them at once.
+    pub ahead_bytes: u64,
+    /// The memory in bytes for the inputs of decoding. One chunk of each is always allowed.
+    pub decode_bytes: u64,
+    /// Whether to wait long for stalled datanodes that the read cannot do without.
+    pub is_patient: bool,
+}
+
+/// Reads one block. Several ranges can be read at once.
+pub struct BlockReader {
+    sources: BlockSources,
+    local: LocalId,
+    length: u64,
+    digest: BlockDigest,
+    /// The numbers of the replicas. Of those that are equally healthy, the first is asked.
+    order: Vec<usize>,
+    descriptor: OnceLock<Descriptor>,
+    /// The replicas that have failed, and why. Only a patient read asks them again.
+    failures: Mutex<Vec<(usize, Failure)>>,
+    /// Counts it as work of its first replica, if there was a choice.
+    _load: Option<LoadGuard>,
+}
+
+impl BlockReader {
+    /// Creates a reader that takes the descriptor from a shard, and checks it against `digest`.
+    pub fn new(sources: BlockSources, local: LocalId, length: u64, digest: BlockDigest) -> Self {
+        let (location, datanodes) = (&sources.location, &sources.datanodes);
+        let mut order: Vec<usize> = (0..location.replicas.len()).collect();
+        let mut load = None;
+
+        // Replicas take turns by block, so that readers do not all go to the same one.
+        if location.coded.is_none() && order.len() > 1 {
+            let id = |replica: usize| location.replicas[replica].datanode.id;
+            let counter = |replica: usize| datanodes.read_loads.of(id(replica));
+            order.rotate_left((local.0 % location.replicas.len() as u64) as usize);
+            order.sort_by_cached_key(|at| {
+                let health = sources.health(&location.replicas[*at]);
+                (health, !datanodes.is_local(id(*at)), counter(*at).load(Ordering::Relaxed))
+            });
+            load = Some(LoadGuard::new(Arc::new([counter(order[0])]), 1));
+        }
+        let (descriptor, failures) = Default::default();
+        Self { sources, local, length, digest, order, descriptor, failures, _load: load }
+    }
+
+    /// Creates a reader of a block whose descriptor is known.
+    pub fn with_descriptor(sources: BlockSources, local: LocalId, descriptor: Descriptor) -> Self {
+        let reader = Self::new(sources, local, descriptor.length, descriptor.digest);
+        Self { descriptor: descriptor.into(), ..reader }
+    }
+
+    /// Whether a replica has failed this reader with a status for which `is_meant` holds.
+    pub(crate) fn has_failure(&self, is_meant: impl Fn(Status) -> bool) -> bool {
+        self.failures.lock().iter().any(|(_, failure)| is_meant(failure.status))
+    }
+
+    /// Whether a replica has failed or is suspected.
+    pub(crate) fn lacks_replica(&self) -> bool {
+        let mut replicas = self.sources.location.replicas.iter();
+        self.has_failure(|_| true) || replicas.any(|it| self.sources.health(it) >= Health::Stalled)
+    }
+
+    /// Whether the block is read from a replica in this process.
+    pub(crate) fn is_local(&self) -> bool {
+        let is_local = |at: &usize| self.sources.datanodes.is_local(self.replica(*at).datanode.id);
+        self.stripe().is_none() && self.order.first().is_some_and(is_local)
+    }
+
+    /// Returns the bytes `range` in parts. The range must be inside the block and not empty.
+    ///
+    /// # Errors
+    /// Returns the failure of a replica that gives most hope.
+    pub async fn read(
+        &self,
+        range: Range<u64>,
+        options: ReadOptions,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let (first, end) =
+            (chunk_start(range.start), range.end.next_multiple_of(CHUNK).min(self.length));
+        let (mut parts, mut start, mut step, mut retries_damaged) = (Vec::new(), first, end, false);
+        while start < end {
+            let chunks = start..end.min(start + step);
+            match RangeRead::new(self, chunks.clone(), options, retries_damaged).run().await {
+                Ok(read) => {
+                    parts.extend(read);
+                    start = chunks.end;
+                }
+                Err(ReadError::TooWide(rows)) => step = rows,
+                // A request fails if any of its chunks is damaged.
+                Err(_) if !retries_damaged && self.has_failure(|it| it == Status::Corrupt) => {
+                    (step, retries_damaged) = (CHUNK, true);
+                }
+                Err(ReadError::Failed(failure)) => return Err(failure),
+            }
+        }
+
+        let mut at = first;
+        for part in &mut parts {
+            let within = |offset: u64| (offset.saturating_sub(at) as usize).min(part.len());
+            let wanted = within(range.start)..within(range.end);
+            at += part.len() as u64;
+            *part = part.slice(wanted);
+        }
+        parts.retain(|part| !part.is_empty());
+        Ok(parts)
+    }
+
+    /// Returns whole chunks of a parity piece from a shard that holds it, if a healthy one does.
+    pub async fn read_parity(&self, piece: u8, rows: Range<u64>) -> Option<Bytes> {
+        for &replica in self.order.iter().filter(|replica| self.piece_of(**replica) == piece) {
+            let location = self.replica(replica);
+            let has_failed = self.failures.lock().iter().any(|(failed, _)| *failed == replica);
+            if has_failed || self.sources.health(location) >= Health::Slow {
+                continue;
+            }
+            let read = timeout(PROGRESS_TIMEOUT, self.fetch(replica, rows.clone(), 0)).await;
+            match read.unwrap_or_else(|_| Err(no_progress(location))) {
+                Ok(runs) => return Some(joined(runs).slice(..(rows.end - rows.start) as usize)),
+                Err(failure) => self.note_failure(replica, failure),
+            }
+        }
+        None
+    }
+
+    /// Returns the bytes of the block that are in the same piece as the one at `offset`.
+    pub(crate) fn piece_range(&self, offset: u64) -> Range<u64> {
+        self.data_range(self.piece_at(offset))
+    }
+
+    fn stripe(&self) -> Option<Stripe> {
+        let code = self.sources.location.coded?.code;
+        Some(Stripe { code, local: self.local, length: self.length })
+    }
+
+    fn data_pieces(&self) -> u8 {
+        self.stripe().map_or(1, |stripe| stripe.code.data())
+    }
+
+    fn piece_at(&self, offset: u64) -> u8 {
+        self.stripe().map_or(0, |stripe| stripe.piece_at(offset))
+    }
+
+    fn data_range(&self, piece: u8) -> Range<u64> {
+        self.stripe().map_or(0..self.length, |stripe| stripe.data_range(piece))
+    }
+
+    fn piece_bytes(&self, piece: u8) -> u64 {
+        self.stripe().map_or(self.length, |stripe| stripe.piece_bytes(piece))
+    }
+
+    fn stored_bytes(&self, piece: u8) -> u64 {
+        self.stripe().map_or(self.length, |stripe| stripe.stored_bytes(piece))
+    }
+
+    fn replica(&self, replica: usize) -> &ReplicaLocation {
+        &self.sources.location.replicas[replica]
+    }
+
+    fn piece_of(&self, replica: usize) -> u8 {
+        self.stripe().map_or(0, |stripe| stripe.piece_in(self.replica(replica).index))
+    }
+
+    fn lacks_descriptor(&self) -> bool {
+        self.stripe().is_some() && self.descriptor.get().is_none()
+    }
+
+    async fn fetch(
+        &self,
+        replica: usize,
+        stored: Range<u64>,
+        ahead_bytes: u64,
+    ) -> Result<Vec<ChunkRun>, Failure> {
+        let (sources, location) = (&self.sources, self.replica(replica));
+        let stored_bytes = self.stored_bytes(self.piece_of(replica));
+        let request = sources.request(self.local, stored_bytes, self.digest, stored);
+        sources.fetch(location, ReadBlock { ahead_bytes, ..request }).await
+    }
+
+    fn note_failure(&self, replica: usize, failure: Failure) {
+        self.sources.note_failure(self.replica(replica), self.local, &failure);
+        self.remember(replica, failure);
+    }
+
+    fn remember(&self, replica: usize, failure: Failure) {
+        let mut failures = self.failures.lock();
+        failures.retain(|(failed, _)| *failed != replica);
+        failures.push((replica, failure));
+    }
+}
+
+enum ReadError {
+    Failed(Failure),
+    /// Decoding would take too much memory. This many bytes can be read at once.
+    TooWide(u64),
+}
+
+/// Some rows of a piece. They begin with a chunk, and end with one or with the piece.
+#[derive(Clone)]
+struct PieceRows {
+    piece: u8,
+    rows: Range<u64>,
+}
+
+impl PieceRows {
+    fn covers(&self, other: &Self) -> bool {
+        self.piece == other.piece
+            && self.rows.start <= other.rows.start
+            && other.rows.end <= self.rows.end
+    }
+}
+
+/// A request that is under way.
+struct PendingFetch<'a> {
+    replica: usize,
+    part: PieceRows,
+    has_descriptor: bool,
+    response: BoxFuture<'a, Result<Vec<ChunkRun>, Failure>>,
+    /// Whether its datanode has been stalled for long enough that TCP backs off.
+    was_stalled: bool,
+}
+
+/// Rows that have arrived.
+struct FetchedRows {
+    replica: usize,
+    part: PieceRows,
+    runs: Vec<ChunkRun>,
+    is_checked: bool,
+}
+
+/// One try to read some chunks.
+struct RangeRead<'a> {
+    reader: &'a BlockReader,
+    options: ReadOptions,
+    /// What the chunks consist of, in order.
+    wanted: Vec<PieceRows>,
+    /// The replicas that may be asked, with their health.
+    candidates: Vec<(usize, Health)>,
+    pending: Vec<PendingFetch<'a>>,
+    fetched: Vec<FetchedRows>,
+    /// Whether requests were repeated because their datanodes had recovered.
+    has_repeated: bool,
+}
+
+impl<'a> RangeRead<'a> {
+    fn new(
+        reader: &'a BlockReader,
+        chunks: Range<u64>,
+        options: ReadOptions,
+        retries_damaged: bool,
+    ) -> Self {
+        let part = |piece| {
+            let Range { start, end } = reader.data_range(piece);
+            PieceRows { piece, rows: chunks.start.max(start) - start..chunks.end.min(end) - start }
+        };
+        let wanted = (reader.piece_at(chunks.start)..=reader.piece_at(chunks.end - 1)).map(part);
+
+        let failures = reader.failures.lock();
+        let may_ask = |replica: &&usize| match failures.iter().find(|(it, _)| it == *replica) {
+            Some((_, failure)) if failure.status == Status::Corrupt => retries_damaged,
+            // An impatient read of another range may have given up on it.
+            Some((_, failure)) => options.is_patient && !is_permanent(failure),
+            None => true,
+        };
+        let with_health = |at: &usize| (*at, reader.sources.health(reader.replica(*at)));
+        let candidates = reader.order.iter().filter(may_ask).map(with_health).collect();
+
+        let (wanted, pending, fetched) = (wanted.collect(), Vec::new(), Vec::new());
+        Self { reader, options, wanted, candidates, pending, fetched, has_repeated: false }
+    }
+
+    async fn run(mut self) -> Result<Vec<Bytes>, ReadError> {
+        let mut tick = pin!(sleep(PROBE_INTERVAL));
+        loop {
+            self.plan()?;
+            let response = poll_fn(|context| {
+                for (at, fetch) in self.pending.iter_mut().enumerate() {
+                    if let Poll::Ready(response) = fetch.response.poll_unpin(context) {
+                        return Poll::Ready(Some((at, response)));
+                    }
+                }
+                tick.as_mut().poll(context).map(|()| None)
+            });
+
+            match response.await {
+                Some((at, response)) => {
+                    let fetch = self.pending.swap_remove(at);
+                    let replica = fetch.replica;
+                    if let Err(failure) = response.and_then(|runs| self.accept(fetch, runs)) {
+                        self.exclude(replica, failure);
+                    }
+                    if let Some(parts) = self.assemble() {
+                        return Ok(parts);
+                    }
+                }
+                None => {
+                    self.check_health();
+                    tick.set(sleep(PROBE_INTERVAL));
+                }
+            }
+        }
+    }
+
+    fn exclude(&mut self, replica: usize, failure: Failure) {
+        self.candidates.retain(|(candidate, _)| *candidate != replica);
+        self.reader.note_failure(replica, failure);
+    }
+
+    /// Returns why the block cannot be read.
+    fn failure(&self) -> ReadError {
+        let failures = self.reader.failures.lock();
+        let best = failures.iter().map(|(_, it)| it).max_by_key(|failure| recoverability(failure));
+        let block = self.reader.sources.block(self.reader.local);
+        let too_few = || format!("too few replicas or shards of block {block} are known");
+        ReadError::Failed(best.cloned().unwrap_or_else(|| Failure::new(Status::Retry, too_few())))
+    }
+
+    /// Learns the health of all candidates. Ends the requests that have had their time.
+    fn check_health(&mut self) {
+        let reader = self.reader;
+        let limit = if self.options.is_patient { PROGRESS_TIMEOUT } else { 2 * STALL_TIMEOUT };
+
+        let (mut timed_out, mut recovered) = (Vec::new(), Vec::new());
+        for (replica, health) in &mut self.candidates {
+            let verdict =
+                reader.sources.datanodes.health().watch(&reader.replica(*replica).datanode);
+            *health = verdict.health;
+            for fetch in self.pending.iter_mut().filter(|fetch| fetch.replica == *replica) {
+                fetch.was_stalled |= verdict.is_stalled_for(STALL_TIMEOUT);
+                if verdict.is_stalled_for(limit) {
+                    timed_out.push(*replica);
+                } else if fetch.was_stalled && verdict.is_healthy() && !self.has_repeated {
+                    recovered.push(*replica);
+                }
+            }
+        }
+
+        // After a pause of the network, a new connection is seconds faster than the old one.
+        self.has_repeated |= !recovered.is_empty();
+        self.pending
+            .retain(|it| !timed_out.contains(&it.replica) && !recovered.contains(&it.replica));
+        for replica in timed_out {
+            self.candidates.retain(|(candidate, _)| *candidate != replica);
+            reader.remember(replica, no_progress(reader.replica(replica)));
+        }
+    }
+
+    /// Sends the requests that are needed now. Suspects are asked only if the others are too few.
+    fn plan(&mut self) -> Result<(), ReadError> {
+        self.candidates.sort_by_key(|(_, health)| *health);
+        let mut indirect = Vec::new();
+        for at in 0..self.wanted.len() {
+            let part = self.wanted[at].clone();
+            if !self.ask(&part, Health::Failing) {
+                indirect.push(part);
+            }
+        }
+        for part in indirect {
+            let is_planned = self.ask_others(&part, Health::Failing)?
+                || self.ask(&part, Health::Slow)
+                || self.ask_others(&part, Health::Slow)?
+                // Which of the stalled ones returns first is not known.
+                || self.ask(&part, Health::Dead) | self.ask_others(&part, Health::Dead)?;
+            if !is_planned {
+                return Err(self.failure());
+            }
+        }
+
+        // Requests that reach the end of a piece bring the descriptor. Otherwise it needs its own.
+        let is_on_its_way = |fetch: &PendingFetch<'_>, health| {
+            fetch.has_descriptor && self.candidates.contains(&(fetch.replica, health))
+        };
+        if self.reader.lacks_descriptor() {
+            let best = self.candidates.first().ok_or_else(|| self.failure())?.1;
+            if !self.pending.iter().any(|fetch| is_on_its_way(fetch, best)) {
+                let is_best = |it: &&(usize, Health)| it.1 == best;
+                let is_idle = |it: &&(usize, _)| self.pending.iter().all(|f| f.replica != it.0);
+                let chosen = self.candidates.iter().filter(is_best).min_by_key(is_idle);
+                let replica = chosen.map_or(self.candidates[0].0, |it| it.0);
+                let piece = self.reader.piece_of(replica);
+                let end = self.reader.piece_bytes(piece);
+                self.send(replica, PieceRows { piece, rows: chunk_start(end)..end });
+            }
+        }
+        if self.pending.is_empty() { Err(self.failure()) } else { Ok(()) }
+    }
+
+    /// Returns who should still be asked for rows: nobody (`Some(None)`) if they are here or on
+    /// their way. None if no holder has at least the health `worst`.
+    fn source_of(&self, part: &PieceRows, worst: Health) -> Option<Option<usize>> {
+        if part.rows.is_empty() || self.fetched.iter().any(|rows| rows.part.covers(part)) {
+            return Some(None);
+        }
+        let usable = self.candidates.iter().filter(|(_, health)| *health <= worst);
+        let mut holders =
+            usable.map(|it| it.0).filter(|replica| self.reader.piece_of(*replica) == part.piece);
+        let is_asked = |replica| {
+            self.pending.iter().any(|fetch| fetch.replica == replica && fetch.part.covers(part))
+        };
+        match worst {
+            Health::Dead => holders.clone().next().map(|_| holders.find(|it| !is_asked(*it))),
+            _ if holders.clone().any(is_asked) => Some(None),
+            _ => holders.next().map(Some),
+        }
+    }
+
+    /// Makes sure that rows are on their way. Returns false if no holder is healthy enough.
+    fn ask(&mut self, part: &PieceRows, worst: Health) -> bool {
+        let Some(source) = self.source_of(part, worst) else { return false };
+        source.into_iter().for_each(|replica| self.send(replica, part.clone()));
+        true
+    }
+
+    /// Returns the same rows of all other pieces, as far as these have them.
+    fn other_pieces(&self, part: &PieceRows) -> Vec<PieceRows> {
+        let count = self.reader.stripe().map_or(0, |stripe| stripe.code.shards());
+        let same_rows = |piece| {
+            let end = part.rows.end.next_multiple_of(CHUNK).min(self.reader.piece_bytes(piece));
+            PieceRows { piece, rows: part.rows.start..end }
+        };
+        (0..count).filter(|piece| *piece != part.piece).map(same_rows).collect()
+    }
+
+    /// Like [`Self::ask`] for the rows from which `part` can be decoded.
+    fn ask_others(&mut self, part: &PieceRows, worst: Health) -> Result<bool, ReadError> {
+        let needed = usize::from(self.reader.data_pieces());
+        let with_source = |other| Some((self.source_of(&other, worst)?, other));
+        let mut inputs: Vec<_> =
+            self.other_pieces(part).into_iter().filter_map(with_source).collect();
+        if inputs.len() < needed {
+            return Ok(false);
+        }
+        let rows_max = chunk_start(self.options.decode_bytes / needed as u64).max(CHUNK);
+        if part.rows.end - part.rows.start > rows_max {
+            return Err(ReadError::TooWide(rows_max));
+        }
+
+        inputs.sort_by_key(|(source, _)| source.is_some());
+        inputs.truncate(if worst == Health::Dead { usize::MAX } else { needed });
+        for (source, other) in inputs {
+            source.into_iter().for_each(|replica| self.send(replica, other.clone()));
+        }
+        Ok(true)
+    }
+
+    fn send(&mut self, replica: usize, part: PieceRows) {
+        let reader = self.reader;
+        let has_descriptor =
+            reader.lacks_descriptor() && part.rows.end == reader.piece_bytes(part.piece);
+        let end = if has_descriptor { reader.stored_bytes(part.piece) } else { part.rows.end };
+        let response =
+            reader.fetch(replica, part.rows.start..end, self.options.ahead_bytes).boxed();
+        let was_stalled = false;
+        self.pending.push(PendingFetch { replica, part, has_descriptor, response, was_stalled });
+    }
+
+    /// Keeps the rows of a response, and the descriptor if that follows them.
+    fn accept(&mut self, fetch: PendingFetch<'_>, mut runs: Vec<ChunkRun>) -> Result<(), Failure> {
+        let (reader, PendingFetch { replica, part, .. }) = (self.reader, fetch);
+        if reader.stripe().is_none() {
+            self.fetched.push(FetchedRows { replica, part, runs, is_checked: true });
+            return Ok(());
+        }
+
+        // The datanode's CRC of a short last chunk also covers the descriptor.
+        let length = part.rows.end - part.rows.start;
+        let tail = joined(slice_runs(&runs, chunk_start(length)..u64::MAX));
+        runs = slice_runs(&runs, 0..chunk_start(length));
+        let last = tail.slice(..(length % CHUNK) as usize);
+        runs.extend((!last.is_empty()).then(|| ChunkRun::new(last)));
+
+        let reaches_end = part.rows.start + chunk_start(length) + tail.len() as u64
+            == reader.stored_bytes(part.piece);
+        if reaches_end
+            && reader.lacks_descriptor()
+            && part.rows.end == reader.piece_bytes(part.piece)
+        {
+            let descriptor = Descriptor::decode(reader.sources.block(reader.local), &tail)
+                .filter(|found| (found.length, found.digest) == (reader.length, reader.digest))
+                .ok_or_else(|| reader.sources.wrong_bytes(reader.local))?;
+            reader.descriptor.get_or_init(|| descriptor);
+        }
+
+        // Parity is checked by what is decoded from it.
+        let is_checked = part.piece >= reader.data_pieces();
+        self.fetched.push(FetchedRows { replica, part, runs, is_checked });
+        Ok(())
+    }
+
+    /// Checks the data pieces that have arrived against the descriptor, and drops the wrong ones.
+    fn check_fetched(&mut self, descriptor: &Descriptor) {
+        let reader = self.reader;
+        let is_wrong = |rows: &mut FetchedRows| {
+            !std::mem::replace(&mut rows.is_checked, true) && {
+                let crcs: Vec<u32> = rows.runs.iter().flat_map(|run| &run.crcs).copied().collect();
+                let start = reader.data_range(rows.part.piece).start + rows.part.rows.start;
+                !crcs.is_empty() && !descriptor.has_crcs(start, &crcs)
+            }
+        };
+        for wrong in self.fetched.extract_if(.., is_wrong).collect::<Vec<_>>() {
+            self.exclude(wrong.replica, reader.sources.wrong_bytes(reader.local));
+        }
+    }
+
+    /// Returns rows that have arrived. A piece that ends before them is known to be zero there.
+    fn runs_of(&self, part: &PieceRows) -> Option<Vec<ChunkRun>> {
+        if part.rows.is_empty() {
+            return Some(Vec::new());
+        }
+        let found = self.fetched.iter().find(|rows| rows.part.covers(part))?;
+        let start = found.part.rows.start;
+        Some(slice_runs(&found.runs, part.rows.start - start..part.rows.end - start))
+    }
+
+    /// Returns the wanted chunks, if enough has arrived.
+    fn assemble(&mut self) -> Option<Vec<Bytes>> {
+        let reader = self.reader;
+        if reader.stripe().is_none() {
+            return Some(self.fetched.pop()?.runs.into_iter().map(|run| run.data).collect());
+        }
+        let descriptor = reader.descriptor.get()?;
+        self.check_fetched(descriptor);
+
+        let mut parts = Vec::new();
+        for at in 0..self.wanted.len() {
+            let part = self.wanted[at].clone();
+            let runs = self.runs_of(&part).or_else(|| self.decode(&part, descriptor))?;
+            parts.extend(runs.into_iter().map(|run| run.data));
+        }
+        Some(parts)
+    }
+
+    /// Computes rows from those of other pieces, if enough of them have arrived.
+    fn decode(&mut self, part: &PieceRows, descriptor: &Descriptor) -> Option<Vec<ChunkRun>> {
+        let (reader, needed) = (self.reader, usize::from(self.reader.data_pieces()));
+        let with_runs = |other: &PieceRows| Some((other.piece, self.runs_of(other)?));
+        let (known, inputs): (Vec<u8>, Vec<_>) =
+            self.other_pieces(part).iter().filter_map(with_runs).take(needed).unzip();
+        if known.len() < needed {
+            return None;
+        }
+
+        let factors = reed_solomon::decoding_factors(&known, part.piece);
+        let runs = crate::stripe::combine(&factors, &inputs, part.rows.end - part.rows.start);
+        let crcs: Vec<u32> = runs.iter().flat_map(|run| &run.crcs).copied().collect();
+        if !descriptor.has_crcs(reader.data_range(part.piece).start + part.rows.start, &crcs) {
+            // The data pieces were right, so the parity is not. Another may be.
+            let parity = *known.last()?;
+            let wrong = self.fetched.iter().position(|rows| rows.part.piece == parity)?;
+            let wrong = self.fetched.remove(wrong);
+            self.exclude(wrong.replica, reader.sources.wrong_bytes(reader.local));
+            return self.decode(part, descriptor);
+        }
+
+        metrics::bytes_decoded(part.rows.end - part.rows.start);
+        let (part, kept) = (part.clone(), runs.clone());
+        self.fetched.push(FetchedRows { replica: usize::MAX, part, runs: kept, is_checked: true });
+        Some(runs)
+    }
+}

@@ -1,0 +1,45 @@
+//! Probes other nodes, and tells SCM which of them do not answer. So a link that does not work is
+//! noticed even if nobody uses it.
+//!
+//! Not here: probing (`client::health`), who is blamed (`scm`).
+
+use std::sync::Arc;
+
+use client::failover::ScmClient;
+use client::health::HealthMonitor;
+use client::service::call_scm;
+use platform::worker::{Progress, Spec, Worker};
+use wire::health::{LINK_REPORT_INTERVAL, ReportLinks};
+use wire::host::HostPort;
+use wire::status::Failure;
+
+/// The worker of a cluster's node that checks its links.
+pub(crate) struct LinkCheck {
+    pub(crate) health: Arc<HealthMonitor>,
+    pub(crate) node: String,
+    pub(crate) address: Option<HostPort>,
+}
+
+impl Worker for LinkCheck {
+    type Owner = ScmClient;
+
+    fn spec(&self, _: &ScmClient) -> Spec {
+        Spec {
+            essential: Some("it finds datanodes that cannot be reached"),
+            is_quiet: true,
+            ..Spec::new("link-check", "checks", LINK_REPORT_INTERVAL)
+        }
+    }
+
+    async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
+        let silent = self.health.silent_nodes().into_iter();
+        let silent = silent.map(|(peer, time)| (peer, time.as_millis() as u64)).collect();
+        let report = ReportLinks { node: self.node.clone(), address: self.address.clone(), silent };
+
+        // The next report has the outcome.
+        for target in call_scm(&**scm, report).await? {
+            self.health.watch(&target);
+        }
+        Ok(Progress::done(1))
+    }
+}

@@ -86,8 +86,8 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "s3.body_memory",
-        "memory for uploads in flight, of which each user has a share; downloads may take half \
-         as much besides, and so may XML bodies and listings",
+        "memory for uploads in flight, of which each user has a share; downloads may take half as \
+         much besides, and so may their read-ahead, and XML bodies and listings",
     ),
     ("s3.shutdown_deadline", "requests still running are cut off so long after a signal"),
     ("s3.certificate", "PEM file with the certificate chain of the S3 port: then it speaks HTTPS"),

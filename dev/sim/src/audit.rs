@@ -564,9 +564,13 @@ pub(crate) async fn watch_gently(run: Rc<Run>) {
     }
 }
 
-/// Returns the number of replicas that were excluded from their containers, or replaced since.
-pub(crate) async fn excluded_replicas(run: &Run) -> usize {
-    let containers = containers(run).await.unwrap_or_default();
-    let replicas = containers.iter().flat_map(|container| &container.replicas);
-    replicas.filter(|replica| replica.state != "valid" || replica.generation.0 > 1).count()
+/// Returns the replicas that were excluded from their containers, or have replaced one.
+pub(crate) async fn excluded_replicas(run: &Run) -> BTreeSet<(ContainerId, DatanodeId)> {
+    let mut excluded = BTreeSet::new();
+    for container in containers(run).await.unwrap_or_default() {
+        let replicas = container.replicas.iter();
+        let replicas = replicas.filter(|it| it.state != "valid" || it.generation.0 > 1);
+        excluded.extend(replicas.map(|replica| (container.container, replica.datanode)));
+    }
+    excluded
 }

@@ -209,7 +209,7 @@ async fn disks_pause(run: &Rc<Run>) {
     };
     let (errors, ()) = tokio::join!(upload(run, 6, LONG_BYTES), pause);
 
-    let excluded = audit::excluded_replicas(run).await;
+    let excluded = audit::excluded_replicas(run).await.len();
     if !errors.is_empty() || excluded > 0 {
         let failed = errors.len();
         run.violation(format!(

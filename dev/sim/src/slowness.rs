@@ -59,13 +59,16 @@ pub(crate) async fn slow_voter(run: &Rc<Run>) {
         join_all(keys.iter().map(|key| put(run, key, 0))).await;
     }
 
-    // The automatic backups catch up first, because they would share the leader's link.
-    sleep(Duration::from_secs(5)).await;
     let (bytes_per_second, queue) = (625_000, Duration::from_millis(300));
     let slow = NetworkConditions { bytes_per_second, queue, ..NetworkConditions::HEALTHY };
     cluster.network.set_conditions(slow);
     cluster.network.heal();
+
+    // An automatic backup that renews its snapshot would share the leader's link.
+    let datanodes: Vec<_> = cluster.shape.data_disks().iter().map(|disk| disk.node).collect();
+    cluster.network.cut(&datanodes, &cluster.metas());
     within(run, "a slow voter is behind", Duration::from_secs(15), audit::converged).await;
+    cluster.network.heal();
     cluster.network.set_conditions(NetworkConditions::HEALTHY);
 }
 
@@ -116,7 +119,8 @@ pub(crate) async fn pause(run: &Rc<Run>, variant: u64) {
     let (mut errors, downloads, ()) = tokio::join!(upload(run, 6, LONG_BYTES), downloads, pause);
 
     errors.extend(downloads.into_iter().filter_map(Result::err));
-    let excluded = if variant / 2 < 2 { audit::excluded_replicas(run).await - before } else { 0 };
+    let excluded = audit::excluded_replicas(run).await.difference(&before).count();
+    let excluded = if variant / 2 < 2 { excluded } else { 0 };
     if !errors.is_empty() || excluded > 0 {
         run.violation(format!("a pause excluded {excluded} replicas and failed {errors:?}"));
     }

@@ -7,7 +7,6 @@ use std::fmt::Debug;
 
 use consensus::StoreError;
 use serde::de::DeserializeOwned;
-use wire::block::BlockEntry;
 use wire::ids::{SessionId, VersionOrder};
 use wire::version_id::VersionIdKey;
 
@@ -53,7 +52,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::USAGE => text::<schema::UsageRow>(table, row_key, value),
         schema::FOOTPRINT => text::<schema::FootprintRow>(table, row_key, value),
         schema::KEY => debug_text(KeyRow::decode(row_key, value)),
-        schema::LAYOUT => text::<Vec<BlockEntry>>(table, row_key, value),
+        schema::LAYOUT => text::<Vec<schema::LayoutItem>>(table, row_key, value),
         schema::UPLOAD => text::<schema::UploadRow>(table, row_key, value),
         schema::UPLOAD_ORDER | schema::LOAN_SESSION => {
             Some(format!("{:032x}", u128::from_be_bytes(*value.first_chunk()?)))
@@ -67,7 +66,8 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::VOLUME_OWNER => value.is_empty().then(String::new),
         schema::VERSION => debug_text(schema::VersionRow::decode(row_key, value)),
         schema::NULL_VERSION => text::<VersionOrder>(table, row_key, value),
-        schema::SHARED_WRITE => text::<u64>(table, row_key, value),
+        schema::SHARED_WRITE | schema::HOLDER => text::<u64>(table, row_key, value),
+        schema::STAGED => text::<schema::StagedRow>(table, row_key, value),
         schema::BUCKET_CONFIG => text::<schema::DocumentRow>(table, row_key, value),
         schema::JOURNAL => text::<schema::JournalRow>(table, row_key, value),
         schema::CHANGE => text::<wire::om::Change>(table, row_key, value),

@@ -97,6 +97,7 @@ pub(crate) async fn commit_object(
                 blocks: body_ref.blocks.entries().to_vec(),
                 settings: settings.clone(),
                 modified_ms: context_ref.arguments.modified_ms,
+                staged: None,
             };
 
             let started_at = Instant::now();

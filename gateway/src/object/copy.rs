@@ -1,7 +1,7 @@
 //! CopyObject: shares the source's blocks if it can, and copies their bytes otherwise.
 //!
-//! Blocks are shared if the copy has the same replication type, its checksum can be derived without
-//! reading the bytes, and its block list fits into one command. Either both objects are encrypted,
+//! Blocks are shared if the copy has the same replication type, and its checksum can be derived
+//! without reading the bytes. Either both objects are encrypted,
 //! and the copy then has the same data key, or none is. If an object is copied onto itself, sharing
 //! changes only the metadata.
 //!

@@ -238,6 +238,7 @@ async fn commit_part(
                 etag: Etag::whole(body_ref.md5),
                 checksums: body_ref.checksums.clone(),
                 blocks: body_ref.blocks.entries().to_vec(),
+                staged: None,
             };
             session.command(make).await
         };

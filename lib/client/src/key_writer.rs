@@ -922,7 +922,12 @@ impl Drop for WrittenBlocks {
         let session = self.session.clone();
         platform::task::spawn(async move {
             for blocks in blocks.chunks(usize::from(LOAN_IDS_MAX)) {
-                let make = |context| ReleaseBlocks { context, blocks: blocks.to_vec(), loan: None };
+                let make = |context| ReleaseBlocks {
+                    context,
+                    blocks: blocks.to_vec(),
+                    loan: None,
+                    staged: None,
+                };
                 if let Err(error) = session.command(make).await {
                     // OM takes them back when their loan expires.
                     tracing::debug!(%error, "blocks could not be released");

@@ -523,7 +523,12 @@ impl Loans {
                 let blocks: Vec<BlockId> = unused
                     .map(|local| BlockId { container: open.loan.container, local: LocalId(local) })
                     .collect();
-                let make = |context| ReleaseBlocks { context, blocks: blocks.clone(), loan: None };
+                let make = |context| ReleaseBlocks {
+                    context,
+                    blocks: blocks.clone(),
+                    loan: None,
+                    staged: None,
+                };
                 if let Err(error) = session.command(make).await {
                     tracing::debug!(loan = %open.loan.id, %error, "a loan could not be returned");
                 }

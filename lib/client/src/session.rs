@@ -304,7 +304,7 @@ mod tests {
     }
 
     fn release(context: WriteContext) -> ReleaseBlocks {
-        ReleaseBlocks { context, blocks: Vec::new(), loan: None }
+        ReleaseBlocks { context, blocks: Vec::new(), loan: None, staged: None }
     }
 
     #[tokio::test]

@@ -73,11 +73,8 @@ pub const ROW_BLOCKS_MAX: usize = 4;
 pub const PART_CHECKSUM_BYTES_MAX: usize = 64 << 10;
 /// The size from which a `layout` row is full, in bytes.
 pub const LAYOUT_ROW_BYTES: usize = 16 << 10;
-/// The maximum number of block entries in a commit. 5 GiB in blocks of 64 MiB need 80.
+/// The maximum number of block entries in a command. Those of a longer body are staged.
 pub const COMMIT_BLOCKS_MAX: usize = 128;
-/// The maximum number of block entries that a copy can share with its source, because one command
-/// writes the rows for all of them. The data of longer objects is copied.
-pub const COPY_SHARED_BLOCKS_MAX: usize = 200;
 /// The maximum size of a message between nodes in bytes. Completing an upload of
 /// 10,000 parts needs about 0.6 MiB.
 pub const RPC_BYTES_MAX: usize = 4 << 20;

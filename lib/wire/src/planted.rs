@@ -29,7 +29,7 @@ bugs! {
     lease_read "a leader answers reads without asking a quorum",
     read_before_term_start "a new leader answers reads before it has applied an entry of its term",
     gc_without_grace "freed blocks are handed to deletion at once, under readers",
-    gc_ignores_references "removing one of two sharers of a block frees it",
+    staged_blocks_released "a commit leaves its staged blocks to the session, which frees them",
     degrade_by_refusal "a datanode's refusal is taken for a failure, and the replica left out",
     commit_without_degrade "a key is committed with the acknowledgement of some replicas, nobody \
                             told",

@@ -148,13 +148,12 @@ impl Handle for RenewTokens {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<BlockToken>, CallError> {
         let view = om.view().await?;
         for (id, length) in &self.blocks {
-            // A freed block gets no new token, because the datanodes may delete it soon after the
-            // old token has expired.
-            if !block::is_live(view.as_ref(), *id, *length)
+            // A freed block gets one too, so that a download outlives its object.
+            if !block::exists(view.as_ref(), *id, *length)
                 .map_err(|error| om.store_error(&error))?
             {
                 return Err(
-                    Failure::new(Status::NotFound, format!("block {id} lives no more")).into()
+                    Failure::new(Status::NotFound, format!("block {id} was deleted")).into()
                 );
             }
         }

@@ -63,6 +63,9 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         OmRequest::CommitKey(commit) => {
             at_most(commit.blocks.len(), COMMIT_BLOCKS_MAX, "blocks in one commit")?;
         }
+        OmRequest::StageBlocks(stage) => {
+            at_most(stage.blocks.len(), COMMIT_BLOCKS_MAX, "blocks to stage")?;
+        }
         OmRequest::CommitPart(commit) => {
             at_most(commit.blocks.len(), COMMIT_BLOCKS_MAX, "blocks in one commit")?;
         }

@@ -2,15 +2,17 @@
 //! commits or retires a version.
 //!
 //! ```text
-//!   on loan --commit--> owned(1) --copy--> owned(n) --retire n times--> freed --> deleted queue
-//!      +-----release, end of the loan----------------------------------> freed
+//!   on loan --commit or stage--> owned --release of its write--> freed --> deleted queue
+//!      +-----release, end of the loan--------------------------> freed
 //! ```
+//!
+//! A copy shares the whole write (see `holder`). Copies of 0.3.0 became further owners of each block.
 //!
 //! Invariants:
 //! * `freed` is final: a freed block is never owned or lent again.
 //! * `references` of an owned block is one more than its rows in `block_ref`.
-//! * Every owner's row names its bucket and key, so that one range of this table shows which keys a
-//!   lost container affects.
+//! * Every owner's row names the bucket and key for which it was written. Together with `holder`,
+//!   one range of this table shows which keys a lost container affects.
 //!
 //! Not here: when a freed block leaves OM (see `deletion`).
 
@@ -34,31 +36,51 @@ pub(crate) fn own(
     bucket: &Bucket,
     key: &KeyName,
 ) -> Result<(), StoreError> {
+    let (committed_index, committed_ms) = (txn.index, txn.modified_ms);
     let order_ms = txn.key_version(bucket).order_ms;
     for entry in entries {
-        let row = BlockRow {
-            state: BlockState::Owned,
-            owner,
-            bucket: bucket.id,
-            references: 1,
-            length: entry.block_length,
-            committed_index: txn.index,
-            committed_ms: txn.modified_ms,
-            order_ms,
-            key: Some(key.clone()),
-        };
+        let row = owned_row(entry, owner, bucket.id, key);
+        let row = BlockRow { committed_index, committed_ms, order_ms, ..row };
         txn.put(BLOCK, &entry.block.to_row_key(), &row)?;
     }
     Ok(())
 }
 
-/// Whether a version or part owns the block, and the block has this length.
-pub(crate) fn is_live(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
-    let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
-    Ok(row.is_some_and(|row| row.state == BlockState::Owned && row.length == length))
+/// Like [`own`], for blocks whose write is not committed yet.
+pub(crate) fn stage(
+    txn: &mut Txn<'_, '_>,
+    entries: &[BlockEntry],
+    owner: WriteId,
+    bucket: BucketId,
+    key: &KeyName,
+) -> Result<(), StoreError> {
+    for entry in entries {
+        txn.put(BLOCK, &entry.block.to_row_key(), &owned_row(entry, owner, bucket, key))?;
+    }
+    Ok(())
 }
 
-/// Adds an owner to a block. Returns false if the block is not in use.
+fn owned_row(entry: &BlockEntry, owner: WriteId, bucket: BucketId, key: &KeyName) -> BlockRow {
+    BlockRow {
+        state: BlockState::Owned,
+        owner,
+        bucket,
+        references: 1,
+        length: entry.block_length,
+        committed_index: 0,
+        committed_ms: 0,
+        order_ms: None,
+        key: Some(key.clone()),
+    }
+}
+
+/// Whether a block of this length was committed, and has not been handed over for deletion.
+pub(crate) fn exists(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
+    let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
+    Ok(row.is_some_and(|row| row.length == length))
+}
+
+/// Adds an owner to a block, for a log entry of 0.3.0. Returns false if the block is not in use.
 pub(crate) fn share(
     txn: &mut Txn<'_, '_>,
     block: BlockId,
@@ -97,7 +119,7 @@ pub(crate) fn drop_reference(
         return Ok(());
     };
 
-    if row.references == 1 || wire::planted::gc_ignores_references() {
+    if row.references == 1 {
         txn.put(
             BLOCK,
             &row_key,

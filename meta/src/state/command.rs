@@ -27,8 +27,8 @@ use wire::om::{
     ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket, CreateUpload,
     DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion, EncryptionKeyChange,
     InterveneInBucket, KeyOrigin, NoteKeyUse, OmCall, PutBucketConfig, ReleaseBlocks,
-    SetBucketRules, SetBucketVersioning, SetObjectLock, StorageClass, TargetSettings, UserInfo,
-    VersionName, WriteCondition, WriteContext,
+    SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks, StorageClass, TargetSettings,
+    UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -235,7 +235,7 @@ pub(crate) struct DamagedVersions {
     pub(crate) resets_null: bool,
     /// What this row must say. None if there must be none.
     pub(crate) null: Option<VersionOrder>,
-    /// Unreadable and wrong rows in `shared_write`, with the right counts.
+    /// Writes whose count for this key is unreadable or wrong, with the right counts.
     pub(crate) counts: Vec<(WriteId, u64)>,
     /// The version to delete if everything above can be read. None: the visible one.
     pub(crate) deleted: Option<DeletedVersion>,
@@ -484,6 +484,7 @@ commands! {
     59 => NoteReconciliation,
     60 => OpenStore,
     61 => HoldDeletion,
+    62 => StageBlocks,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written
@@ -536,6 +537,7 @@ impl Command {
         matches!(
             self,
             Self::TakeLoan(_)
+                | Self::StageBlocks(_)
                 | Self::CommitKey(_)
                 | Self::CopyKey(_)
                 | Self::DeleteKeys(_)
@@ -554,7 +556,9 @@ impl Command {
     /// Returns the first block that the command commits, and the write that then owns it.
     pub(super) fn first_block(&self) -> Option<(WriteId, BlockId)> {
         match self {
-            Self::CommitKey(body) => Some((body.context.write_id(), body.blocks.first()?.block)),
+            Self::CommitKey(body) => {
+                Some((body.staged.unwrap_or(body.context.write_id()), body.blocks.first()?.block))
+            }
             Self::CommitPart(body) => Some((body.upload, body.blocks.first()?.block)),
             _ => None,
         }

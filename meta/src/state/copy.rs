@@ -1,5 +1,4 @@
-//! Copies share the blocks of their source. A copy of a key onto itself moves no bytes and keeps
-//! its references.
+//! Copies share the write of their source (see `holder`), so a copy of any size writes a few rows.
 //!
 //! The command names the version that the gateway has checked. Apply takes the blocks from that
 //! version's row and fails if the version is gone, so a copy never gets blocks that are being
@@ -7,13 +6,18 @@
 //!
 //! Not here: copies that cannot share (the gateway reads and writes the bytes).
 
-use wire::limits::COPY_SHARED_BLOCKS_MAX;
+use wire::ids::WriteId;
 use wire::om::{CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection, WriteContext};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DirectCall};
-use crate::state::schema::{KeyRest, KeyRow, KeyState};
+use crate::state::holder::KeyPath;
+use crate::state::schema::{Data, KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, ChangeCause};
-use crate::state::{StateError, Txn, block, bucket, layout, lock};
+use crate::state::{StateError, Txn, block, bucket, holder, layout, lock};
+
+/// Maximum number of blocks that a copy of 0.3.0 shares with its source.
+const SHARED_BLOCKS_MAX: usize = 200;
 
 impl Apply for CopyKey {
     type Output = KeyCommitted;
@@ -87,21 +91,19 @@ impl Apply for CopyKey {
                 row.rest.checksums.push(checksum);
             }
 
-            // Another key takes a reference to each block. Versions of one key share the write.
-            if !is_itself {
-                let write_id = self.context.write_id();
-                let entries =
-                    layout::whole(txn, row.rest.write_id, &row.rest.data, COPY_SHARED_BLOCKS_MAX)?
-                        .ok_or(Rejection::CannotShare)?;
-                for entry in &entries {
-                    if !block::share(txn, entry.block, write_id, bucket.id, &self.key)? {
-                        return Err(Rejection::CannotShare.into());
-                    }
+            let (write_id, path) = (row.rest.write_id, (bucket.id, &self.key));
+            if txn.level >= FeatureLevel::FIRST_RELEASE {
+                // A copy that replaces a key's only version with the same write takes its place.
+                let takes_place = bucket.versioning.is_none()
+                    && version::current(txn, bucket.id, &self.key)?
+                        .is_some_and(|old| old.rest.write_id == write_id);
+                if !takes_place {
+                    holder::share(txn, write_id, (source_bucket.id, &self.source_key), path)?;
                 }
-                row.rest.data = layout::store(txn, write_id, entries.into_iter())?;
-                row.rest.write_id = write_id;
+            } else if !is_itself {
+                share_blocks(txn, &mut row.rest, self.context.write_id(), path)?;
             } else if bucket.versioning.is_some() {
-                version::share_write(txn, row.rest.write_id)?;
+                holder::share_as_in_0_3(txn, write_id)?;
             }
             Ok(Some(row))
         })?;
@@ -111,3 +113,26 @@ impl Apply for CopyKey {
 }
 
 impl DirectCall for CopyKey {}
+
+/// Makes a copy of 0.3.0 a further owner of each block of its source.
+fn share_blocks(
+    txn: &mut Txn<'_, '_>,
+    copy: &mut KeyRest,
+    write_id: WriteId,
+    (bucket, key): KeyPath<'_>,
+) -> Result<(), StateError> {
+    if matches!(copy.data, Data::Layout { entries } if entries > SHARED_BLOCKS_MAX as u64) {
+        return Err(Rejection::CannotShare.into());
+    }
+    let page = layout::page(txn, copy.write_id, &copy.data, 0, SHARED_BLOCKS_MAX)?;
+    let (_, entries) = page.unwrap_or_default();
+    for entry in &entries {
+        if !block::share(txn, entry.block, write_id, bucket, key)? {
+            return Err(Rejection::CannotShare.into());
+        }
+    }
+
+    copy.data = layout::store(txn, write_id, layout::items_of(&entries))?;
+    copy.write_id = write_id;
+    Ok(())
+}

@@ -8,15 +8,16 @@
 //!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may
 //!                   become visible.
 //!   null_version    An unreadable row is written anew.
-//!   shared_write    The versions are counted anew.
+//!   holder          The versions are counted anew. So are those in `shared_write`.
 //!   block           If all of these can be read, the latest version whose blocks have an
 //!                   unreadable row is deleted.
 //! ```
 //!
 //! An unreadable row of a version no longer tells which blocks the version had. But each row of
 //! `block` names the key that the block was written for. So the leader searches this table for the
-//! key's name, and the command lists the blocks to release. A block is kept if it belongs to a
-//! readable version or to an upload in progress, or is shared with another key, because it is
+//! key's name, unless `holder` names the keys of the block's write. The command lists the blocks to
+//! release. A block is kept if it belongs to a readable version or to an upload in progress, or is
+//! shared with another key, because it is
 //! better to waste space than to free a block that is needed. For the same reason a bucket with an
 //! object lock keeps all blocks: an unreadable version may have been locked.
 //!
@@ -25,7 +26,7 @@
 //!
 //! Not here: how damage is found (see `workers::inspection`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError, Table};
@@ -33,15 +34,19 @@ use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DamagedVersions, DropDamagedKey};
 use crate::state::schema::{
-    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, KEY, KeyRow, LAYOUT, NULL_VERSION,
-    SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK, Work, WorkRow,
-    corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, HOLDER, KEY, KeyRow, LAYOUT,
+    NULL_VERSION, SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK,
+    Work, WorkRow, corrupt, decode, holder_of_row_key, holder_row_key, key_row_key, upload_row_key,
+    version_order_of, version_row_key, versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
-use crate::state::{Bucket, RowsExt, StateError, Txn, block, bucket, end_of, version, work_queue};
+use crate::state::{
+    Bucket, RowsExt, StateError, Txn, block, bucket, deletion, end_of, holder, staging, version,
+};
 
 /// Maximum number of blocks that one command releases. Each takes two rows.
 const RELEASED_MAX: usize = 100;
@@ -137,12 +142,15 @@ pub(crate) fn diagnose(
     // Correct the counts of shared writes.
     let has_lock = bucket.lock.is_some();
     for (write_id, count) in writes {
-        let row_key = write_id.to_row_key();
-        let right = match unless_damaged(rows.row::<u64>(SHARED_WRITE, &row_key))? {
+        let (table, row_key) = match may_have_holders(rows, write_id)? {
+            true => (HOLDER, holder_row_key(write_id, (bucket.id, &command.key))),
+            false => (SHARED_WRITE, write_id.to_row_key().to_vec()),
+        };
+        let right = match unless_damaged(rows.row::<u64>(table, &row_key))? {
             // A lost version may have been locked and have this data too, so a bucket with an
             // object lock never frees it.
             None => {
-                damaged.push((SHARED_WRITE, row_key.to_vec()));
+                damaged.push((table, row_key));
                 count + u64::from(has_lock)
             }
             Some(Some(counted)) if counted > count && !has_lock => count,
@@ -231,6 +239,8 @@ struct WriteBlocks {
     own: Vec<(BlockId, BlockRow)>,
     /// How many blocks the write shares as a copy.
     shared: u64,
+    /// Whether some of them may be needed.
+    is_kept: bool,
 }
 
 /// Fills in which blocks the unreadable versions had, according to the blocks' own rows. `writes`
@@ -243,12 +253,29 @@ fn find_blocks(
     writes: &mut BTreeMap<WriteId, u64>,
 ) -> Result<u64, StoreError> {
     let (bucket, has_lock) = (bucket.id, bucket.lock.is_some());
-    let mut by_write: BTreeMap<WriteId, WriteBlocks> = BTreeMap::new();
+
+    // A shared write belongs to its holders, whatever its blocks name.
+    let (mut held, mut held_by_others) = (BTreeSet::new(), BTreeSet::new());
+    let mut note_holder = |row_key: &[u8]| match holder_of_row_key(row_key) {
+        Some((write_id, id, key)) if id == bucket && key == command.key => held.insert(write_id),
+        Some((write_id, ..)) => held_by_others.insert(write_id),
+        None => false,
+    };
+    let damaged = rows.scan_readable(HOLDER, &[], None, &mut |row_key, _| {
+        note_holder(row_key);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    for row_key in damaged {
+        note_holder(&row_key);
+    }
+
+    let mut by_write: BTreeMap<WriteId, WriteBlocks> =
+        held.iter().map(|write_id| (*write_id, WriteBlocks::default())).collect();
     rows.scan_readable(BLOCK, &[], None, &mut |row_key, value| {
         let row: BlockRow = decode(BLOCK, row_key, value)?;
-        let belongs_to_key = row.state == BlockState::Owned
-            && row.bucket == bucket
-            && row.key.as_ref().is_some_and(|key| *key == command.key);
+        let names_key = row.bucket == bucket && row.key.as_ref() == Some(&command.key);
+        let belongs_to_key =
+            row.state == BlockState::Owned && (names_key || held.contains(&row.owner));
         if belongs_to_key && let Some(row_key) = row_key.first_chunk() {
             by_write.entry(row.owner).or_default().own.push((BlockId::from_row_key(*row_key), row));
         }
@@ -259,29 +286,36 @@ fn find_blocks(
     // names the copy.
     rows.scan_readable(BLOCK_REF, &[], None, &mut |row_key, value| {
         let row: BlockRefRow = decode(BLOCK_REF, row_key, value)?;
-        if row.bucket == bucket
-            && row.key == command.key
-            && let Some(write_id) = row_key.last_chunk().copied().map(WriteId::from_row_key)
+        if let Some(write_id) = row_key.last_chunk().copied().map(WriteId::from_row_key)
+            && ((row.bucket == bucket && row.key == command.key) || held.contains(&write_id))
         {
             by_write.entry(write_id).or_default().shared += 1;
         }
         Ok(ControlFlow::Continue(()))
     })?;
 
-    // Leave out the writes of readable versions, and those that queued work will release.
-    by_write.retain(|write_id, _| !writes.contains_key(write_id));
+    // Leave out the writes of readable versions, other keys and sessions, and those that queued work
+    // will release.
+    by_write.retain(|write_id, _| {
+        !writes.contains_key(write_id)
+            && (held.contains(write_id) || !held_by_others.contains(write_id))
+            && !staging::is_staged(rows, *write_id)
+    });
     let mut kept = 0;
     rows.scan_readable(WORK, &[], None, &mut |row_key, value| {
         let row: WorkRow = decode(WORK, row_key, value)?;
         match row.work {
             // A version was deleted, and its blocks will be released.
-            Work::Layout { write_id } | Work::Release { write_id, .. } => {
+            Work::Layout { write_id }
+            | Work::Release { write_id, .. }
+            | Work::ReleaseLayout { write_id, .. }
+            | Work::DropLayout { write_id } => {
                 by_write.remove(&write_id);
             }
             // Unused parts of a new object will be released, and nobody can tell which of the
             // blocks they have.
             Work::Parts { upload, .. } => {
-                kept += by_write.remove(&upload).map_or(0, |blocks| blocks.own.len() as u64);
+                by_write.entry(upload).and_modify(|blocks| blocks.is_kept = true);
             }
             Work::Free { .. }
             | Work::Uploads { .. }
@@ -294,7 +328,7 @@ fn find_blocks(
     })?;
 
     // The remaining writes belong to lost versions or to uploads in progress.
-    for (write_id, WriteBlocks { own, shared }) in by_write {
+    for (write_id, WriteBlocks { own, shared, is_kept }) in by_write {
         let upload =
             unless_damaged(rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, write_id)))?;
         let is_in_progress =
@@ -305,7 +339,7 @@ fn find_blocks(
 
         writes.insert(write_id, 0);
         command.size += own.iter().map(|(_, row)| row.length).sum::<u64>();
-        if has_lock {
+        if has_lock || is_kept || held_by_others.contains(&write_id) {
             kept += shared + own.len() as u64;
             continue;
         }
@@ -319,7 +353,9 @@ fn find_blocks(
 
         kept += shared;
         for (block, row) in own {
-            if row.references == 1 && command.release.len() < RELEASED_MAX {
+            // A staged block belongs to a part that is under way, and its session releases it.
+            let is_own = row.references == 1 && row.committed_index > 0;
+            if is_own && command.release.len() < RELEASED_MAX {
                 command.release.push(block);
             } else {
                 kept += 1;
@@ -353,6 +389,15 @@ impl Apply for DropDamagedKey {
         }
 
         let DamagedVersions { lost, resets_null, counts, .. } = &self.versions;
+        // A second command with the same diagnosis must not release the blocks again.
+        let is_dropped = |order: &VersionOrder| {
+            let row_key = version_row_key(bucket.id, self.key.as_bytes(), *order);
+            matches!(txn.get(VERSION, &row_key), Ok(None))
+        };
+        if txn.level >= FeatureLevel::FIRST_RELEASE && lost.iter().any(is_dropped) {
+            return Err(Rejection::NoSuchKey.into());
+        }
+
         if self.is_row_damaged || *resets_null || !lost.is_empty() || !counts.is_empty() {
             drop_unreadable(txn, &bucket, &self)
         } else {
@@ -379,9 +424,11 @@ fn delete_readable(
         return Err(Rejection::NoSuchKey.into());
     };
 
-    let is_shared = bucket.versioning.is_some()
-        && txn.contains(SHARED_WRITE, &row.rest.write_id.to_row_key())?;
+    let write_id = row.rest.write_id;
+    let was_counted =
+        bucket.versioning.is_some() && txn.contains(SHARED_WRITE, &write_id.to_row_key())?;
     version::remove(txn, bucket, &command.key, &deleted, WriteCondition::None, &command.skip)?;
+    let is_shared = was_counted || is_held(txn, write_id)?;
 
     Ok(match row.rest.data {
         Data::Blocks(entries) if !is_shared => {
@@ -409,7 +456,15 @@ fn drop_unreadable(
     for (write_id, count) in counts {
         let row_key = write_id.to_row_key();
         txn.discard(SHARED_WRITE, &row_key)?;
-        if *count > 1 {
+        if txn.level >= FeatureLevel::FIRST_RELEASE {
+            let path = (bucket.id, &command.key);
+            if is_held(txn, *write_id)? {
+                txn.discard(HOLDER, &holder_row_key(*write_id, path))?;
+            }
+            if *count > 0 {
+                holder::set(txn, *write_id, path, *count)?;
+            }
+        } else if *count > 1 {
             txn.put(SHARED_WRITE, &row_key, count)?;
         }
     }
@@ -437,17 +492,31 @@ fn drop_unreadable(
             row.state == BlockState::Owned
                 && row.references == 1
                 && row.committed_index <= command.seen_index
-                && row.bucket == bucket.id
-                && row.key.as_ref().is_some_and(|key| *key == command.key)
+                && (counts.contains(&(row.owner, 0))
+                    || (row.bucket == bucket.id && row.key.as_ref() == Some(&command.key)))
         };
-        if let Some(row) = row.filter(belongs_to_key) {
+        if let Some(row) = row.filter(belongs_to_key)
+            && !is_held(txn, row.owner)?
+        {
             block::drop_reference(txn, *id, row.owner)?;
             released += 1;
         }
     }
 
     for write_id in &command.layouts {
-        work_queue::queue_after_grace(txn, Work::Layout { write_id: *write_id })?;
+        if !is_held(txn, *write_id)? {
+            deletion::release_layout(txn, *write_id)?;
+        }
     }
     Ok(released)
+}
+
+/// Whether `holder` names a key that has the data of a write.
+fn is_held(txn: &Txn<'_, '_>, write_id: WriteId) -> Result<bool, StoreError> {
+    Ok(txn.level >= FeatureLevel::FIRST_RELEASE && may_have_holders(txn, write_id)?)
+}
+
+/// Like [`holder::has_rows`], but a damaged row counts.
+fn may_have_holders(rows: &impl Rows, write_id: WriteId) -> Result<bool, StoreError> {
+    Ok(unless_damaged(holder::has_rows(rows, write_id))?.unwrap_or(true))
 }

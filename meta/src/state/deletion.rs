@@ -25,11 +25,12 @@ use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, WriteId};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, BeginHandover, FinishHandover};
 use crate::state::schema::{
     BLOCK, BlockRow, BlockState, DELETED, Data, DeletedRow, HandoverRow, META, META_HANDOVER,
-    META_HANDOVER_BATCH, Work, decode,
+    META_HANDOVER_BATCH, PartRow, Work, decode,
 };
 use crate::state::time::Cutoff;
 use crate::state::{RowsExt, StateError, Txn, after, block, hold, work_queue};
@@ -37,7 +38,9 @@ use crate::state::{RowsExt, StateError, Txn, after, block, hold, work_queue};
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
 /// A command that has written this many rows queues further releases instead of doing them.
-const ROWS_BEFORE_QUEUE: usize = 300;
+const ROWS_BEFORE_QUEUE: usize = 200;
+/// The same below feature level 5, where the rest of a command writes no rows of `holder`.
+const ROWS_BEFORE_QUEUE_IN_0_3: usize = 300;
 /// Block lists up to this length are released by the retiring command itself.
 const RELEASED_AT_ONCE_MAX: usize = wire::limits::ROW_BLOCKS_MAX;
 
@@ -51,14 +54,33 @@ pub(crate) fn retire_version(
     match data {
         Data::Empty | Data::Inline(_) => Ok(()),
         Data::Blocks(entries) => release_blocks(txn, write_id, entries),
-        // Readers page through the rows of a long list, so these are kept for the delete grace,
-        // like blocks.
-        Data::Layout { .. } => work_queue::queue_after_grace(txn, Work::Layout { write_id }),
+        Data::Layout { .. } => release_layout(txn, write_id),
+    }
+}
+
+/// Releases the blocks in a write's `layout` rows. The rows stay for the delete grace, because
+/// readers may still page through them.
+pub(crate) fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
+    if txn.level < FeatureLevel::FIRST_RELEASE {
+        return work_queue::queue_after_grace(txn, Work::Layout { write_id });
+    }
+    work_queue::queue(txn, Work::ReleaseLayout { write_id, from: 0 })
+}
+
+/// Releases the blocks of a part that no object uses.
+pub(crate) fn release_part(
+    txn: &mut Txn<'_, '_>,
+    upload: WriteId,
+    part: &PartRow,
+) -> Result<(), StoreError> {
+    match part.layout {
+        Some(layout) => release_layout(txn, layout.write_id),
+        None => release_blocks(txn, upload, &part.blocks),
     }
 }
 
 /// Drops a write's references to the blocks of a list that is in one row.
-pub(crate) fn release_blocks(
+fn release_blocks(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
     entries: &[BlockEntry],
@@ -66,7 +88,9 @@ pub(crate) fn release_blocks(
     if entries.is_empty() {
         return Ok(());
     }
-    if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > ROWS_BEFORE_QUEUE {
+    let is_old = txn.level < FeatureLevel::FIRST_RELEASE;
+    let rows_max = if is_old { ROWS_BEFORE_QUEUE_IN_0_3 } else { ROWS_BEFORE_QUEUE };
+    if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > rows_max {
         let blocks = entries.iter().map(|entry| entry.block).collect();
         return work_queue::queue(txn, Work::Release { write_id, blocks });
     }

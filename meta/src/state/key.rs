@@ -7,10 +7,11 @@
 //! Not here: what happens to the version that was there (see `version`), copies (see `copy`),
 //! listings (see `listing`).
 
-use consensus::{Priority, Rows};
+use consensus::Priority;
 use wire::block::BlockEntry;
 use wire::ids::{SessionId, WriteId};
 use wire::limits::COMMIT_BLOCKS_MAX;
+use wire::names::KeyName;
 use wire::om::{
     CommitKey, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, Encryption,
     KeyCommitted, KeyHead, KeysDeleted, Rejection, WriteContext,
@@ -19,16 +20,36 @@ use wire::segments::stored_bytes;
 
 use crate::state::command::Apply;
 use crate::state::loan::LoanChanges;
-use crate::state::schema::{KeyRest, KeyRow, KeyState};
+use crate::state::schema::{Data, KeyRest, KeyRow, KeyState, PartLayout, STAGED, StagedRow};
 use crate::state::version::{self, ChangeCause};
-use crate::state::{StateError, Txn, block, bucket, layout, lock, session};
+use crate::state::{
+    Bucket, StateError, Txn, block, bucket, holder, layout, lock, session, staging,
+};
 
-/// The result of taking blocks out of their loans.
+/// The blocks with which a body or part is committed.
+#[derive(Clone, Copy)]
+pub(crate) struct BodyBlocks<'a> {
+    pub(crate) session: SessionId,
+    /// The write that is to own them.
+    pub(crate) owner: WriteId,
+    /// The write under which the first blocks were staged.
+    pub(crate) staged: Option<WriteId>,
+    /// The other blocks.
+    pub(crate) entries: &'a [BlockEntry],
+}
+
+/// The result of taking blocks from their session.
 pub(crate) enum BlockTransfer {
-    /// The blocks are taken. The changed loans are not written yet.
-    Pending(LoanChanges),
+    /// The blocks are taken. No row is written yet.
+    Pending(TakenBlocks),
     /// This write committed the blocks earlier, and got this reply.
     AlreadyCommitted(KeyCommitted),
+}
+
+/// See [`BlockTransfer::Pending`].
+pub(crate) struct TakenBlocks {
+    loans: LoanChanges,
+    staged: Option<(WriteId, StagedRow)>,
 }
 
 /// Returns the number of bytes that the blocks of a body or part have.
@@ -36,32 +57,72 @@ pub(crate) fn stored_size(size: u64, encryption: Option<&Encryption>) -> u64 {
     if encryption.is_some() { stored_bytes(size) } else { size }
 }
 
-/// Checks a block list and takes its ids out of the session's loans. `size` is the length of all
-/// blocks together.
-pub(crate) fn take_blocks(
-    rows: &impl Rows,
-    session: SessionId,
-    write_id: WriteId,
-    size: u64,
-    entries: &[BlockEntry],
-) -> Result<BlockTransfer, StateError> {
-    check_entries(size, entries)?;
-
-    let mut loans = LoanChanges::default();
-    for entry in entries {
-        if loans.take_id(rows, session, entry.block)? {
-            continue;
-        }
-        return match session::earlier_success(rows, write_id, entry.block)? {
+impl BodyBlocks<'_> {
+    /// Checks the blocks and takes them from the session. `size` is the length of all together.
+    pub(crate) fn take(self, txn: &Txn<'_, '_>, size: u64) -> Result<BlockTransfer, StateError> {
+        let mut bytes = check_entries(self.entries)?;
+        let not_on_loan = |block| match session::earlier_success(txn, self.owner, block)? {
             Some(reply) => Ok(BlockTransfer::AlreadyCommitted(reply)),
-            None if wire::planted::loan_outlives_session() => continue,
-            None => Err(Rejection::NotOnLoan(entry.block).into()),
+            None => Err(Rejection::NotOnLoan(block).into()),
         };
+
+        let mut staged = None;
+        if let Some(write_id) = self.staged {
+            let no_block = || Rejection::Invalid("a commit has a block of its own".to_owned());
+            let first = self.entries.first().ok_or_else(no_block)?;
+            let Some(row) = staging::find(txn, self.session, write_id)? else {
+                return not_on_loan(first.block);
+            };
+            bytes = bytes.saturating_add(row.bytes);
+            staged = Some((write_id, row));
+        }
+        if bytes != size {
+            let message = format!("the blocks hold {bytes} bytes, not {size}");
+            return Err(Rejection::Invalid(message).into());
+        }
+
+        let mut loans = LoanChanges::default();
+        for entry in self.entries {
+            if !loans.take_id(txn, self.session, entry.block)? {
+                match not_on_loan(entry.block) {
+                    Err(_) if wire::planted::loan_outlives_session() => {}
+                    outcome => return outcome,
+                }
+            }
+        }
+        Ok(BlockTransfer::Pending(TakenBlocks { loans, staged }))
     }
-    Ok(BlockTransfer::Pending(loans))
+
+    /// Gives the blocks to their owner. Returns their list if a part of it was staged, because it
+    /// then has `layout` rows already.
+    pub(crate) fn own(
+        self,
+        txn: &mut Txn<'_, '_>,
+        taken: TakenBlocks,
+        bucket: &Bucket,
+        key: &KeyName,
+    ) -> Result<Option<PartLayout>, StateError> {
+        taken.loans.store(txn)?;
+        block::own(txn, self.entries, self.owner, bucket, key)?;
+        let Some((write_id, staged)) = taken.staged else { return Ok(None) };
+
+        if !wire::planted::staged_blocks_released() {
+            txn.delete(STAGED, &write_id.to_row_key())?;
+        }
+        layout::append(txn, write_id, staged.bytes, self.entries)?;
+        if staged.bucket != bucket.id && write_id == self.owner {
+            // The bucket was created anew during the upload, so the blocks name the old one.
+            holder::set(txn, write_id, (bucket.id, key), 1)?;
+        }
+
+        let bytes = staged.bytes + check_entries(self.entries)?;
+        let entries = staged.entries + self.entries.len() as u64;
+        Ok(Some(PartLayout { write_id, bytes, entries }))
+    }
 }
 
-fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
+/// Checks the block entries of one command. Returns their length in bytes.
+pub(crate) fn check_entries(entries: &[BlockEntry]) -> Result<u64, Rejection> {
     if entries.len() > COMMIT_BLOCKS_MAX {
         return Err(Rejection::Invalid(format!(
             "more than {COMMIT_BLOCKS_MAX} blocks in one commit"
@@ -77,11 +138,7 @@ fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
         }
         sum = sum.saturating_add(entry.length);
     }
-
-    if sum != size {
-        return Err(Rejection::Invalid(format!("the blocks hold {sum} bytes, not {size}")));
-    }
-    Ok(())
+    Ok(sum)
 }
 
 impl Apply for CommitKey {
@@ -93,10 +150,12 @@ impl Apply for CommitKey {
 
     fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
-        let write_id = self.context.write_id();
+        let (session, staged) = (self.context.session, self.staged);
+        let write_id = staged.unwrap_or(self.context.write_id());
+        let blocks = BodyBlocks { session, owner: write_id, staged, entries: &self.blocks };
         let size = stored_size(self.size, self.attributes.encryption.as_ref());
-        let loans = match take_blocks(txn, self.context.session, write_id, size, &self.blocks)? {
-            BlockTransfer::Pending(loans) => loans,
+        let taken = match blocks.take(txn, size)? {
+            BlockTransfer::Pending(taken) => taken,
             BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
 
@@ -106,9 +165,10 @@ impl Apply for CommitKey {
         let settings = lock::settings_of_new(&bucket, self.settings, txn.retention_ms)?;
 
         version::replace_current(txn, &bucket, &self.key, ChangeCause::Put, condition, |txn| {
-            loans.store(txn)?;
-            block::own(txn, &self.blocks, write_id, &bucket, &self.key)?;
-            let data = layout::store(txn, write_id, self.blocks.into_iter())?;
+            let data = match blocks.own(txn, taken, &bucket, &self.key)? {
+                Some(PartLayout { entries, .. }) => Data::Layout { entries },
+                None => layout::store(txn, write_id, layout::items_of(&self.blocks))?,
+            };
             Ok(Some(KeyRow {
                 head: KeyHead {
                     size: self.size,

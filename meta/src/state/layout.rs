@@ -1,8 +1,9 @@
-//! Block lists. Short ones are in the version's row. Long ones are in `layout` rows of 16 KiB with
-//! the row key (write id, first byte).
+//! Block lists. Short ones are in the version's row. Long ones are in `layout` rows of up to 16 KiB
+//! with the row key (write id, first byte).
 //!
-//! A row is a MessagePack array of block entries in object order, so that a GET in the middle of a
-//! 5 TiB object reads one row.
+//! A row is a MessagePack array of items in object order, so that a GET in the middle of a 5 TiB
+//! object reads few rows. An item is a block entry, or refers to the rows of a long part. These have
+//! only block entries.
 //!
 //! Not here: removal (see `deletion` and `work`).
 
@@ -15,105 +16,95 @@ use wire::limits::{LAYOUT_ROW_BYTES, ROW_BLOCKS_MAX};
 use wire::message_pack;
 use wire::om::Rejection;
 
-use crate::state::schema::{Data, LAYOUT, decode, layout_row_key};
-use crate::state::{StateError, Txn};
+use crate::state::schema::{Data, LAYOUT, LayoutItem, corrupt, decode, layout_row_key};
+use crate::state::{StateError, Txn, end_of};
 
-/// Maximum number of `layout` rows that one command writes. An object of 5 TiB in blocks of 64 MiB
-/// needs 230.
+/// Maximum number of `layout` rows that one command writes. 10,000 parts of eight blocks need 200.
 const LAYOUT_ROWS_MAX: usize = 320;
 /// MessagePack's marker of an array whose length follows in four bytes.
 const ARRAY_32: u8 = 0xdd;
+
+/// Block entries, and the byte at which the first one begins.
+pub(crate) type EntryPage = (u64, Vec<BlockEntry>);
 
 /// Stores the block list of a write.
 pub(crate) fn store(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
-    entries: impl Iterator<Item = BlockEntry>,
+    mut items: impl Iterator<Item = LayoutItem>,
 ) -> Result<Data, StateError> {
-    let mut head: Vec<BlockEntry> = Vec::with_capacity(ROW_BLOCKS_MAX);
-    let mut writer = LayoutRowWriter {
-        write_id,
-        first_byte: 0,
-        next_byte: 0,
-        count: 0,
-        entries: 0,
-        rows: 0,
-        bytes: Vec::new(),
+    let head: Vec<LayoutItem> = items.by_ref().take(ROW_BLOCKS_MAX + 1).collect();
+    let entry_of = |item: &LayoutItem| match item {
+        LayoutItem::Block(entry) => Some(*entry),
+        LayoutItem::Part(_) => None,
     };
 
-    for entry in entries {
-        if writer.entries == 0 && head.len() < ROW_BLOCKS_MAX {
-            head.push(entry);
-            continue;
+    match head.iter().map(entry_of).collect::<Option<Vec<_>>>() {
+        Some(entries) if entries.is_empty() => Ok(Data::Empty),
+        Some(entries) if entries.len() <= ROW_BLOCKS_MAX => Ok(Data::Blocks(entries)),
+        _ => {
+            let entries = write_rows(txn, write_id, 0, head.into_iter().chain(items))?;
+            Ok(Data::Layout { entries })
         }
-        for entry in head.drain(..) {
-            writer.push(txn, &entry)?;
-        }
-        writer.push(txn, &entry)?;
     }
-
-    if writer.entries > 0 {
-        writer.flush(txn)?;
-        return Ok(Data::Layout { entries: writer.entries });
-    }
-    Ok(if head.is_empty() { Data::Empty } else { Data::Blocks(head) })
 }
 
-struct LayoutRowWriter {
+/// Adds entries to a write whose rows have `first_byte` bytes so far.
+pub(crate) fn append(
+    txn: &mut Txn<'_, '_>,
     write_id: WriteId,
     first_byte: u64,
-    next_byte: u64,
-    /// Entries in `bytes`.
-    count: u32,
-    /// Entries in all.
-    entries: u64,
-    rows: usize,
-    bytes: Vec<u8>,
+    entries: &[BlockEntry],
+) -> Result<(), StateError> {
+    write_rows(txn, write_id, first_byte, items_of(entries)).map(drop)
 }
 
-impl LayoutRowWriter {
-    fn push(&mut self, txn: &mut Txn<'_, '_>, entry: &BlockEntry) -> Result<(), StateError> {
-        message_pack::encode_to(&mut self.bytes, entry);
-        self.count += 1;
-        self.entries += 1;
-        self.next_byte += entry.length;
-        if self.bytes.len() >= LAYOUT_ROW_BYTES { self.flush(txn) } else { Ok(()) }
-    }
-
-    fn flush(&mut self, txn: &mut Txn<'_, '_>) -> Result<(), StateError> {
-        if self.count == 0 {
-            return Ok(());
-        }
-        self.rows += 1;
-        if self.rows > LAYOUT_ROWS_MAX {
-            return Err(Rejection::Invalid("the object has too many blocks".to_owned()).into());
-        }
-
-        let value = [&[ARRAY_32], self.count.to_be_bytes().as_slice(), &self.bytes].concat();
-        txn.put_bytes(LAYOUT, &layout_row_key(self.write_id, self.first_byte), &value)?;
-
-        self.first_byte = self.next_byte;
-        self.count = 0;
-        self.bytes.clear();
-        Ok(())
-    }
+/// Returns block entries as items.
+pub(crate) fn items_of(entries: &[BlockEntry]) -> impl Iterator<Item = LayoutItem> {
+    entries.iter().copied().map(LayoutItem::Block)
 }
 
-/// Returns up to `count_max` entries, starting with the one that holds byte `from`, and the byte at
-/// which the first one begins.
+/// Writes items as rows. Returns the number of block entries that they stand for.
+fn write_rows(
+    txn: &mut Txn<'_, '_>,
+    write_id: WriteId,
+    mut first_byte: u64,
+    items: impl Iterator<Item = LayoutItem>,
+) -> Result<u64, StateError> {
+    let (mut items, mut entries) = (items.peekable(), 0);
+    for _ in 0..LAYOUT_ROWS_MAX {
+        let row_key = layout_row_key(write_id, first_byte);
+        let (mut count, mut bytes) = (0u32, Vec::new());
+        while bytes.len() < LAYOUT_ROW_BYTES
+            && let Some(item) = items.next()
+        {
+            message_pack::encode_to(&mut bytes, &item);
+            count += 1;
+            entries += item.entries();
+            first_byte += item.bytes();
+        }
+
+        let value = [&[ARRAY_32], count.to_be_bytes().as_slice(), &bytes].concat();
+        txn.put_bytes(LAYOUT, &row_key, &value)?;
+        if items.peek().is_none() {
+            return Ok(entries);
+        }
+    }
+    Err(Rejection::Invalid("the object has too many blocks".to_owned()).into())
+}
+
+/// Returns up to `count_max` entries, starting with the one that holds byte `from`.
 pub(crate) fn page(
     rows: &impl Rows,
     write_id: WriteId,
     data: &Data,
     from: u64,
     count_max: usize,
-) -> Result<Option<(u64, Vec<BlockEntry>)>, StoreError> {
+) -> Result<Option<EntryPage>, StoreError> {
     match data {
         Data::Empty | Data::Inline(_) => Ok(None),
         Data::Blocks(entries) => {
-            let mut page = LayoutPageBuilder { from, count_max, start: None, entries: Vec::new() };
-            page.take(0, entries);
-            Ok(page.finish())
+            expand(rows, items_after(from, 0, items_of(entries)).collect(), from, count_max)
         }
         Data::Layout { .. } => layout_page(rows, write_id, from, count_max),
     }
@@ -125,9 +116,9 @@ pub(crate) fn layout_page(
     write_id: WriteId,
     from: u64,
     count_max: usize,
-) -> Result<Option<(u64, Vec<BlockEntry>)>, StoreError> {
+) -> Result<Option<EntryPage>, StoreError> {
     let first = layout_row_key(write_id, 0);
-    let end = crate::state::end_of(&write_id.to_row_key());
+    let end = end_of(&write_id.to_row_key());
     // The row that holds the byte begins at or before it.
     let behind = match from.checked_add(1) {
         Some(next) => layout_row_key(write_id, next).to_vec(),
@@ -137,61 +128,59 @@ pub(crate) fn layout_page(
         return Ok(None);
     };
 
-    let mut page = LayoutPageBuilder { from, count_max, start: None, entries: Vec::new() };
-    let mut fault = None;
+    let (mut items, mut fault) = (Vec::new(), None);
     rows.scan(LAYOUT, &start_key, Some(&end), &mut |row_key, value| {
-        match decode::<Vec<BlockEntry>>(LAYOUT, row_key, value) {
-            Ok(entries) => page.take(first_byte_of(row_key), &entries),
+        match decode::<Vec<LayoutItem>>(LAYOUT, row_key, value) {
+            Ok(found) => items.extend(items_after(from, first_byte_of(row_key), found.into_iter())),
             Err(error) => fault = Some(error),
         }
-        let is_done = fault.is_some() || page.entries.len() >= count_max;
+        let is_done = fault.is_some() || items.len() >= count_max;
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    fault.map_or(Ok(page.finish()), Err)
+    fault.map_or_else(|| expand(rows, items, from, count_max), Err)
+}
+
+/// Returns the items that end after byte `from`, each with its first byte. They begin at `start`.
+fn items_after(
+    from: u64,
+    mut start: u64,
+    items: impl Iterator<Item = LayoutItem>,
+) -> impl Iterator<Item = (u64, LayoutItem)> {
+    items.filter_map(move |item| {
+        start += item.bytes();
+        (start > from).then(|| (start - item.bytes(), item))
+    })
+}
+
+/// Returns the first entries of consecutive items, from the one that holds byte `from` on.
+fn expand(
+    rows: &impl Rows,
+    items: Vec<(u64, LayoutItem)>,
+    from: u64,
+    count_max: usize,
+) -> Result<Option<EntryPage>, StoreError> {
+    let (mut start, mut entries) = (None, Vec::new());
+    for (first_byte, item) in items {
+        let left = count_max - entries.len();
+        match item {
+            _ if left == 0 => break,
+            LayoutItem::Block(entry) => {
+                start.get_or_insert(first_byte);
+                entries.push(entry);
+            }
+            LayoutItem::Part(part) => {
+                let page = layout_page(rows, part.write_id, from.saturating_sub(first_byte), left)?;
+                let missing = || corrupt(LAYOUT, &layout_row_key(part.write_id, 0));
+                let (offset, of_part) = page.ok_or_else(missing)?;
+                start.get_or_insert(first_byte + offset);
+                entries.extend(of_part);
+            }
+        }
+    }
+    Ok(start.map(|start| (start, entries)))
 }
 
 /// Returns the first byte that a `layout` row's key names.
 pub(crate) fn first_byte_of(row_key: &[u8]) -> u64 {
     row_key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
-}
-
-struct LayoutPageBuilder {
-    from: u64,
-    count_max: usize,
-    start: Option<u64>,
-    entries: Vec<BlockEntry>,
-}
-
-impl LayoutPageBuilder {
-    fn take(&mut self, mut at: u64, entries: &[BlockEntry]) {
-        for entry in entries {
-            let next = at + entry.length;
-            if next > self.from && self.entries.len() < self.count_max {
-                self.start.get_or_insert(at);
-                self.entries.push(*entry);
-            }
-            at = next;
-        }
-    }
-
-    fn finish(self) -> Option<(u64, Vec<BlockEntry>)> {
-        self.start.map(|start| (start, self.entries))
-    }
-}
-
-/// Returns a version's whole block list, if it has at most `count_max` entries.
-pub(crate) fn whole(
-    rows: &impl Rows,
-    write_id: WriteId,
-    data: &Data,
-    count_max: usize,
-) -> Result<Option<Vec<BlockEntry>>, StoreError> {
-    match data {
-        Data::Empty => Ok(Some(Vec::new())),
-        Data::Layout { entries } if *entries as usize > count_max => Ok(None),
-        Data::Inline(_) => Ok(None),
-        data => Ok(Some(
-            page(rows, write_id, data, 0, count_max)?.map_or_else(Vec::new, |(_, list)| list),
-        )),
-    }
 }

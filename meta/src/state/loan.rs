@@ -20,7 +20,7 @@ use wire::om::{Rejection, ReleaseBlocks, WriteContext};
 
 use crate::state::command::{Apply, DirectCall, ExpireLoans, TakeLoan};
 use crate::state::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
-use crate::state::{Lent, RowsExt, StateError, Txn, block, work_queue};
+use crate::state::{Lent, RowsExt, StateError, Txn, block, staging, work_queue};
 
 /// Up to this many released ids are freed by the command itself. More are queued.
 const FREED_AT_ONCE_MAX: usize = 32;
@@ -193,6 +193,9 @@ impl Apply for ReleaseBlocks {
         loans.store(txn)?;
         if let Some(loan) = self.loan {
             end_by_id(txn, session, loan)?;
+        }
+        if let Some(write_id) = self.staged {
+            staging::release(txn, session, write_id)?;
         }
 
         if released.len() <= FREED_AT_ONCE_MAX {

@@ -35,19 +35,23 @@ use wire::upgrade::FeatureLevel;
 use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
 use crate::state::command::{Apply, DirectCall, ExpireUploads};
 use crate::state::footprint::{self, Holder, OVERHEAD_BYTES, Purpose};
-use crate::state::key::BlockTransfer;
+use crate::state::key::{BlockTransfer, BodyBlocks};
 use crate::state::schema::{
-    KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
-    UploadRow, Work, decode, encode, part_row_key, upload_order_row_key, upload_row_key,
+    KeyRest, KeyRow, KeyState, PART, PartLayout, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER,
+    UploadDoneRow, UploadRow, Work, decode, encode, part_row_key, upload_order_row_key,
+    upload_row_key,
 };
 use crate::state::version::{self, ChangeCause};
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, block, bucket, deletion, end_of, key, layout, lock,
-    upload_usage, work_queue,
+    Bucket, RowsExt, StateError, Txn, bucket, deletion, end_of, key, layout, lock, upload_usage,
+    work_queue,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes four rows.
 pub(crate) const UPLOADS_EXPIRED_MAX: usize = 100;
+/// Maximum number of block entries in the row of a part. A longer list has `layout` rows to which
+/// Complete refers, so that 10,000 parts of any size fit one command.
+const PART_BLOCKS_MAX: usize = 8;
 
 /// Returns an upload, in progress or completed.
 fn any(
@@ -166,10 +170,11 @@ impl Apply for CommitPart {
         }
 
         let upload = get(txn, bucket.id, &self.key, self.upload)?;
-        let session = self.context.session;
+        let (session, staged) = (self.context.session, self.staged);
+        let blocks = BodyBlocks { session, owner: self.upload, staged, entries: &self.blocks };
         let size = key::stored_size(self.size, upload.attributes.encryption.as_ref());
-        let loans = match key::take_blocks(txn, session, self.upload, size, &self.blocks)? {
-            BlockTransfer::Pending(loans) => loans,
+        let taken = match blocks.take(txn, size)? {
+            BlockTransfer::Pending(taken) => taken,
             BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
 
@@ -180,19 +185,26 @@ impl Apply for CommitPart {
         let sizes =
             [old.as_ref().map_or(0, |old| part_footprint(old.size)), part_footprint(self.size)];
         footprint::resize(txn, &bucket.owner, Holder::Bucket(bucket.id), sizes, Purpose::Ordinary)?;
-        loans.store(txn)?;
-        block::own(txn, &self.blocks, self.upload, &bucket, &self.key)?;
+
+        let mut layout = blocks.own(txn, taken, &bucket, &self.key)?;
+        let is_long = self.blocks.len() > PART_BLOCKS_MAX;
+        if layout.is_none() && is_long && txn.level >= FeatureLevel::FIRST_RELEASE {
+            let write_id = self.context.write_id();
+            layout::append(txn, write_id, 0, &self.blocks)?;
+            layout = Some(PartLayout { write_id, bytes: size, entries: self.blocks.len() as u64 });
+        }
 
         let row = PartRow {
             size: self.size,
             etag: self.etag,
             modified_ms: txn.now_ms,
             checksums: self.checksums,
-            blocks: self.blocks,
+            blocks: if layout.is_some() { Vec::new() } else { self.blocks },
+            layout,
         };
         txn.put(PART, &row_key, &row)?;
         if let Some(old) = old {
-            deletion::release_blocks(txn, self.upload, &old.blocks)?;
+            deletion::release_part(txn, self.upload, &old)?;
         }
 
         Ok(KeyCommitted { version: txn.key_version(&bucket), modified_ms: txn.now_ms })
@@ -257,8 +269,8 @@ impl Apply for CompleteUpload {
             ChangeCause::Complete,
             self.condition.clone(),
             |txn| {
-                let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
-                let data = layout::store(txn, self.upload, blocks)?;
+                let items = parts.iter().flat_map(|(_, row)| row.items());
+                let data = layout::store(txn, self.upload, items)?;
                 Ok(Some(KeyRow {
                     head: KeyHead {
                         size,

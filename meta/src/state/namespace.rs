@@ -21,11 +21,11 @@ use wire::operator::{
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
-    BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
+    BlockState, BucketRow, HOLDER, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
     access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
-use crate::state::{RowsExt, StateError, Txn, after, bucket, end_of, listing, volume};
+use crate::state::{RowsExt, StateError, Txn, after, bucket, end_of, holder, listing, volume};
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a
 /// block.
@@ -265,6 +265,7 @@ pub(crate) fn names_in(
             let key = row_key.get(8..).map(|key| String::from_utf8_lossy(key).into_owned());
             (bucket_at(row_key), key)
         }
+        HOLDER => names_in(rows, KEY, row_key.get(16..).unwrap_or_default()),
         UPLOAD | UPLOAD_ORDER | BUCKET_ID | BUCKET_CONFIG => (bucket_at(row_key), None),
         BUCKET => (bucket_of_row_key(row_key).map(|(_, name)| name.as_str().to_owned()), None),
         _ => (None, None),
@@ -288,7 +289,7 @@ fn push_owners(
         key: key.map(String::from),
     };
 
-    out.push(describe(row.owner, name_of(rows, row.bucket)?, row.key.clone()));
+    let mut owners = vec![(row.owner, row.bucket, row.key.clone())];
     if row.references > 1 {
         let prefix = BlockId { container, local }.to_row_key();
         let end = end_of(&prefix);
@@ -297,7 +298,19 @@ fn push_owners(
         {
             let write_id =
                 row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
-            out.push(describe(write_id, name_of(rows, other.bucket)?, Some(other.key)));
+            owners.push((write_id, other.bucket, Some(other.key)));
+        }
+    }
+
+    for (write_id, bucket, key) in owners {
+        // The key for which a shared write was made may be gone.
+        let holders = holder::list(rows, write_id, 1 + OWNERS_LISTED_MAX)?;
+        if holders.is_empty() || is_freed {
+            out.push(describe(write_id, name_of(rows, bucket)?, key));
+            continue;
+        }
+        for (bucket, key) in holders {
+            out.push(describe(write_id, name_of(rows, bucket)?, Some(key)));
         }
     }
     Ok(())

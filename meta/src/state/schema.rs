@@ -51,7 +51,7 @@ pub(crate) const OWNER: Table = Table::new(3, "owner");
 pub(crate) const USAGE: Table = Table::new(4, "usage");
 /// bucket id, key -> [`KeyRow`].
 pub(crate) const KEY: Table = Table::new(5, "key");
-/// write id, first byte -> block entries.
+/// write id, first byte -> [`LayoutItem`]s.
 pub(crate) const LAYOUT: Table = Table::new(6, "layout");
 /// bucket id, upload id -> [`UploadRow`].
 pub(crate) const UPLOAD: Table = Table::new(7, "upload");
@@ -63,7 +63,8 @@ pub(crate) const UPLOAD_DONE: Table = Table::new(9, "upload_done");
 pub(crate) const PART: Table = Table::new(10, "part");
 /// container, local id -> [`BlockRow`].
 pub(crate) const BLOCK: Table = Table::new(11, "block");
-/// container, local id, write id -> [`BlockRefRow`], for every owner but the first.
+/// container, local id, write id -> [`BlockRefRow`], for every owner but the first. Only entries of
+/// 0.3.0 add rows.
 pub(crate) const BLOCK_REF: Table = Table::new(12, "block_ref");
 /// session id -> [`SessionRow`].
 pub(crate) const SESSION: Table = Table::new(13, "session");
@@ -97,7 +98,8 @@ pub(crate) const BUCKET_CONFIG: Table = Table::new(25, "bucket_config");
 pub(crate) const VERSION: Table = Table::new(26, "version");
 /// bucket id, key -> [`VersionOrder`]: where the version `null` is in `version`, if it is there.
 pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
-/// write id -> how many versions of a key have the data of this write, if there are several.
+/// write id -> how many versions of a key have the data of this write, if there are several. Only
+/// entries of 0.3.0 add rows.
 pub(crate) const SHARED_WRITE: Table = Table::new(28, "shared_write");
 
 /// bucket id -> [`JournalRow`].
@@ -114,6 +116,10 @@ pub(crate) const FAILURE: Table = Table::new(33, "failure");
 pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::FIRST_RELEASE);
 /// The ids of leaders and eras, which consensus keeps.
 pub(crate) const HISTORY: Table = Table::new(35, "history").since(FeatureLevel::FIRST_RELEASE);
+/// write id, bucket id, key -> how many versions of the key have the data of a shared write.
+pub(crate) const HOLDER: Table = Table::new(36, "holder").since(FeatureLevel::FIRST_RELEASE);
+/// write id -> [`StagedRow`].
+pub(crate) const STAGED: Table = Table::new(37, "staged").since(FeatureLevel::FIRST_RELEASE);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -153,6 +159,8 @@ pub(crate) const TABLES: &[Table] = &[
     FAILURE,
     FOOTPRINT,
     HISTORY,
+    HOLDER,
+    STAGED,
 ];
 
 /// [`ClockRow`].
@@ -403,6 +411,50 @@ pub(crate) enum Data {
     },
 }
 
+/// An item of a `layout` row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum LayoutItem {
+    Block(BlockEntry),
+    Part(PartLayout),
+}
+
+impl LayoutItem {
+    /// Returns the number of bytes that it stands for.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Block(entry) => entry.length,
+            Self::Part(part) => part.bytes,
+        }
+    }
+
+    /// Returns the number of block entries that it stands for.
+    pub(crate) fn entries(&self) -> u64 {
+        match self {
+            Self::Block(_) => 1,
+            Self::Part(part) => part.entries,
+        }
+    }
+}
+
+/// The block list of a long part, which has `layout` rows of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartLayout {
+    /// The id in the keys of these rows.
+    pub(crate) write_id: WriteId,
+    pub(crate) bytes: u64,
+    pub(crate) entries: u64,
+}
+
+/// The blocks that a session has staged for a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StagedRow {
+    /// The bucket that their rows name.
+    pub(crate) bucket: BucketId,
+    pub(crate) bytes: u64,
+    pub(crate) entries: u64,
+}
+
 /// The second value in a key's row, after the [`KeyHead`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyRest {
@@ -613,10 +665,18 @@ pub(crate) struct PartRow {
     pub(crate) etag: Etag,
     pub(crate) modified_ms: UnixMs,
     pub(crate) checksums: Vec<Checksum>,
+    /// Its blocks, unless it has a `layout`.
     pub(crate) blocks: Vec<BlockEntry>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) layout: Option<PartLayout>,
 }
 
 impl PartRow {
+    /// Returns what stands for the part in the block list of its object.
+    pub(crate) fn items(&self) -> impl Iterator<Item = LayoutItem> {
+        self.blocks.iter().copied().map(LayoutItem::Block).chain(self.layout.map(LayoutItem::Part))
+    }
+
     pub(crate) fn info(self, part: u32) -> PartInfo {
         PartInfo {
             part,
@@ -654,7 +714,7 @@ pub(crate) struct BlockRow {
     /// Bytes of the whole block.
     pub(crate) length: u64,
     /// Raft index of the command that committed it. A late repeat of that command is answered with
-    /// it and the times.
+    /// it and the times. 0 if the block was staged, or never committed.
     pub(crate) committed_index: u64,
     pub(crate) committed_ms: UnixMs,
     /// The key for which the owner wrote the block, or for which the owning upload was created.
@@ -808,7 +868,8 @@ pub(crate) enum Work {
         /// The blocks that are left.
         blocks: Vec<BlockId>,
     },
-    /// Drop a write's references to the blocks of its `layout` rows, and the rows.
+    /// Drop a write's references to the blocks of its `layout` rows, and the rows. Only entries of
+    /// 0.3.0 queue this.
     Layout {
         /// The write.
         write_id: WriteId,
@@ -853,6 +914,18 @@ pub(crate) enum Work {
     Journal {
         /// The bucket.
         bucket: BucketId,
+    },
+    /// Drop a write's references to the blocks of its `layout` rows, then queue `DropLayout`.
+    ReleaseLayout {
+        /// The write.
+        write_id: WriteId,
+        /// The first byte of the blocks that are left.
+        from: u64,
+    },
+    /// Drop the `layout` rows of a write whose blocks are released.
+    DropLayout {
+        /// The write.
+        write_id: WriteId,
     },
 }
 
@@ -1145,6 +1218,19 @@ pub(crate) fn block_ref_row_key(block: BlockId, write_id: WriteId) -> [u8; 32] {
     row_key[..16].copy_from_slice(&block.to_row_key());
     row_key[16..].copy_from_slice(&write_id.to_row_key());
     row_key
+}
+
+/// Row key of a key that holds a write.
+pub(crate) fn holder_row_key(write_id: WriteId, (bucket, key): (BucketId, &KeyName)) -> Vec<u8> {
+    [&write_id.to_row_key()[..], &bucket.to_be_bytes(), key.as_bytes()].concat()
+}
+
+/// Returns the write, bucket and key in a row key of `holder`.
+pub(crate) fn holder_of_row_key(row_key: &[u8]) -> Option<(WriteId, BucketId, KeyName)> {
+    let (write_id, rest) = row_key.split_first_chunk()?;
+    let (bucket, key) = rest.split_first_chunk()?;
+    let bucket = BucketId(u64::from_be_bytes(*bucket));
+    Some((WriteId::from_row_key(*write_id), bucket, KeyName::from_bytes(key).ok()?))
 }
 
 /// Row key that consists of an index and an ordinal.

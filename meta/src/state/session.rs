@@ -150,7 +150,7 @@ pub(crate) fn earlier_success(
     block: BlockId,
 ) -> Result<Option<KeyCommitted>, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
-    Ok(row.filter(|row| row.owner == write_id).map(|row| {
+    Ok(row.filter(|row| row.owner == write_id && row.committed_index > 0).map(|row| {
         let version = VersionId { index: row.committed_index, ordinal: 0, order_ms: row.order_ms };
         KeyCommitted { version, modified_ms: row.committed_ms }
     }))

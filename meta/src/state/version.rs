@@ -18,8 +18,8 @@
 //! * A readable object version disappears only through [`RemovableVersion`], which asks the object
 //!   lock.
 //! * Every change of a version is written to the bucket's journal here, if it has one.
-//! * Several versions of one key may have the data of one write. `shared_write` counts them, and
-//!   the last one releases it.
+//! * Several versions may have the data of one write. `holder` counts them, and the last one releases
+//!   it.
 //!
 //! Not here: how a new version is built (see `key`, `copy`, `multipart`), what locks allow (see
 //! `lock`), how data is released (see `deletion`).
@@ -28,7 +28,7 @@ use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
 use wire::clock::UnixMs;
-use wire::ids::{BlockId, BucketId, VersionId, VersionOrder, WriteId};
+use wire::ids::{BlockId, BucketId, VersionId, VersionOrder};
 use wire::names::KeyName;
 use wire::om::{
     DeleteMarker, DeletedVersion, EventType, Rejection, ReplicationStatus, UserId, VersionName,
@@ -36,12 +36,12 @@ use wire::om::{
 };
 
 use crate::state::schema::{
-    Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage,
-    corrupt, key_row_key, version_order_of, version_row_key, versions_prefix,
+    Data, KEY, KeyRow, NULL_VERSION, UsageRow, VERSION, VersionRow, VersionUsage, corrupt,
+    key_row_key, version_order_of, version_row_key, versions_prefix,
 };
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, journal, lock, subscription,
-    usage,
+    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, lock,
+    subscription, usage,
 };
 
 /// Why the current version of a key changes.
@@ -184,42 +184,18 @@ impl RemovableVersion {
     }
 
     /// Releases its data, unless another version has it too.
-    fn release(self, txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), StoreError> {
+    fn release(
+        self,
+        txn: &mut Txn<'_, '_>,
+        bucket: &Bucket,
+        key: &KeyName,
+    ) -> Result<(), StoreError> {
         let Self(row) = self;
-        if release_write(txn, bucket, row.rest.write_id)? {
+        if holder::release(txn, row.rest.write_id, bucket, key)? {
             deletion::retire_version(txn, row.rest.write_id, &row.rest.data)?;
         }
         Ok(())
     }
-}
-
-/// Notes that a version no longer has the data of `write_id`. Returns whether it was the last one.
-fn release_write(
-    txn: &mut Txn<'_, '_>,
-    bucket: &Bucket,
-    write_id: WriteId,
-) -> Result<bool, StoreError> {
-    if bucket.versioning.is_none() {
-        return Ok(true);
-    }
-
-    let row_key = write_id.to_row_key();
-    match txn.row::<u64>(SHARED_WRITE, &row_key)? {
-        None => return Ok(true),
-        _ if wire::planted::shared_write_freed_early() => return Ok(true),
-        Some(..=2) => {
-            txn.delete(SHARED_WRITE, &row_key)?;
-        }
-        Some(count) => txn.put(SHARED_WRITE, &row_key, &(count - 1))?,
-    }
-    Ok(false)
-}
-
-/// Notes that one more version of a key has the data of `write_id`.
-pub(crate) fn share_write(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
-    let row_key = write_id.to_row_key();
-    let count = txn.row::<u64>(SHARED_WRITE, &row_key)?.unwrap_or(1);
-    txn.put(SHARED_WRITE, &row_key, &(count + 1))
 }
 
 /// Replaces the current version of a key with the one that `build` returns, or deletes the key if
@@ -277,7 +253,7 @@ fn replace_only(
     }
     count(txn, bucket, delta)?;
 
-    // A copy onto itself keeps its data.
+    // A copy with the same write takes the place of the old version among its holders.
     let is_kept =
         |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
     let existed = old.is_some();
@@ -296,7 +272,7 @@ fn replace_only(
     }
 
     if let Some(removable) = removable {
-        removable.release(txn, bucket)?;
+        removable.release(txn, bucket, key)?;
     }
     Ok(())
 }
@@ -386,7 +362,7 @@ fn add_version(
 
     count(txn, bucket, delta)?;
     if let Some(removable) = removable {
-        removable.release(txn, bucket)?;
+        removable.release(txn, bucket, key)?;
     }
     Ok(name)
 }
@@ -474,7 +450,7 @@ pub(crate) fn remove(
     let head = removable.as_ref().map(|RemovableVersion(row)| &row.head);
     journal::record(txn, bucket, key, EventType::Delete, (version.name, head))?;
     if let Some(removable) = removable {
-        removable.release(txn, bucket)?;
+        removable.release(txn, bucket, key)?;
     }
     if location == VersionLocation::Current || marker.is_some() {
         promote_newest(txn, bucket, key)?;

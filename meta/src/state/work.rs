@@ -11,20 +11,20 @@
 
 use consensus::{Priority, Row, Rows, StoreError, Table};
 use serde::de::IgnoredAny;
-use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
 use crate::state::command::{Apply, WorkOff};
 use crate::state::loan::LOANS_ENDED_MAX;
 use crate::state::schema::{
-    CHANGE, FAILURE, LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow,
-    WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair,
+    CHANGE, FAILURE, LAYOUT, LOAN, LOAN_SESSION, LayoutItem, LoanRow, PART, PartLayout, PartRow,
+    UPLOAD, USAGE, UploadRow, WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode,
+    encode, layout_row_key, pair,
 };
 use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
     RowsExt, StateError, Txn, after, block, deletion, end_of, journal, layout, lease, loan,
-    multipart, session,
+    multipart, session, staging, work_queue,
 };
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
@@ -83,7 +83,13 @@ impl Apply for WorkOff {
         let Some(row) = txn.row::<WorkRow>(WORK, &self.row_key)? else { return Ok(0) };
         let left = match row.work {
             Work::Release { write_id, blocks } => release(txn, write_id, blocks)?,
-            Work::Layout { write_id } => release_layout(txn, write_id)?,
+            Work::Layout { write_id } => {
+                drop_layout(txn, write_id, true)?.then_some(Work::Layout { write_id })
+            }
+            Work::ReleaseLayout { write_id, from } => release_layout(txn, write_id, from)?,
+            Work::DropLayout { write_id } => {
+                drop_layout(txn, write_id, false)?.then_some(Work::DropLayout { write_id })
+            }
             Work::Free { container, runs } => free(txn, container, runs)?,
             Work::Parts { upload, used } => drop_parts(txn, upload, used)?,
             Work::Uploads { bucket } => drop_uploads(txn, bucket)?,
@@ -143,28 +149,59 @@ fn release(
     Ok((!rest.is_empty()).then_some(Work::Release { write_id, blocks: rest }))
 }
 
-/// Releases a piece of one `layout` row. A row can have more entries than a step may free, so
-/// entries are removed from its front.
-fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<Option<Work>, StoreError> {
-    let prefix = write_id.to_row_key();
-    let end = end_of(&prefix);
-    let Some((row_key, value)) = txn.seek(LAYOUT, &prefix, Some(&end))? else { return Ok(None) };
-    let mut entries: Vec<BlockEntry> = decode(LAYOUT, &row_key, &value)?;
-
-    let rest = entries.split_off(entries.len().min(STEP_BLOCKS_MAX));
+/// Releases the next blocks of a write's `layout` rows, from the byte `from` on.
+fn release_layout(
+    txn: &mut Txn<'_, '_>,
+    write_id: WriteId,
+    mut from: u64,
+) -> Result<Option<Work>, StoreError> {
+    let (_, entries) =
+        layout::layout_page(txn, write_id, from, STEP_BLOCKS_MAX)?.unwrap_or_default();
     for entry in &entries {
         block::drop_reference(txn, entry.block, write_id)?;
+        from += entry.length;
+    }
+
+    if entries.len() == STEP_BLOCKS_MAX {
+        return Ok(Some(Work::ReleaseLayout { write_id, from }));
+    }
+    work_queue::queue_after_grace(txn, Work::DropLayout { write_id })?;
+    Ok(None)
+}
+
+/// Removes the first items of a write's `layout` rows, and releases their blocks if `releases`.
+/// Returns whether items are left.
+fn drop_layout(
+    txn: &mut Txn<'_, '_>,
+    write_id: WriteId,
+    releases: bool,
+) -> Result<bool, StoreError> {
+    let prefix = write_id.to_row_key();
+    let end = end_of(&prefix);
+    let Some((row_key, value)) = txn.seek(LAYOUT, &prefix, Some(&end))? else { return Ok(false) };
+    let mut items: Vec<LayoutItem> = decode(LAYOUT, &row_key, &value)?;
+
+    // A row can have more items than a step may handle.
+    let rest = items.split_off(items.len().min(STEP_BLOCKS_MAX));
+    for item in &items {
+        match *item {
+            LayoutItem::Block(entry) if releases => {
+                block::drop_reference(txn, entry.block, write_id)?
+            }
+            LayoutItem::Block(_) => {}
+            LayoutItem::Part(PartLayout { write_id, .. }) => {
+                work_queue::queue(txn, Work::DropLayout { write_id })?
+            }
+        }
     }
 
     txn.delete(LAYOUT, &row_key)?;
     if !rest.is_empty() {
         let first_byte =
-            layout::first_byte_of(&row_key) + entries.iter().map(|entry| entry.length).sum::<u64>();
+            layout::first_byte_of(&row_key) + items.iter().map(LayoutItem::bytes).sum::<u64>();
         txn.put_bytes(LAYOUT, &layout_row_key(write_id, first_byte), &encode(&rest))?;
-        return Ok(Some(Work::Layout { write_id }));
     }
-    let is_last = txn.seek(LAYOUT, &prefix, Some(&end))?.is_none();
-    Ok((!is_last).then_some(Work::Layout { write_id }))
+    Ok(txn.seek(LAYOUT, &prefix, Some(&end))?.is_some())
 }
 
 fn free(
@@ -203,14 +240,14 @@ fn drop_parts(
     for (row_key, row) in parts {
         let part = row_key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
         let is_used = multipart::runs_contain(&used, part);
-        let cost = 1 + if is_used { 0 } else { 2 * row.blocks.len() };
+        let cost = 1 + if is_used { 0 } else { 2 * row.items().count() };
         if txn.rows_written() > 0 && txn.rows_written() + cost > STEP_PART_ROWS_MAX {
             return Ok(Some(Work::Parts { upload, used }));
         }
 
         txn.delete(PART, &row_key)?;
         if !is_used {
-            deletion::release_blocks(txn, upload, &row.blocks)?;
+            deletion::release_part(txn, upload, &row)?;
         }
     }
     Ok((!is_last).then_some(Work::Parts { upload, used }))
@@ -229,7 +266,7 @@ fn drop_uploads(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<Option<Work>,
     Ok((!is_last).then_some(Work::Uploads { bucket }))
 }
 
-/// Ends the loans first, then drops the stored replies, then the session itself.
+/// Ends the loans first. Then drops the staged blocks, the stored replies and the session itself.
 fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<Work>, StoreError> {
     let prefix = session.to_be_bytes();
     let end = end_of(&prefix);
@@ -247,6 +284,10 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
             let (container, first) = loan::first_of(&loan_key);
             loan::end(txn, container, first, &row)?;
         }
+        return Ok(Some(Work::Session { session }));
+    }
+
+    if staging::release_some(txn, session)? {
         return Ok(Some(Work::Session { session }));
     }
 

@@ -693,7 +693,7 @@ async fn read_tokens_are_renewed_for_blocks_that_live() {
     token.covers(BlockOperation::Read, block, 10).unwrap();
     assert!(token.claim.expires_ms > wire::clock::now_ms() + BLOCK_TOKEN_LIFE_MS / 2);
 
-    // OM refuses a wrong length, a block that is on loan, and a block whose key was deleted.
+    // OM refuses a wrong length, and a block that is on loan.
     let lent = entry(&loan, 1, 10).block;
     let context = fixture.context();
     let keys = vec![(key("k"), WriteCondition::None)];
@@ -707,8 +707,9 @@ async fn read_tokens_are_renewed_for_blocks_that_live() {
         .call(DeleteKeys { context, bucket, keys, versions: Vec::new(), modified_ms: None })
         .await
         .unwrap();
-    let refused = fixture.call(RenewTokens { blocks: vec![(block, 10)] }).await.unwrap_err();
-    assert!(matches!(refused, CallError::Failed(failure) if failure.status == Status::NotFound));
+
+    // A download outlives its key, until the block is handed over for deletion.
+    fixture.call(RenewTokens { blocks: vec![(block, 10)] }).await.unwrap();
     fixture.om.shutdown().await;
 }
 
@@ -735,7 +736,10 @@ async fn an_empty_container_goes_once_nothing_names_it() {
     };
 
     let context = fixture.context();
-    fixture.call(ReleaseBlocks { context, blocks: Vec::new(), loan: Some(loan.id) }).await.unwrap();
+    fixture
+        .call(ReleaseBlocks { context, blocks: Vec::new(), loan: Some(loan.id), staged: None })
+        .await
+        .unwrap();
     until("the ids not used are gone", || scm.state.lock().deleted.len() == 3).await;
     let before = done(&fixture.om);
     until("the worker has looked", || done(&fixture.om) > before).await;

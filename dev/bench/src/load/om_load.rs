@@ -277,6 +277,7 @@ impl Namespace {
     ) -> CommitKey {
         let digest = BlockDigest(number);
         CommitKey {
+            staged: None,
             context,
             bucket: self.bucket.clone(),
             key: key.clone(),

@@ -236,6 +236,7 @@ impl TestOm {
             blocks: blocks.clone(),
             settings: Default::default(),
             modified_ms: None,
+            staged: None,
         };
         self.session.command(make).await.unwrap();
     }

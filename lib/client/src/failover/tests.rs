@@ -135,7 +135,7 @@ impl FakePeers {
 
 fn release(sequence: u64) -> ReleaseBlocks {
     let context = WriteContext { session: SessionId(1), sequence, acknowledged: 1 };
-    ReleaseBlocks { context, blocks: Vec::new(), loan: None }
+    ReleaseBlocks { context, blocks: Vec::new(), loan: None, staged: None }
 }
 
 fn create_volume() -> CreateVolume {

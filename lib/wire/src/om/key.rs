@@ -12,7 +12,7 @@ use super::{
 use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use crate::clock::UnixMs;
-use crate::ids::{VersionId, WriteId};
+use crate::ids::{BucketId, VersionId, WriteId};
 use crate::names::KeyName;
 use crate::storage_class::StorageClass;
 
@@ -191,10 +191,29 @@ impl WriteCondition {
     }
 }
 
+/// Hands OM the next blocks of a body that has too many for one commit. The session owns them until
+/// it commits or releases them, or ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageBlocks {
+    /// The session and number of this command. Those of a body's first call are its write id.
+    pub context: WriteContext,
+    /// That write id, in all later calls.
+    pub staged: Option<WriteId>,
+    /// The bucket of the future key.
+    pub bucket: BucketId,
+    /// The future key.
+    pub key: KeyName,
+    /// The upload, if the body is a part.
+    pub upload: Option<WriteId>,
+    /// The blocks, from 1 to `COMMIT_BLOCKS_MAX`.
+    pub blocks: Vec<BlockEntry>,
+}
+
 /// Creates or replaces a key whose blocks are written (PutObject).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitKey {
-    /// The session and number of this command. They are also the write id of the blocks.
+    /// The session and number of this command. They are also the write id of the blocks, unless some
+    /// were staged.
     pub context: WriteContext,
     /// The bucket.
     pub bucket: BucketRef,
@@ -225,8 +244,11 @@ pub struct CommitKey {
     pub settings: KeySettings,
     /// The modification time of a version that comes from another store. None, or a later time
     /// than the command's, means the command's time. It does not affect the order of versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub modified_ms: Option<UnixMs>,
+    /// The write id of the staged blocks that come before `blocks`, which must then not be empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<WriteId>,
 }
 
 /// The answer to a command that created a version of a key or a part.

@@ -94,6 +94,7 @@ service_calls! {
     read GetBucket => BucketInfo,
     write DeleteBucket => (),
     read ListBuckets => BucketPage,
+    write StageBlocks => (),
     write CommitKey => KeyCommitted,
     read LookupKey => KeyFound,
     read GetLayout => LayoutPage,

@@ -122,6 +122,9 @@ pub struct CommitPart {
     pub checksums: Vec<Checksum>,
     /// Its blocks, at most `COMMIT_BLOCKS_MAX`.
     pub blocks: Vec<BlockEntry>,
+    /// As in [`CommitKey::staged`](super::CommitKey::staged).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<WriteId>,
 }
 
 /// A part of an upload, as ListParts shows it.

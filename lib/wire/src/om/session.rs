@@ -115,6 +115,9 @@ pub struct ReleaseBlocks {
     pub blocks: Vec<BlockId>,
     /// A loan to end, with all ids that are still unused.
     pub loan: Option<LoanId>,
+    /// The write id of staged blocks that will not be committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<WriteId>,
 }
 
 /// Reports that some replicas did not acknowledge a gateway's blocks. OM has SCM exclude these

@@ -14,7 +14,7 @@ use wire::om::{Rejection, VersionName};
 use super::model::{self, key_name};
 use super::versions::{ModelHarness, Op};
 use crate::state::schema::{
-    KEY, NULL_VERSION, SHARED_WRITE, VERSION, VersionRow, key_row_key, versions_prefix,
+    HOLDER, KEY, NULL_VERSION, VERSION, VersionRow, holder_row_key, key_row_key, versions_prefix,
 };
 use crate::state::{Reply, RowsExt, StateError, damage, end_of, version};
 
@@ -26,6 +26,17 @@ fn op() -> impl Strategy<Value = Op> {
         }),
         4 => version.clone().prop_map(|version| {
             Op::Copy { from: 0, version, to: 0, tag: Some(1), retained: None }
+        }),
+        // Another key shares the writes of this one, or gives it its own, and may be deleted.
+        3 => (0u8..2).prop_map(|from| {
+            Op::Copy { from, version: None, to: 1 - from, tag: None, retained: None }
+        }),
+        1 => (1u8..7).prop_map(|blocks| {
+            Op::Put { key: 1, blocks, tag: 0, retained: None, legal_hold: None }
+        }),
+        1 => version.clone().prop_map(|version| Op::Delete { versions: vec![(1, version, false)] }),
+        2 => (1u8..4).prop_map(|blocks| {
+            Op::Other(model::Op::Stage { session: false, key: 0, blocks })
         }),
         1 => (1u8..7).prop_map(|blocks| Op::Complete { key: 0, blocks }),
         3 => version.prop_map(|version| Op::Delete { versions: vec![(0, version, false)] }),
@@ -41,7 +52,7 @@ fn readable_versions(harness: &ModelHarness) -> (Vec<VersionName>, Vec<(Table, V
     let (mut names, mut rows) = (Vec::new(), vec![(KEY, row_key.clone()), (NULL_VERSION, row_key)]);
     if let Ok(Some(row)) = version::current(&view, bucket, &key) {
         names.push(row.head.name());
-        rows.push((SHARED_WRITE, row.rest.write_id.to_row_key().to_vec()));
+        rows.push((HOLDER, holder_row_key(row.rest.write_id, (bucket, &key))));
     }
 
     let prefix = versions_prefix(bucket, key.as_bytes());
@@ -50,7 +61,7 @@ fn readable_versions(harness: &ModelHarness) -> (Vec<VersionName>, Vec<(Table, V
         names.push(row.name());
         rows.push((VERSION, row_key.to_vec()));
         if let VersionRow::Object(row) = row {
-            rows.push((SHARED_WRITE, row.rest.write_id.to_row_key().to_vec()));
+            rows.push((HOLDER, holder_row_key(row.rest.write_id, (bucket, &key))));
         }
         Ok(ControlFlow::Continue(()))
     })

@@ -183,6 +183,7 @@ fn commands() -> Vec<Command> {
             context: context(19),
             blocks: vec![block_id(7, 12)],
             loan: Some(LoanId(99)),
+            staged: None,
         }
         .into(),
         command::ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }
@@ -421,6 +422,15 @@ fn all_commands() -> Vec<Command> {
         command::NoteReconciliation { progress }.into(),
         wire::reconcile::OpenStore {}.into(),
         wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() }.into(),
+        wire::om::StageBlocks {
+            context: context(90),
+            staged: None,
+            bucket: BucketId(3),
+            key: KeyName::new("long").unwrap(),
+            upload: None,
+            blocks: vec![entry_of(block_id(7, 20), 1000)],
+        }
+        .into(),
     ];
     [commands(), super::journal::apply_samples(&mut core), last].concat()
 }
@@ -481,6 +491,11 @@ fn samples() -> (String, String) {
     // Consensus writes these rows.
     let leader = [&b"l"[..], &7_u64.to_be_bytes()].concat();
     core.store.write(|batch| batch.put(schema::HISTORY, &leader, &300_u64.to_le_bytes())).unwrap();
+
+    let write_id = WriteId { session: SESSION, sequence: 91 };
+    let part = schema::LayoutItem::Part(schema::PartLayout { write_id, bytes: 9000, entries: 9 });
+    let row_key = schema::layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
+    core.store.write(|batch| batch.put(schema::LAYOUT, &row_key, &encode(&[part]))).unwrap();
     (rows_text(core), commands_text)
 }
 
@@ -523,7 +538,9 @@ fn what_is_written_is_what_is_committed() {
     let (rows, commands) = samples();
     for table in TABLES {
         let start = format!("{} ", table.name());
-        assert!(rows.lines().any(|line| line.starts_with(&start)), "{start}has no sample");
+        let mut lines =
+            rows.lines().chain(include_str!("../../../tests/fixtures/rows_7.txt").lines());
+        assert!(lines.any(|line| line.starts_with(&start)), "{start}has no sample");
     }
     for (name, text) in [("rows_8.txt", rows), ("commands_8.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {

@@ -7,21 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{ReadView, Rows};
 use serde::de::DeserializeOwned;
-use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, LocalId, VersionOrder, WriteId};
 use wire::names::KeyName;
 use wire::om::VersionName;
 
+use crate::state::layout;
 use crate::state::lease;
 use crate::state::listing;
 use crate::state::loan::first_of;
 use crate::state::multipart::runs_contain;
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
-    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, KEY, KeyRow,
-    LAYOUT, LOAN, LoanRow, NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE,
-    SessionRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK,
-    Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
+    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, HOLDER, KEY,
+    KeyRow, LOAN, LoanRow, NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE,
+    STAGED, SessionRow, StagedRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow,
+    VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key, holder_of_row_key,
+    version_order_of,
 };
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
@@ -31,11 +32,10 @@ fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Ve
     view.rows(table, &[], None, usize::MAX).unwrap()
 }
 
-fn layout_blocks(view: &ReadView, write_id: WriteId) -> Vec<BlockId> {
-    let prefix = write_id.to_row_key();
-    let rows =
-        view.rows::<Vec<BlockEntry>>(LAYOUT, &prefix, Some(&end_of(&prefix)), usize::MAX).unwrap();
-    rows.into_iter().flat_map(|(_, entries)| entries).map(|entry| entry.block).collect()
+/// Returns the blocks in a write's `layout` rows from a byte on.
+fn layout_blocks(view: &ReadView, write_id: WriteId, from: u64) -> Vec<BlockId> {
+    let page = layout::layout_page(view, write_id, from, usize::MAX).unwrap();
+    page.unwrap_or_default().1.into_iter().map(|entry| entry.block).collect()
 }
 
 fn keys(view: &ReadView) -> Vec<(Vec<u8>, KeyRow)> {
@@ -88,7 +88,7 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
 
     let mut sharers: BTreeMap<WriteId, u64> = BTreeMap::new();
     for (_, row) in objects(view) {
-        // Several versions of a key can have the data of one write, which holds its blocks once.
+        // Several versions can have the data of one write, which holds its blocks once.
         let sharers = sharers.entry(row.rest.write_id).or_default();
         *sharers += 1;
         if *sharers > 1 {
@@ -100,18 +100,26 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
                 entries.iter().for_each(|entry| hold(entry.block, row.rest.write_id))
             }
             Data::Layout { entries } => {
-                let blocks = layout_blocks(view, row.rest.write_id);
+                let blocks = layout_blocks(view, row.rest.write_id, 0);
                 assert_eq!(blocks.len() as u64, entries, "a layout has its entries");
                 blocks.into_iter().for_each(|block| hold(block, row.rest.write_id));
             }
         }
     }
 
-    sharers.retain(|_, count| *count > 1);
-    let counted = all::<u64>(view, SHARED_WRITE).into_iter();
-    let counted = counted
-        .map(|(row_key, count)| (WriteId::from_row_key(*row_key.first_chunk().unwrap()), count));
-    assert_eq!(counted.collect::<BTreeMap<_, _>>(), sharers, "shared writes are counted");
+    check_counts(view);
+
+    // The blocks of a part belong to its upload, also while they are staged or being released.
+    let owner_of = |block: BlockId, write_id| {
+        let row = view.row::<BlockRow>(BLOCK, &block.to_row_key()).unwrap().unwrap();
+        if row.references == 1 { row.owner } else { write_id }
+    };
+    for (row_key, row) in all::<StagedRow>(view, STAGED) {
+        let write_id = WriteId::from_row_key(*row_key.first_chunk().unwrap());
+        let blocks = layout_blocks(view, write_id, 0);
+        assert_eq!(blocks.len() as u64, row.entries, "staged blocks are counted");
+        blocks.into_iter().for_each(|block| hold(block, owner_of(block, write_id)));
+    }
 
     let mut used_parts: BTreeMap<WriteId, Vec<(u32, u32)>> = BTreeMap::new();
     for (_, row) in all::<WorkRow>(view, WORK) {
@@ -120,12 +128,19 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
                 blocks.into_iter().for_each(|block| hold(block, write_id))
             }
             Work::Layout { write_id } => {
-                layout_blocks(view, write_id).into_iter().for_each(|block| hold(block, write_id));
+                layout_blocks(view, write_id, first_byte(view, write_id))
+                    .into_iter()
+                    .for_each(|block| hold(block, write_id));
+            }
+            Work::ReleaseLayout { write_id, from } => {
+                let blocks = layout_blocks(view, write_id, from).into_iter();
+                blocks.for_each(|block| hold(block, owner_of(block, write_id)));
             }
             Work::Parts { upload, used } => {
                 used_parts.insert(upload, used);
             }
             Work::Free { .. }
+            | Work::DropLayout { .. }
             | Work::Uploads { .. }
             | Work::Session { .. }
             | Work::Changes { .. }
@@ -139,9 +154,49 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
         let part = u32::from_be_bytes(*row_key.last_chunk().unwrap());
         if !used_parts.get(&upload).is_some_and(|used| runs_contain(used, part)) {
             row.blocks.iter().for_each(|entry| hold(entry.block, upload));
+            let staged = row.layout.map(|layout| layout_blocks(view, layout.write_id, 0));
+            staged.into_iter().flatten().for_each(|block| hold(block, upload));
         }
     }
     holders
+}
+
+/// Returns where the rows that are left of a write's layout begin.
+fn first_byte(view: &ReadView, write_id: WriteId) -> u64 {
+    let prefix = write_id.to_row_key();
+    let first = view.seek(crate::state::schema::LAYOUT, &prefix, Some(&end_of(&prefix))).unwrap();
+    first.map_or(0, |(row_key, _)| layout::first_byte_of(&row_key))
+}
+
+/// The numbers of versions with the data of a write, by their bucket and key.
+type HolderCounts = BTreeMap<WriteId, BTreeMap<(BucketId, KeyName), u64>>;
+
+fn holder_rows(view: &ReadView) -> HolderCounts {
+    let mut counts = HolderCounts::new();
+    for (row_key, count) in all::<u64>(view, HOLDER) {
+        let (write_id, bucket, key) = holder_of_row_key(&row_key).unwrap();
+        counts.entry(write_id).or_default().insert((bucket, key), count);
+    }
+    counts
+}
+
+/// Checks that each write with several versions is counted, in exactly one table.
+fn check_counts(view: &ReadView) {
+    let mut actual = HolderCounts::new();
+    for (name, row) in objects(view) {
+        *actual.entry(row.rest.write_id).or_default().entry(name).or_default() += 1;
+    }
+
+    for (write_id, counts) in holder_rows(view) {
+        assert_eq!(actual.remove(&write_id), Some(counts), "the holders of {write_id} are counted");
+    }
+    for (row_key, count) in all::<u64>(view, SHARED_WRITE) {
+        let versions = actual.remove(&WriteId::from_row_key(*row_key.first_chunk().unwrap()));
+        assert_eq!(versions.unwrap().into_values().collect::<Vec<_>>(), [count]);
+    }
+    for (write_id, counts) in actual {
+        assert_eq!(counts.into_values().sum::<u64>(), 1, "{write_id} is shared without a count");
+    }
 }
 
 /// Returns the ids on loan, and those that have left their loan and are queued to be freed.
@@ -184,8 +239,9 @@ pub(crate) fn queued_in_retired_containers(view: &ReadView) -> usize {
 /// were deleted.
 pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
     let holders = holders(view);
-    let names: BTreeMap<WriteId, (BucketId, KeyName)> =
+    let mut names: BTreeMap<WriteId, (BucketId, KeyName)> =
         objects(view).into_iter().map(|(name, row)| (row.rest.write_id, name)).collect();
+    holder_rows(view).keys().for_each(|shared| drop(names.remove(shared)));
     check_names(view);
 
     let mut accounted = BTreeSet::new();

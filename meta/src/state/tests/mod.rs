@@ -12,6 +12,7 @@ mod model;
 mod orphans;
 mod recorded;
 mod script;
+mod staging;
 mod time;
 mod versions;
 
@@ -52,6 +53,8 @@ pub(crate) struct TestState {
     /// All commands that were applied one by one, with their times and replies.
     pub(crate) history: Vec<(u64, Command, Reply)>,
     pub(crate) level: FeatureLevel,
+    /// The number of rows that the last command wrote or deleted.
+    pub(crate) written_rows: u64,
     recorder: LogRecorder,
 }
 
@@ -65,6 +68,7 @@ impl TestState {
             stamp: believed,
             history: Vec::new(),
             level: FeatureLevel::NEWEST,
+            written_rows: 0,
             recorder: LogRecorder::default(),
         }
     }
@@ -85,6 +89,7 @@ impl TestState {
         let reply = self.store.write(|batch| {
             batch.begin_entry();
             let reply = state.apply(batch, entry).expect("memory does not fail");
+            self.written_rows = batch.written();
             state.finish_batch(batch).expect("memory does not fail");
             reply
         });
@@ -286,6 +291,7 @@ pub(crate) fn commit_key(
         blocks,
         settings: Default::default(),
         modified_ms: None,
+        staged: None,
     }
 }
 
@@ -308,5 +314,6 @@ pub(crate) fn commit_part(
         etag: etag_of_size(size),
         checksums: vec![crc_of_zeros(size)],
         blocks,
+        staged: None,
     }
 }

@@ -11,10 +11,10 @@ use wire::ids::{BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId, Write
 use wire::limits::PART_BYTES_MIN;
 use wire::names::KeyName;
 use wire::om::{
-    AbortUpload, BucketRef, CompleteUpload, CompletedPart, CopyKey, CopyOptions, CreateBucket,
-    CreateUpload, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion,
-    ListVersions, ReleaseBlocks, SetBucketVersioning, StorageClass, UserId, VersionItem,
-    VersionName, WriteCondition, WriteContext,
+    AbortUpload, BucketRef, CommitKey, CommitPart, CompleteUpload, CompletedPart, CopyKey,
+    CopyOptions, CreateBucket, CreateUpload, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND,
+    DeleteKeys, DeletedVersion, ListVersions, ReleaseBlocks, SetBucketVersioning, StageBlocks,
+    StorageClass, UserId, VersionItem, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{Quota, SetBucketQuota, SetVolume};
 use wire::version_id::VersionIdKey;
@@ -36,6 +36,7 @@ pub(super) const KEYS: [&str; 5] = ["a", "a/b", "a/b\0", "a\0b", "b"];
 pub(super) enum Op {
     Loan { session: bool, count: u16 },
     Commit { session: bool, key: u8, blocks: u8, steal: bool },
+    Stage { session: bool, key: u8, blocks: u8 },
     Copy { session: bool, from: u8, to: u8 },
     Delete { session: bool, keys: Vec<u8> },
     Remove { session: bool, versions: Vec<u8> },
@@ -84,7 +85,9 @@ pub(super) fn other_ops() -> impl Strategy<Value = Op> {
     prop_oneof![
         3 => (session, 1u16..40).prop_map(|(session, count)| Op::Loan { session, count }),
         2 => (session, 0..KEYS.len() as u8).prop_map(|(session, key)| Op::Create { session, key }),
-        6 => (session, 0u8..3, 1u8..6, 0u8..7)
+        2 => (session, 0..KEYS.len() as u8, 1u8..4)
+            .prop_map(|(session, key, blocks)| Op::Stage { session, key, blocks }),
+        6 => (session, 0u8..3, 1u8..6, 0u8..12)
             .prop_map(|(session, upload, part, blocks)| Op::Part { session, upload, part, blocks }),
         1 => (session, 0u8..3).prop_map(|(session, upload)| Op::Abort { session, upload }),
         1 => (session, 0u8..40, any::<bool>())
@@ -110,6 +113,8 @@ pub(super) struct Workload {
     /// Ids that a session believes it holds.
     held: BTreeMap<SessionId, Vec<BlockId>>,
     loans: BTreeMap<SessionId, LoanId>,
+    /// The write id and length of what each session has staged for a key.
+    staged: BTreeMap<(SessionId, u8), (WriteId, u64)>,
     uploads: Vec<(WriteId, String)>,
     lent: BTreeSet<BlockId>,
     gone: usize,
@@ -130,6 +135,7 @@ impl Workload {
             sequences: BTreeMap::new(),
             held: BTreeMap::new(),
             loans: BTreeMap::new(),
+            staged: BTreeMap::new(),
             uploads: Vec::new(),
             lent: BTreeSet::new(),
             gone: 0,
@@ -224,6 +230,20 @@ impl Workload {
         self.take(session, count, length)
     }
 
+    /// Stages blocks for a key or a part of its upload. Returns their write id.
+    fn stage(
+        &mut self,
+        session: SessionId,
+        staged: Option<WriteId>,
+        (key, upload): (&str, Option<WriteId>),
+        blocks: Vec<BlockEntry>,
+    ) -> WriteId {
+        let (context, bucket, key) =
+            (self.context(session), self.bucket.id, KeyName::new(key).unwrap());
+        self.run(StageBlocks { context, staged, bucket, key, upload, blocks });
+        staged.unwrap_or(context.write_id())
+    }
+
     pub(super) fn run(&mut self, command: impl Into<Command>) -> Reply {
         let command = command.into();
         let reply = self.core.apply(command.clone());
@@ -257,7 +277,17 @@ impl Workload {
                 let entries = self.take(from.unwrap_or(session), blocks, 10);
                 let context = self.context(session);
                 let commit = commit_key(context, self.bucket.clone(), &name(key), entries);
-                self.run(commit);
+                let (staged, bytes) = self.staged.remove(&(session, key)).unzip();
+                self.run(CommitKey { staged, size: commit.size + bytes.unwrap_or(0), ..commit });
+            }
+            Op::Stage { session, key, blocks } => {
+                self.step(Op::Loan { session, count: blocks.into() });
+                let session = self.session(session);
+                let entries = self.take(session, blocks, 10);
+                let (staged, bytes) = self.staged.remove(&(session, key)).unzip();
+                let bytes = bytes.unwrap_or(0) + 10 * entries.len() as u64;
+                let staged = self.stage(session, staged, (&name(key), None), entries);
+                self.staged.insert((session, key), (staged, bytes));
             }
             Op::Copy { session, from, to } => {
                 let session = self.session(session);
@@ -313,7 +343,8 @@ impl Workload {
                     self.take(session, count, 1).into_iter().map(|entry| entry.block).collect();
                 let loan = self.loans.get(&session).copied().filter(|_| whole);
                 let context = self.context(session);
-                self.run(ReleaseBlocks { context, blocks, loan });
+                let staged = self.staged.remove(&(session, count % 5)).map(|(staged, _)| staged);
+                self.run(ReleaseBlocks { context, blocks, loan, staged });
             }
             Op::End { session } => {
                 let ended = self.session(session);
@@ -338,14 +369,16 @@ impl Workload {
                 };
 
                 let again = self.core.apply(command.clone());
-                let is_numbered = matches!(command.kind(), 6 | 7 | 15..=23 | 34..=38);
+                let is_numbered = matches!(command.kind(), 6 | 7 | 15..=23 | 34..=38 | 62);
                 let is_gone = matches!(
                     again,
                     Reply::Rejected(
                         wire::om::Rejection::SessionEnded | wire::om::Rejection::Forgotten
                     )
                 );
-                if is_numbered && !is_gone && reply != Reply::LeaseExhausted {
+                // The wording of this rejection is not stored.
+                let is_invalid = matches!(reply, Reply::Rejected(wire::om::Rejection::Invalid(_)));
+                if is_numbered && !is_gone && !is_invalid && reply != Reply::LeaseExhausted {
                     assert_eq!(again, reply, "a repeat is answered as the first was: {command:?}");
                 }
             }
@@ -442,7 +475,11 @@ impl Workload {
             Op::Part { session, upload, part, blocks } => {
                 let session = self.session(session);
                 let Some((upload, key)) = self.upload(upload) else { return };
-                let entries = self.take(session, blocks, PART_BYTES_MIN);
+                let mut entries = self.take(session, blocks, PART_BYTES_MIN);
+                let size = entries.len() as u64 * PART_BYTES_MIN;
+                let staged = (entries.len() % 4 == 3).then(|| {
+                    self.stage(session, None, (&key, Some(upload)), entries.drain(..2).collect())
+                });
                 let context = self.context(session);
                 let commit = commit_part(
                     context,
@@ -452,7 +489,7 @@ impl Workload {
                     u32::from(part),
                     entries,
                 );
-                self.run(commit);
+                self.run(CommitPart { staged, size, ..commit });
             }
             Op::Complete { session, upload, mut parts } => {
                 let session = self.session(session);
@@ -539,6 +576,7 @@ proptest! {
     fn no_block_is_lost_or_held_twice(
         is_versioned in any::<bool>(),
         ops in ops(),
+        ops_of_0_3 in proptest::option::of(ops()),
         sizes in proptest::collection::vec(1usize..30, 1..8),
     ) {
         let mut workload = Workload::new();
@@ -546,6 +584,9 @@ proptest! {
             workload.set_versioning(workload.session(false), true);
         }
 
+        workload.core.level = wire::upgrade::FeatureLevel::BASELINE;
+        ops_of_0_3.iter().flatten().for_each(|op| workload.step(op.clone()));
+        workload.core.level = wire::upgrade::FeatureLevel::NEWEST;
         for op in ops {
             workload.step(op);
             workload.check();
@@ -571,7 +612,9 @@ proptest! {
         workload.gone += before + workload.core.hand_over() as usize;
 
         workload.check();
-        workload.check_batches(&sizes);
+        if ops_of_0_3.is_none() {
+            workload.check_batches(&sizes);
+        }
         prop_assert_eq!(workload.gone, workload.lent.len());
         let blocks = workload.core.view().rows::<BlockRow>(BLOCK, &[], None, 1).unwrap();
         prop_assert!(blocks.is_empty());

@@ -59,7 +59,12 @@ fn the_wording_of_a_rejection_is_not_stored() {
     let context = WriteContext { session, sequence: 1, acknowledged: 0 };
     let too_many = vec![block_id(1, 1); usize::from(LOAN_IDS_MAX) + 1];
     let [own, repeated] = [(); 2].map(|()| {
-        match core.apply(ReleaseBlocks { context, blocks: too_many.clone(), loan: None }) {
+        match core.apply(ReleaseBlocks {
+            context,
+            blocks: too_many.clone(),
+            loan: None,
+            staged: None,
+        }) {
             Reply::Rejected(Rejection::Invalid(message)) => message,
             other => panic!("{other:?}"),
         }

@@ -206,7 +206,7 @@ impl Script {
                 while let Some(block) = args.next_pos() {
                     blocks.extend(blocks_of(block)?);
                 }
-                self.core.apply(ReleaseBlocks { context, blocks, loan })
+                self.core.apply(ReleaseBlocks { context, blocks, loan, staged: None })
             }
             _ => {
                 let taken_before_ms = args.take_key("before").ok_or("before when?")?.parse()?;
@@ -899,6 +899,10 @@ fn row_name((table, row_key): &(usize, Vec<u8>)) -> String {
             let _ = write!(name, " {} {}", number(row_key), row_key[8..].escape_ascii());
             return name;
         }
+        schema::HOLDER => {
+            let (write_id, bucket, key) = schema::holder_of_row_key(row_key).unwrap();
+            return format!("{name} {} {bucket} {key}", short(write_id));
+        }
         schema::VERSION => {
             let key = listing::unescaped(&row_key[8..]).unwrap_or_default();
             let order = schema::version_order_of(row_key).unwrap_or_default();
@@ -958,6 +962,10 @@ fn work_text(work: &schema::Work) -> String {
         }
         schema::Work::Uploads { bucket } => format!("drop the uploads of bucket {bucket}"),
         schema::Work::Session { session } => format!("reclaim session {session}"),
+        schema::Work::ReleaseLayout { write_id, from } => {
+            format!("release the layout of {} from {from}", short(*write_id))
+        }
+        schema::Work::DropLayout { write_id } => format!("drop the layout of {}", short(*write_id)),
         schema::Work::Changes { .. }
         | schema::Work::Failures { .. }
         | schema::Work::Journal { .. } => format!("{work:?}"),
@@ -1015,7 +1023,7 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
             |error| error.to_string(),
             |order| format!("{}.{}", order.index, order.ordinal),
         ),
-        schema::SHARED_WRITE => of::<u64>(value),
+        schema::SHARED_WRITE | schema::HOLDER => of::<u64>(value),
         schema::LAYOUT => message_pack::decode::<Vec<BlockEntry>>(value)
             .map_or_else(|error| error.to_string(), |entries| blocks_text(&entries)),
         schema::UPLOAD => message_pack::decode::<schema::UploadRow>(value).map_or_else(

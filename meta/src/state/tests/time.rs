@@ -110,7 +110,9 @@ fn rows_from_the_future_leave_their_queues_by_index() {
     let mut workload = Workload::new();
     put(&mut workload, believed, NOW_MS, 1);
     let freed = put(&mut workload, Stamp::at, FUTURE_MS, 6).version.index;
-    let queued = put(&mut workload, Stamp::at, FUTURE_MS, 1).version.index;
+    put(&mut workload, Stamp::at, FUTURE_MS, 1);
+    workload.core.work_off(false);
+    let queued = workload.core.index;
     put(&mut workload, believed, NOW_MS, 0);
 
     let begin = |freed_until_index| BeginHandover {

@@ -616,8 +616,8 @@ impl ModelHarness {
             VersionRow::Marker(marker) => return Version::Marker(marker),
         };
         let entries =
-            layout::whole(&self.workload.core.view(), rest.write_id, &rest.data, 100).unwrap();
-        let blocks = entries.unwrap().into_iter().map(|entry| entry.block).collect();
+            layout::page(&self.workload.core.view(), rest.write_id, &rest.data, 0, 100).unwrap();
+        let blocks = entries.unwrap_or_default().1.into_iter().map(|entry| entry.block).collect();
         Version::Object(Object { id: rest.version, head, blocks, settings: rest.state.settings })
     }
 

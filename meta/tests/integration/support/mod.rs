@@ -268,6 +268,7 @@ impl OmFixture {
             blocks,
             settings: Default::default(),
             modified_ms: None,
+            staged: None,
         }
     }
 
@@ -314,6 +315,7 @@ impl OmFixture {
             etag: Etag::whole([part as u8; 16]),
             checksums: Vec::new(),
             blocks: vec![block],
+            staged: None,
         };
         self.call(request).await.unwrap();
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::http::Throttle;
+use client::key_writer::WriterConfig;
 use platform::worker::Workers;
 use wire::block::Replication;
 use wire::host::HostPort;
+use wire::limits::{BLOCK_BYTES_DEFAULT, CHUNK_BYTES, COMMIT_BLOCKS_MAX};
 use wire::om::{BucketInfo, Secret, StorageClass, UserId};
 
 use crate::key_service::KeyService;
@@ -83,13 +85,15 @@ pub struct GatewayConfig {
     /// How long open requests may take to finish at shutdown. Most supervisors kill a process after
     /// 30 s, so this is less.
     pub shutdown_deadline: Duration,
-    /// Maximum size of all uploads in memory together, in bytes. Downloads may use half as much
-    /// again, and so may documents such as XML bodies and listings. Under 64 large uploads the
-    /// whole process may take 256 MiB.
+    /// Maximum size in bytes of the long blocks in memory. Short blocks may use half as much again,
+    /// and so may downloads, their read-ahead, and documents such as XML bodies and listings.
     pub body_memory_bytes: usize,
-    /// Minimum length in bytes of a body that is erasure-coded as it is written. A shorter one would
-    /// take more syncs and seeks than its replicas, and save little.
-    pub coded_body_bytes_min: u64,
+    /// Maximum number of bytes that slow clients have sent and that wait until their blocks are full.
+    pub slow_upload_bytes: usize,
+    /// The usual length of a block in bytes. It is shortened to a quarter of `body_memory_bytes`.
+    pub block_bytes: usize,
+    /// Which blocks are coded, and when they are staged.
+    pub writer: WriterConfig,
     /// Where every request is written down. None: nowhere.
     pub access_log: Option<AccessLog>,
     /// How often the access logs of buckets are written. Each time each logged bucket gets an
@@ -167,7 +171,9 @@ impl Default for GatewayConfig {
             body_rate_window: Duration::from_secs(30),
             shutdown_deadline: Duration::from_secs(25),
             body_memory_bytes: 96 << 20,
-            coded_body_bytes_min: 1 << 20,
+            slow_upload_bytes: 1 << 30,
+            block_bytes: BLOCK_BYTES_DEFAULT as usize,
+            writer: WriterConfig { coded_bytes_min: 1 << 20, commit_blocks_max: COMMIT_BLOCKS_MAX },
             access_log: None,
             bucket_log_interval: Duration::from_secs(300),
             witness: false,
@@ -177,6 +183,11 @@ impl Default for GatewayConfig {
 }
 
 impl GatewayConfig {
+    /// Returns the usual number of chunks in a block.
+    pub(crate) fn block_chunks(&self) -> usize {
+        (self.block_bytes.min(self.body_memory_bytes / 4) / CHUNK_BYTES).max(1)
+    }
+
     /// Returns whether this is the canonical id of the first account.
     pub(crate) fn is_first_account(&self, id: &str) -> bool {
         self.first_account.as_ref().is_some_and(|first| first.0 == id)

@@ -190,6 +190,7 @@ mod tests {
             avoid_datanodes: Vec::new(),
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
         let loan = call(&om, take.clone()).await.unwrap();
         let first = om.memory_of(2);
@@ -245,6 +246,7 @@ mod tests {
             avoid_datanodes: Vec::new(),
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
         let loan = call(&om, take).await.unwrap();
 

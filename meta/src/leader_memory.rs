@@ -45,9 +45,6 @@ const TOKEN_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 const DAMAGED_ROWS_MAX: usize = 10_000;
 /// How long a container is avoided. After this time it has left OPEN.
 const AVOID_MS: u64 = 60_000;
-/// How long SCM is not asked again after it had no lease that avoids the failed datanodes. By then
-/// it has declared them dead, or they are back.
-const AVOIDING_LEASE_PAUSE_MS: u64 = 2000;
 /// A token key should stay valid for at least this long, so that it outlives two tokens.
 const KEY_LIFE_LEFT_MS: u64 = 2 * BLOCK_TOKEN_LIFE_MS;
 
@@ -107,9 +104,6 @@ struct LeaseDemand {
     configured: BTreeSet<Replication>,
     /// Until when containers are avoided, in steady milliseconds.
     avoid: BTreeMap<ContainerId, u64>,
-    /// Until when SCM is not asked again for a lease that avoids failed datanodes, in steady
-    /// milliseconds.
-    avoiding_paused_until: BTreeMap<Replication, u64>,
     /// Request numbers of grants that are not logged yet. A repeated request has the same number.
     grants: BTreeMap<Replication, u64>,
     /// Why there are no more leases of a type. With None: why leases cannot be compared with SCM.
@@ -203,24 +197,6 @@ impl LeaderMemory {
     /// Forgets the request number of a logged grant, so that the next grant gets another one.
     pub(crate) fn grant_done(&self, replication: Replication) {
         self.demand.lock().grants.remove(&replication);
-    }
-
-    /// Whether SCM may be asked for a lease that avoids failed datanodes.
-    pub(crate) fn may_request_avoiding_lease(&self, replication: Replication) -> bool {
-        self.demand
-            .lock()
-            .avoiding_paused_until
-            .get(&replication)
-            .is_none_or(|until| *until <= steady_ms())
-    }
-
-    /// Records that SCM had no lease that avoids failed datanodes, so that it is not asked again
-    /// for a while.
-    pub(crate) fn pause_avoiding_leases(&self, replication: Replication) {
-        self.demand
-            .lock()
-            .avoiding_paused_until
-            .insert(replication, steady_ms() + AVOIDING_LEASE_PAUSE_MS);
     }
 
     /// Records that a damaged row is skipped in this term. Returns false if it was recorded before,
@@ -484,12 +460,6 @@ impl LeaderMemory {
             }
         }
         Ok(locations)
-    }
-
-    /// Forgets where a container is, after some of its replicas were excluded.
-    pub(crate) fn forget_location(&self, container: ContainerId) {
-        self.location_cache.lock().remove(container);
-        self.lease_locations.write().remove(&container);
     }
 }
 

@@ -258,7 +258,10 @@ fn gateway_config(
         website_domains: s3.website_domains.clone(),
         connections_max,
         trusted_proxies: config.trusted_proxies()?,
-        body_memory_bytes: s3.body_memory.0 as usize,
+        body_memory_bytes: config.body_memory_bytes() as usize,
+        slow_upload_bytes: (platform::memory::limit_bytes() / 8)
+            .min(shared.slow_upload_bytes as u64) as usize,
+        block_bytes: s3.block_size.0 as usize,
         shutdown_deadline: s3.shutdown_deadline.0,
         access_log,
         bucket_log_interval: s3.bucket_log_interval.0,

@@ -165,7 +165,6 @@ impl ApiError {
                 Status::Invalid => (StatusCode::BAD_REQUEST, "bad_request"),
                 Status::NotFound => (StatusCode::NOT_FOUND, "not_found"),
                 Status::Refused => (StatusCode::CONFLICT, "conflict"),
-                Status::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow"),
                 // The node's own call was refused, which is not the operator's fault.
                 Status::Denied => (StatusCode::BAD_GATEWAY, "denied_within"),
                 Status::Corrupt | Status::Internal => {

@@ -417,7 +417,15 @@ impl PlayedCluster {
             let (replication, request) = (Replication::Three, self.requests.fetch_add(1, Relaxed));
             let lease = call_scm(
                 scm,
-                GrantLease { replication, request, avoid, avoid_datanodes, full_datanodes, held },
+                GrantLease {
+                    replication,
+                    request,
+                    avoid,
+                    avoid_datanodes,
+                    full_datanodes,
+                    held,
+                    keeps_width: false,
+                },
             )
             .await?;
             call_scm(scm, wire::operator::CloseContainer { container: lease.container }).await?;

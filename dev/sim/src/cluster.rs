@@ -425,7 +425,7 @@ impl Cluster {
 
         // Limits that let much happen in a short run.
         config.s3.witness = true;
-        config.s3.body_memory = Size(settings.body_memory_bytes);
+        config.s3.body_memory = Some(Size(settings.body_memory_bytes));
         config.om.cache = Size(CACHE_BYTES);
         config.om.log_segment = Size(settings.log_segment_bytes);
         config.om.delete_grace = span(settings.delete_grace_ms);

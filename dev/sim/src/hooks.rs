@@ -42,8 +42,6 @@ use crate::stale_commands::StaleCommands;
 
 /// Size in bytes of each cache, and of a replica's reserve, which must not be smaller.
 pub(crate) const CACHE_BYTES: u64 = 4 << 20;
-/// Milliseconds for which unfinished blocks may delay the sealing of a closing container.
-const CLOSING_TIMEOUT_MS: u64 = 20_000;
 /// Size of the first segments of a log in bytes. In runs with larger segments, they grow.
 const FIRST_SEGMENT_BYTES: u64 = 64 << 10;
 
@@ -129,11 +127,13 @@ impl Hooks for NodeHooks {
 
     fn configure_datanode(&self, config: &mut DatanodeConfig) {
         config.index_cache_bytes = CACHE_BYTES as usize;
-        config.closing_timeout_ms = CLOSING_TIMEOUT_MS;
     }
 
     fn configure_gateway(&self, config: &mut GatewayConfig, om: &mut Arc<dyn OmService>) {
-        config.coded_body_bytes_min = self.settings.coded_body_bytes_min;
+        config.writer.coded_bytes_min = self.settings.coded_body_bytes_min;
+        config.writer.commit_blocks_max = self.settings.commit_blocks_max;
+        config.block_bytes = self.settings.block_bytes;
+        config.slow_upload_bytes = 2 * self.settings.body_memory_bytes as usize;
         *om = Arc::new(GatewayTap { hooks: self.clone(), om: om.clone() });
     }
 

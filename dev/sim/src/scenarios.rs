@@ -27,7 +27,7 @@ use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, try_perform};
 use crate::{seed, slowness};
 
-/// Length of a long upload in bytes. It is more than a gateway keeps of it.
+/// Length of a long upload in bytes. It has two blocks.
 pub(crate) const LONG_BYTES: u64 = 16 << 20;
 
 /// A scenario.
@@ -141,7 +141,7 @@ impl Scenario {
         settings.disk_speed = DiskSpeed { bytes_per_second, ..SSD };
         (settings.container_bytes_max, settings.body_memory_bytes) = (256 << 20, 96 << 20);
         (settings.dead_silence_ms, settings.repair_delay_ms) = (150_000, 1000);
-        settings.is_old = false;
+        (settings.is_old, settings.block_bytes) = (false, 8 << 20);
         match self {
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
             Self::BadSectors | Self::CodedPause => settings.coded_body_bytes_min = 100_000,

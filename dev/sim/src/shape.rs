@@ -127,6 +127,9 @@ pub(crate) struct NodeSettings {
     /// Minimum length of a body that gateways code as they write it.
     pub(crate) coded_body_bytes_min: u64,
     pub(crate) body_memory_bytes: u64,
+    pub(crate) block_bytes: usize,
+    /// The blocks of a body that has more than this many are staged.
+    pub(crate) commit_blocks_max: usize,
     /// Whether the store is founded at the feature level of 0.3.0, and so must be upgraded.
     pub(crate) is_old: bool,
 }
@@ -148,6 +151,8 @@ impl NodeSettings {
             coded_body_bytes_min: u64::MAX,
             body_memory_bytes: pick(rng, [16 << 20, 96 << 20]),
             is_old: rng.random_ratio(1, 6),
+            block_bytes: pick(rng, [128 << 10, 640 << 10, 8 << 20, 8 << 20]),
+            commit_blocks_max: pick(rng, [1, 2, 128]),
         }
     }
 
@@ -166,6 +171,7 @@ impl NodeSettings {
         self.delete_grace_ms = rng.random_range(20_000..35_000);
         self.coding_delay_ms = rng.random_range(0..5000);
         self.coded_body_bytes_min = pick(rng, [300_000, 600_000, 1 << 20]);
+        self.block_bytes = self.block_bytes.max(640 << 10);
     }
 
     /// Returns how long a reader can use a block list and still find every block, whatever the

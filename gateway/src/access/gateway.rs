@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::key_reader::KeyReader;
-use client::key_writer::{CodingLimits, KeyWriter};
+use client::key_writer::KeyWriter;
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use tokio::sync::Notify;
@@ -22,6 +22,7 @@ use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
 use crate::limits::shared_md5::SharedMd5;
+use crate::limits::upload_memory::UploadMemory;
 use crate::logs::activity::ActivityLog;
 use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
@@ -39,7 +40,7 @@ const IDENTITY_CALLS_MAX: usize = 16;
 pub struct Gateway {
     pub(crate) config: GatewayConfig,
     pub(crate) session: Arc<Session>,
-    pub(crate) writer: KeyWriter,
+    pub(crate) writer: Arc<KeyWriter>,
     pub(crate) reader: Arc<KeyReader>,
     pub(crate) keys: SigningKeyCache,
     pub(crate) signers: Signers,
@@ -49,7 +50,7 @@ pub struct Gateway {
     pub(super) rules: BucketRulesCache,
     pub(crate) activity_log: ActivityLog,
     pub(crate) bucket_logs: BucketLogs,
-    pub(crate) upload_memory: Arc<Budget>,
+    pub(crate) upload_memory: UploadMemory,
     pub(crate) md5: Arc<SharedMd5>,
     pub(crate) download_memory: Arc<Budget>,
     /// What downloads and copies take in addition if it is free. Nothing ever waits for it.
@@ -78,16 +79,12 @@ impl Gateway {
         datanodes: Arc<Datanodes>,
     ) -> Result<Arc<Self>, CallError> {
         let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
-        let limits = CodingLimits {
-            body_bytes_min: config.coded_body_bytes_min,
-            memory_bytes: config.body_memory_bytes,
-        };
-        let writer = KeyWriter::new(session.clone(), datanodes.clone()).with_coding(limits);
+        let writer = KeyWriter::new(config.writer, session.clone(), datanodes.clone());
         let reader = KeyReader::new(session.clone(), datanodes);
         let keys = SigningKeyCache::new(&config);
         let signers = Signers::new(config.policy_dialect());
 
-        let upload_memory = Budget::new(config.body_memory_bytes);
+        let upload_memory = UploadMemory::new(config.body_memory_bytes, config.slow_upload_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
         let read_ahead_memory = Budget::new(config.body_memory_bytes / 2);
         let document_memory = Budget::new(config.body_memory_bytes / 2);

@@ -16,9 +16,8 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_bytes::ByteBuf;
-use wire::limits::CHUNK_BYTES;
 use wire::om::{DataKey, PartRun};
-use wire::segments::{NONCE_BYTES, Segment, Segments, TAG_BYTES};
+use wire::segments::{NONCE_BYTES, PLAIN_BYTES, Segment, Segments, stored_bytes};
 use wire::status::{Failure, Status};
 
 /// Length in bytes of the random part of a nonce.
@@ -51,71 +50,34 @@ pub(crate) fn open_data_key(customer_key: &[u8; 32], sealed: &[u8]) -> Option<Da
 pub(crate) struct Encryptor {
     cipher: LessSafeKey,
     random: [u8; RANDOM_BYTES],
-    /// The number of the current segment.
+    /// The number of the next segment.
     index: u32,
-    /// The current segment: its nonce, and the plain bytes that have arrived. Empty before its
-    /// first byte.
-    open: BytesMut,
 }
 
 impl Encryptor {
     pub(crate) fn new(key: &DataKey) -> Self {
-        Self {
-            cipher: cipher(&key.0),
-            random: wire::random::array(),
-            index: 0,
-            open: BytesMut::new(),
-        }
+        Self { cipher: cipher(&key.0), random: wire::random::array(), index: 0 }
     }
 
-    /// Adds bytes of the body. Returns the segments that are complete.
-    pub(crate) fn add(&mut self, mut data: &[u8]) -> Bytes {
-        let mut out = std::mem::take(&mut self.open);
-        let length = data.len() + (data.len() / CHUNK_BYTES + 2) * (NONCE_BYTES + TAG_BYTES);
-        if out.capacity() - out.len() < length {
-            // With room for more, the next bytes need not move those that wait.
-            out.reserve(length + CHUNK_BYTES);
+    /// Returns the segments of the next bytes of the body. These must fill whole segments, unless
+    /// they are its last.
+    pub(crate) fn encrypt(&mut self, data: &[u8]) -> Bytes {
+        let mut out = BytesMut::with_capacity(stored_bytes(data.len() as u64) as usize);
+        for plain in data.chunks(PLAIN_BYTES as usize) {
+            let start = out.len();
+            out.extend_from_slice(&self.random);
+            out.extend_from_slice(&self.index.to_be_bytes());
+            out.extend_from_slice(plain);
+
+            let (nonce, plain) =
+                out[start..].split_first_chunk_mut().expect("a segment begins with its nonce");
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let tag = self.cipher.seal_in_place_separate_tag(nonce, Aad::empty(), plain);
+            out.extend_from_slice(tag.expect("a segment is far below the cipher's limit").as_ref());
+            // A body has at most 5 GiB.
+            self.index += 1;
         }
-
-        let mut start = 0;
-        while !data.is_empty() {
-            if out.len() == start {
-                out.extend_from_slice(&self.random);
-                out.extend_from_slice(&self.index.to_be_bytes());
-            }
-
-            let free_bytes = start + CHUNK_BYTES - TAG_BYTES - out.len();
-            let (now, later) = data.split_at(free_bytes.min(data.len()));
-            out.extend_from_slice(now);
-            data = later;
-            if now.len() == free_bytes {
-                self.close(&mut out, start);
-                start = out.len();
-            }
-        }
-
-        self.open = out.split_off(start);
         out.freeze()
-    }
-
-    /// Ends the body. Returns its last segment, or nothing if there is none.
-    pub(crate) fn finish(mut self) -> Bytes {
-        let mut last = std::mem::take(&mut self.open);
-        if !last.is_empty() {
-            self.close(&mut last, 0);
-        }
-        last.freeze()
-    }
-
-    /// Encrypts the segment that begins at `start`.
-    fn close(&mut self, out: &mut BytesMut, start: usize) {
-        let (nonce, plain) =
-            out[start..].split_first_chunk_mut().expect("a segment begins with its nonce");
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let tag = self.cipher.seal_in_place_separate_tag(nonce, Aad::empty(), plain);
-        out.extend_from_slice(tag.expect("a segment is far below the cipher's limit").as_ref());
-        // A body has at most 5 GiB.
-        self.index += 1;
     }
 }
 
@@ -232,7 +194,8 @@ impl Decryptor {
 
 #[cfg(test)]
 mod tests {
-    use wire::segments::{PLAIN_BYTES, stored_bytes, stored_range};
+    use wire::limits::CHUNK_BYTES;
+    use wire::segments::stored_range;
 
     use super::*;
 
@@ -243,13 +206,9 @@ mod tests {
         (0..length).map(|at| ((at * 31 + seed + at / 251) % 256) as u8).collect()
     }
 
-    fn encrypted(body: &[u8], piece: usize) -> Vec<u8> {
+    fn encrypted(body: &[u8], segments: usize) -> Vec<u8> {
         let mut encryptor = Encryptor::new(&KEY);
-        let pieces: Vec<Bytes> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
-        let mut stored: Vec<u8> =
-            pieces.iter().flat_map(|piece| encryptor.add(piece).to_vec()).collect();
-        stored.extend_from_slice(&encryptor.finish());
-        stored
+        body.chunks(segments * PLAIN).flat_map(|piece| encryptor.encrypt(piece)).collect()
     }
 
     fn read(
@@ -285,7 +244,7 @@ mod tests {
             PartRun { count: 1, size: second.len() as u64 },
         ];
         let whole = [first.clone(), second.clone()].concat();
-        let stored = [encrypted(&first, 70_000), encrypted(&second, 1000)].concat();
+        let stored = [encrypted(&first, 2), encrypted(&second, 1)].concat();
         assert_eq!(
             stored.len() as u64,
             stored_bytes(first.len() as u64) + stored_bytes(PLAIN_BYTES)
@@ -306,7 +265,7 @@ mod tests {
     #[test]
     fn changed_bytes_are_never_returned() {
         let body = body(3 * PLAIN, 3);
-        let stored = encrypted(&body, 1 << 20);
+        let stored = encrypted(&body, 4);
         let outcome = |stored: Vec<u8>| read(&stored, body.len(), &[], 0..body.len(), 1 << 20);
         assert!(outcome(stored.clone()) == Ok(body.clone()));
 
@@ -320,8 +279,7 @@ mod tests {
         swapped[..2 * CHUNK_BYTES].rotate_left(CHUNK_BYTES);
         assert_eq!(outcome(swapped), Err(Status::Corrupt), "swapped segments");
 
-        let of_another =
-            [&stored[..CHUNK_BYTES], &encrypted(&body, 1 << 20)[CHUNK_BYTES..]].concat();
+        let of_another = [&stored[..CHUNK_BYTES], &encrypted(&body, 4)[CHUNK_BYTES..]].concat();
         assert_eq!(outcome(of_another), Err(Status::Corrupt), "segments of another body");
 
         for end in [stored.len() - 1, 2 * CHUNK_BYTES, 10] {

@@ -8,4 +8,5 @@ pub(crate) mod encryption;
 pub(crate) mod form;
 pub(crate) mod object_reader;
 pub(crate) mod request_body;
+mod sink;
 pub(crate) mod store;

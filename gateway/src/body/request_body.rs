@@ -21,6 +21,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use http_body_util::BodyExt;
+use tokio::time::{Instant, timeout};
 
 use crate::access::authentication::Caller;
 use crate::access::request::RequestContext;
@@ -270,24 +271,21 @@ async fn read_verified(
     Ok(guarded(whole.freeze(), memory))
 }
 
-/// Enforces the minimum speed of a body: a number of bytes in every time window.
+/// Enforces the minimum speed of a body: a number of bytes in every time window. Only the time in
+/// which the client is waited for counts.
 #[derive(Debug)]
 struct MinimumBodyRate {
     bytes_per_window: u64,
-    window_ns: u64,
-    /// When the current window began.
-    started_ns: Option<u64>,
+    window: Duration,
+    /// The time and the bytes of the current window.
+    waited: Duration,
     bytes: u64,
 }
 
 impl MinimumBodyRate {
     fn new(bytes_per_second: u64, window: Duration) -> Self {
-        Self {
-            bytes_per_window: bytes_per_second.saturating_mul(window.as_millis() as u64) / 1000,
-            window_ns: window.as_nanos() as u64,
-            started_ns: None,
-            bytes: 0,
-        }
+        let bytes_per_window = bytes_per_second.saturating_mul(window.as_millis() as u64) / 1000;
+        Self { bytes_per_window, window, waited: Duration::ZERO, bytes: 0 }
     }
 
     fn count(&mut self, bytes: usize) {
@@ -302,24 +300,16 @@ impl MinimumBodyRate {
             return Ok(ready);
         }
 
-        let now = wire::clock::steady_ns();
-        let started = *self.started_ns.get_or_insert(now);
-        let mut left = self.window_ns.saturating_sub(now - started);
-        if left == 0 {
-            if self.bytes < self.bytes_per_window {
+        loop {
+            let (begun, left) = (Instant::now(), self.window.saturating_sub(self.waited));
+            if let Ok(frame) = timeout(left, frame.as_mut()).await {
+                self.waited += begun.elapsed();
+                return Ok(frame);
+            }
+            if self.bytes < self.bytes_per_window.max(1) {
                 return Err(S3Error::request_timeout());
             }
-            (self.started_ns, self.bytes, left) = (Some(now), 0, self.window_ns);
-        }
-
-        match tokio::time::timeout(Duration::from_nanos(left), frame.as_mut()).await {
-            Ok(frame) => Ok(frame),
-            Err(_) if self.bytes < self.bytes_per_window => Err(S3Error::request_timeout()),
-            Err(_) => {
-                (self.started_ns, self.bytes) = (Some(wire::clock::steady_ns()), 0);
-                let window = Duration::from_nanos(self.window_ns);
-                tokio::time::timeout(window, frame).await.map_err(|_| S3Error::request_timeout())
-            }
+            (self.waited, self.bytes) = (Duration::ZERO, 0);
         }
     }
 }

@@ -9,13 +9,11 @@
 //! limit while others of the account are still served.
 //!
 //! A request names two amounts. It gets the `preferred` one, which makes it fast, while there is
-//! plenty. Otherwise it gets the `minimum` one, which it cannot do without. That is only a few
-//! chunks for a slow upload, so hundreds fit. If each got a full batch, about sixty slow clients
-//! could block everybody.
+//! plenty. Otherwise it gets the `minimum` one, which it cannot do without.
 //!
 //! Invariant: all grants together never exceed the budget.
 //!
-//! Not here: what a request does with its memory (`body::store`, `client::key_writer`).
+//! Not here: what a request does with its memory (`body`, `object::download`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -139,12 +137,7 @@ impl Budget {
         preferred: usize,
         minimum: usize,
     ) -> Option<BudgetGrant> {
-        self.grant(
-            payer,
-            preferred,
-            minimum,
-            if payer.is_anonymous() { ANONYMOUS_PARTS } else { MINIMUM_PARTS },
-        )
+        self.grant(payer, preferred, minimum, parts_of(payer))
     }
 
     /// Like [`Self::try_reserve`], for the own account of `user`.
@@ -155,6 +148,12 @@ impl Budget {
         minimum: usize,
     ) -> Option<BudgetGrant> {
         self.grant(&Payer::user(user), preferred, minimum, MINIMUM_PARTS)
+    }
+
+    /// Returns a grant of nothing, which can grow.
+    pub(crate) fn empty_grant(self: &Arc<Self>, payer: &Payer) -> BudgetGrant {
+        let Payer { user, group } = payer.clone();
+        BudgetGrant { budget: self.clone(), user, group, amount: 0, is_preferred: false }
     }
 
     /// Charges `payer` for bytes until they are dropped. Returns None if the payer holds too much.
@@ -208,6 +207,11 @@ impl Budget {
     }
 }
 
+/// Returns how many thirds of what stays free a payer's account may hold.
+fn parts_of(payer: &Payer) -> usize {
+    if payer.is_anonymous() { ANONYMOUS_PARTS } else { MINIMUM_PARTS }
+}
+
 impl BudgetState {
     fn accounts(&mut self, user: &str) -> &mut UserAccounts {
         if self.accounts.len() >= ACCOUNTS_MAX {
@@ -250,6 +254,15 @@ impl BudgetGrant {
     /// Whether `payer` is charged for this grant.
     pub(crate) fn is_of(&self, payer: &Payer) -> bool {
         self.group == payer.group && self.user == payer.user
+    }
+
+    /// Adds `amount` if that leaves a part of the payer's share for new requests. Returns whether it
+    /// did. Grants below `small` may take more of the share, so that larger ones give way first.
+    pub(crate) fn try_grow(&mut self, amount: usize, small: usize) -> bool {
+        let kept_parts = if self.amount + amount < small { 1 } else { SHARE_PARTS };
+        let payer = Payer { user: self.user.clone(), group: self.group };
+        let more = self.budget.grant(&payer, amount, amount, parts_of(&payer) - kept_parts);
+        more.map(|more| self.join(more)).is_some()
     }
 
     /// Adds another grant of the same user to this one.

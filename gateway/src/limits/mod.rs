@@ -7,3 +7,4 @@ pub(crate) mod budget;
 pub(crate) mod connection_slot;
 pub(crate) mod payer;
 pub(crate) mod shared_md5;
+pub(crate) mod upload_memory;

@@ -181,7 +181,7 @@ impl BodyMd5 {
     }
 
     /// Returns the MD5 of the whole body.
-    pub(crate) async fn finish(self) -> Result<[u8; 16], S3Error> {
+    pub(crate) async fn finish(&mut self) -> Result<[u8; 16], S3Error> {
         self.wait_until(|body| body.due.is_none()).await?;
         self.schedule()?;
         self.wait_until(|body| body.waiting.is_empty() && body.md5.is_some()).await?;

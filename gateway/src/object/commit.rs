@@ -97,7 +97,7 @@ pub(crate) async fn commit_object(
                 blocks: body_ref.blocks.entries().to_vec(),
                 settings: settings.clone(),
                 modified_ms: context_ref.arguments.modified_ms,
-                staged: None,
+                staged: body_ref.blocks.staged(),
             };
 
             let started_at = Instant::now();

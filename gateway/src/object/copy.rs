@@ -525,7 +525,7 @@ async fn copy_bytes(
         store::StorageOptions {
             replication: parameters.replication,
             data_key: data_key.as_ref(),
-            is_part: false,
+            upload: None,
         },
     )
     .await?;

@@ -115,7 +115,7 @@ pub(crate) async fn upload_part_copy(
         store::StorageOptions {
             replication: upload.replication,
             data_key: data_key.as_ref(),
-            is_part: true,
+            upload: Some(upload_id),
         },
     )
     .await?;
@@ -238,7 +238,7 @@ async fn commit_part(
                 etag: Etag::whole(body_ref.md5),
                 checksums: body_ref.checksums.clone(),
                 blocks: body_ref.blocks.entries().to_vec(),
-                staged: None,
+                staged: body_ref.blocks.staged(),
             };
             session.command(make).await
         };

@@ -1,606 +1,426 @@
-//! Writes one block to every datanode of its pipeline, and records the outcome of each.
+//! Writes one block that is completely in memory.
+//!
+//! An *attempt* sends the block under one id to every member of one pipeline. Replicas get the whole
+//! block, and shards their pieces. The first attempt that all its members have acknowledged wins.
 //!
 //! ```text
-//!   feed(run) --> [window of 2 runs] --> write_block on a
-//!            `--> [window of 2 runs] --> write_block on b
-//!            `--> [window of 2 runs] --> write_block on c
-//!
-//!   each replica:  Writing --acknowledgement with the right digest--> Acknowledged
-//!                     |-----refusal---------------------------------> Refused
-//!                     `-----error, or no progress-------------------> Failed
+//!   a member refuses or fails ------------> the attempt ends, and another begins
+//!   a member is suspected (see `health`) -> another begins on healthy members, and both go on
+//!   30 s without progress ----------------> the write fails
 //! ```
 //!
-//! All replicas get the runs at the same speed: the slowest one holds the writer back, and none
-//! gets ahead by more than its window. While the writer waits, it asks for the health of all members
-//! (see `health`). It waits for a healthy one however long that one's queue is.
-//!
-//! A replica that holds the block back and has been suspected for a second has failed, *provided
-//! that* enough other members are healthy. If not, the writer waits for it longer, since giving up
-//! would help nobody.
+//! The writer prefers a coded pipeline, then a full one of replicas. It takes two replicas instead
+//! of three only after a suspicion has lasted. Suspects are used if there is nothing else.
 //!
 //! Invariants:
-//! * `Acknowledged` means that the block is durable on the datanode, with the length and digest
-//!   computed here.
-//! * A replica that was given up never counts again, whatever it answers later.
-//! * A write that is stopped half way ends with an error on the datanode, never as a shorter block.
-//! * At most `RUNS_IN_FLIGHT_MAX` runs wait for each replica.
-//! * A datanode that gave up waiting for the next run has not failed. The body came too slowly.
+//! * Every member of its pipeline has synced a block that is returned, with the digest that was
+//!   computed here. Acknowledgements of different attempts are never added up.
+//! * An id is used for one attempt.
 //!
-//! Not here: what to do about replicas that refused or failed (see `key_writer`).
+//! Not here: cutting a body into blocks, and releasing ids (`key_writer`), the choice among
+//! pipelines (`loans`), the layout of pieces (`stripe`).
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, stream};
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use wire::block::{DatanodeAddress, Replication};
+use wire::block::{BlockEntry, DatanodeAddress, Replication};
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::datanode::{BlockReceipt, WriteBlock};
 use wire::erasure::{ErasureCode, Shard};
 use wire::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
-use wire::ids::DatanodeId;
+use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
 
 use crate::health::HealthMonitor;
-use crate::http::{BODY_IDLE_DEADLINE, WRITE_DEADLINE};
-use crate::loans::LentBlock;
+use crate::loans::{LentBlock, Loans};
 use crate::metrics;
-use crate::service::{ChunkStream, DatanodeService, Datanodes};
+use crate::service::Datanodes;
+use crate::stripe::{Descriptor, Stripe, length_of, slice_runs};
 
-/// Maximum number of runs that wait for one datanode.
-pub(crate) const RUNS_IN_FLIGHT_MAX: usize = 2;
-/// How long a block may wait behind others on a disk that works. It ends before the transport gives
-/// up, and before the other replicas drop the block as idle.
-const BUSY_REPLICA_TIMEOUT: Duration = WRITE_DEADLINE.saturating_sub(Duration::from_secs(10));
-/// If a datanode has waited this long for the next run when its write breaks off, the wait was the
-/// reason. Datanodes wait a little longer, but the last run took some time to arrive.
-const STARVATION_THRESHOLD: Duration = BODY_IDLE_DEADLINE.saturating_sub(Duration::from_secs(10));
-/// Minimum number of replicas that a block with replication THREE must keep when others are
-/// excluded.
-pub(crate) const REPLICAS_MIN: usize = 2;
+/// Maximum number of attempts that run at once.
+const RUNNING_MAX: usize = 2;
+/// Number of attempts that may end before the next one must wait.
+const IMMEDIATE_RETRIES: u32 = 2;
+/// Maximum number of attempts that may end. They take at least ten seconds.
+const RETRIES_MAX: u32 = 40;
 
-/// The outcome of a step in writing a block.
-#[derive(Debug)]
-pub(crate) enum WriteOutcome {
-    /// Every remaining replica has been given the runs, or has acknowledged the block. Some may
-    /// have failed.
-    Reached,
-    /// A datanode refused the block, so it cannot be written there. Or the body came too slowly
-    /// (status `TooSlow`).
-    Refused(Failure),
-    /// These datanodes are suspected, and too few others are healthy. Reported once; after that the
-    /// writer just waits.
-    Stuck(BTreeSet<DatanodeId>),
-    /// Too few replicas are left.
-    Lost(Failure),
+/// A block to write.
+pub(crate) struct BlockWrite<'a> {
+    pub(crate) loans: &'a Arc<Loans>,
+    pub(crate) datanodes: &'a Datanodes,
+    pub(crate) replication: Replication,
+    /// The code with which it is written if all shards can be.
+    pub(crate) code: Option<ErasureCode>,
+    pub(crate) runs: &'a [ChunkRun],
 }
 
-/// A block that is being written.
-pub(crate) struct BlockWrite {
-    replicas: Vec<ReplicaWrite>,
-    /// How many replicas the block needs.
-    needed: usize,
-    /// Number of runs that every remaining replica has been given.
-    fed: u64,
-    is_stuck_reported: bool,
-    health: Arc<HealthMonitor>,
-    next_check: Instant,
+/// What has gone wrong with a block so far. Times are counted in checks, so that a pause of this
+/// process does not count.
+#[derive(Default)]
+struct Setbacks {
+    /// The number of attempts that have ended.
+    count: u32,
+    last: Option<Failure>,
+    /// The time since the last one.
+    since_last: Duration,
+    /// For how long no attempt has been able to make progress.
+    stalled_for: Duration,
 }
 
-struct ReplicaWrite {
-    datanode: DatanodeAddress,
-    feed: Option<mpsc::Sender<ChunkRun>>,
-    fed: u64,
-    /// What its receipt must say. Set when all runs have been fed.
-    expected: Option<BlockReceipt>,
-    progress: Arc<ReplicaProgress>,
-    write: Option<WriteFuture>,
-    state: ReplicaWriteState,
-}
+impl BlockWrite<'_> {
+    /// Writes the runs as one block, or their beginning if the cluster's blocks are shorter. `track`
+    /// learns of every id that is taken.
+    pub(crate) async fn run(self, track: impl Fn(&LentBlock)) -> Result<BlockEntry, Failure> {
+        let (mut attempts, mut setbacks) = (Vec::<Attempt>::new(), Setbacks::default());
+        let (mut pieces, mut may_begin) = (None, true);
+        let (mut next_check, mut is_first_check) = (Instant::now() + PROBE_INTERVAL, true);
 
-#[derive(Debug)]
-enum ReplicaWriteState {
-    Writing,
-    Acknowledged,
-    Refused(Failure),
-    Failed(Failure),
-}
-
-/// A write in progress. Dropping it stops it.
-type WriteFuture = Pin<Box<dyn Future<Output = Result<BlockReceipt, Failure>> + Send>>;
-
-impl ReplicaWrite {
-    fn is_writing(&self) -> bool {
-        matches!(self.state, ReplicaWriteState::Writing)
-    }
-
-    /// Whether the replica has runs to take or a block to acknowledge.
-    fn is_busy(&self) -> bool {
-        self.is_writing() && (self.feed.is_none() || self.progress.is_busy())
-    }
-
-    fn end(&mut self, state: ReplicaWriteState) {
-        // Drop the write first. A write that still runs must not see its source end.
-        self.write = None;
-        self.feed = None;
-        self.state = state;
-    }
-}
-
-impl BlockWrite {
-    /// Begins a block whose runs are then passed to [`Self::feed`].
-    pub(crate) fn start(
-        datanodes: &Datanodes,
-        lent: &LentBlock,
-        capacity: u64,
-        is_exact: bool,
-    ) -> Self {
-        let request = request_of(lent, capacity, is_exact);
-        Self::begin(datanodes, lent, |_, datanode, progress| {
-            let (sender, receiver) = mpsc::channel(RUNS_IN_FLIGHT_MAX);
-            (Some(sender), spawn_write(datanode, request.clone(), receiver, progress))
-        })
-    }
-
-    /// Begins a coded block, of which each shard gets its own runs. No shard waits for another.
-    pub(crate) fn start_pieces(
-        datanodes: &Datanodes,
-        lent: &LentBlock,
-        code: ErasureCode,
-        pieces: Vec<Vec<ChunkRun>>,
-    ) -> Self {
-        let length = |index: usize| pieces[index].iter().map(|run| run.data.len() as u64).sum();
-        let mut write = Self::begin(datanodes, lent, |index, datanode, progress| {
-            let (sender, receiver) = mpsc::channel(pieces[index].len());
-            for run in &pieces[index] {
-                progress.note_queued();
-                sender.try_send(run.clone()).expect("the channel has room for all runs");
-            }
-            progress.close();
-
-            let shard = Some(Shard { code, index: index as u8, origin: lent.block.container });
-            let request = WriteBlock { shard, ..request_of(lent, length(index), true) };
-            (None, spawn_write(datanode, request, receiver, progress))
-        });
-
-        for (index, replica) in write.replicas.iter_mut().enumerate() {
-            let crcs: Vec<u32> = pieces[index].iter().flat_map(|run| &run.crcs).copied().collect();
-            let digest = BlockDigest::new(lent.block, length(index), &crcs);
-            replica.expected = Some(BlockReceipt { length: length(index), digest });
-        }
-        write
-    }
-
-    /// Begins a block whose bytes are all in `run`.
-    pub(crate) fn start_small(datanodes: &Datanodes, lent: &LentBlock, run: &ChunkRun) -> Self {
-        let request = request_of(lent, run.data.len() as u64, true);
-        Self::begin(datanodes, lent, |_, datanode, _| {
-            let (request, run) = (request.clone(), run.clone());
-            (None, Box::pin(async move { datanode.write_small_block(request, run).await }))
-        })
-    }
-
-    fn begin(
-        datanodes: &Datanodes,
-        lent: &LentBlock,
-        start: impl Fn(
-            usize,
-            Arc<dyn DatanodeService>,
-            Arc<ReplicaProgress>,
-        ) -> (Option<mpsc::Sender<ChunkRun>>, WriteFuture),
-    ) -> Self {
-        let replica = |(index, member): (usize, &DatanodeAddress)| {
-            let progress = Arc::new(ReplicaProgress::new());
-            let (feed, write, state) = match datanodes.get(member) {
-                Ok(datanode) => {
-                    let (feed, write) = start(index, datanode, progress.clone());
-                    (feed, Some(write), ReplicaWriteState::Writing)
-                }
-                Err(failure) => {
-                    datanodes.health().note_failure(member);
-                    (None, None, ReplicaWriteState::Failed(failure))
-                }
-            };
-            ReplicaWrite {
-                datanode: member.clone(),
-                feed,
-                fed: 0,
-                expected: None,
-                progress,
-                write,
-                state,
-            }
-        };
-
-        let needed = match lent.pipeline.replication {
-            Replication::One => 1,
-            Replication::Three => REPLICAS_MIN,
-            Replication::Coded(code) if wire::planted::coded_block_needs_k() => code.data().into(),
-            Replication::Coded(code) => code.shards().into(),
-        };
-        Self {
-            replicas: lent.pipeline.members.iter().enumerate().map(replica).collect(),
-            needed,
-            fed: 0,
-            is_stuck_reported: false,
-            health: datanodes.health().clone(),
-            next_check: Instant::now() + PROBE_INTERVAL,
-        }
-    }
-
-    /// The datanodes that hold the block.
-    pub(crate) fn acknowledged(&self) -> BTreeSet<DatanodeId> {
-        self.datanodes(|state| matches!(state, ReplicaWriteState::Acknowledged))
-    }
-
-    /// The datanodes that failed. A refusal is not a failure.
-    pub(crate) fn failed(&self) -> BTreeSet<DatanodeId> {
-        self.datanodes(|state| matches!(state, ReplicaWriteState::Failed(_)))
-    }
-
-    /// The datanodes that refused the block for lack of space.
-    pub(crate) fn full(&self) -> BTreeSet<DatanodeId> {
-        use ReplicaWriteState::Refused;
-        self.datanodes(|state| matches!(state, Refused(it) if it.status == Status::DiskFull))
-    }
-
-    fn datanodes(&self, is_wanted: impl Fn(&ReplicaWriteState) -> bool) -> BTreeSet<DatanodeId> {
-        let wanted = self.replicas.iter().filter(|replica| is_wanted(&replica.state));
-        wanted.map(|replica| replica.datanode.id).collect()
-    }
-
-    /// Gives a run to every remaining replica. After `Stuck`, call this again with the same run.
-    pub(crate) async fn feed(&mut self, run: &ChunkRun) -> WriteOutcome {
-        let wanted = self.fed + 1;
         loop {
-            poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
-            if let Some(verdict) = self.verdict() {
-                return verdict;
-            }
-
-            let behind = self
-                .replicas
-                .iter_mut()
-                .find(|replica| replica.is_writing() && replica.fed < wanted);
-            let Some(replica) = behind else { break };
-            let Some(feed) = &replica.feed else {
-                // The replica takes no more runs, so its outcome will come soon.
-                if let Some(verdict) = self.wait().await {
-                    return verdict;
+            let is_alone = attempts.is_empty();
+            let needs_attempt = may_begin && attempts.iter().all(|attempt| attempt.is_suspected);
+            tokio::select! {
+                biased;
+                (at, outcome) = poll_fn(|context| poll_attempts(&mut attempts, context)) => {
+                    let attempt = attempts.remove(at);
+                    let Err((member, failure)) = outcome else { return Ok(self.won(&attempt)) };
+                    self.learn_from(&attempt, &member, &failure, setbacks.count);
+                    setbacks.add(failure)?;
+                    may_begin = setbacks.count <= IMMEDIATE_RETRIES;
                 }
-                continue;
-            };
-
-            // Count the run before the datanode can take it.
-            replica.progress.note_queued();
-            match feed.try_send(run.clone()) {
-                Ok(()) => replica.fed = wanted,
-                Err(mpsc::error::TrySendError::Closed(_)) => replica.feed = None,
-                Err(mpsc::error::TrySendError::Full(_)) => {
-                    replica.progress.undo_queued();
-                    let feed = feed.clone();
-                    if let Some(verdict) = self.wait_or(feed.reserve().map(drop)).await {
-                        return verdict;
+                chosen = self.choose(&setbacks, is_alone, is_first_check), if needs_attempt => {
+                    match chosen {
+                        Ok(Some(lent)) => {
+                            track(&lent);
+                            if !is_alone || setbacks.count > 0 {
+                                note_rewrite(&lent, is_alone, &setbacks);
+                            }
+                            if attempts.len() == RUNNING_MAX {
+                                attempts.remove(0);
+                            }
+                            attempts.push(self.begin(lent, &mut pieces).await?);
+                        }
+                        Ok(None) => may_begin = false,
+                        Err(failure) if is_alone && is_final(&failure) => return Err(failure),
+                        Err(failure) => (setbacks.last, may_begin) = (Some(failure), false),
                     }
                 }
-            }
-        }
-
-        self.fed = wanted;
-        WriteOutcome::Reached
-    }
-
-    /// Ends the block after its last run and waits for the acknowledgements. After `Stuck`, call
-    /// this again.
-    pub(crate) async fn close(&mut self, length: u64, digest: BlockDigest) -> WriteOutcome {
-        for replica in self.replicas.iter_mut().filter(|replica| replica.expected.is_none()) {
-            replica.expected = Some(BlockReceipt { length, digest });
-            replica.progress.close();
-            replica.feed = None;
-        }
-        self.finish().await
-    }
-
-    /// Waits for the acknowledgements of a block whose runs have all been given.
-    pub(crate) async fn finish(&mut self) -> WriteOutcome {
-        loop {
-            poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
-            if let Some(verdict) = self.verdict() {
-                return verdict;
-            }
-            if !self.replicas.iter().any(ReplicaWrite::is_writing) {
-                return WriteOutcome::Reached;
-            }
-            if let Some(verdict) = self.wait().await {
-                return verdict;
-            }
-        }
-    }
-
-    /// Returns a verdict if a datanode refused the block or too few replicas are left.
-    fn verdict(&self) -> Option<WriteOutcome> {
-        let refusal = self.replicas.iter().find_map(|replica| match &replica.state {
-            ReplicaWriteState::Refused(failure) => Some(failure.clone()),
-            _ => None,
-        });
-        if let Some(failure) = refusal {
-            return Some(WriteOutcome::Refused(failure));
-        }
-
-        let left = self
-            .replicas
-            .iter()
-            .filter(|replica| !matches!(replica.state, ReplicaWriteState::Failed(_)))
-            .count();
-        if left >= self.needed {
-            return None;
-        }
-
-        let failure = self.replicas.iter().find_map(|replica| match &replica.state {
-            ReplicaWriteState::Failed(failure) => Some(failure.clone()),
-            _ => None,
-        });
-        let too_few = || Failure::new(Status::Retry, "the pipeline has too few members");
-        Some(WriteOutcome::Lost(failure.unwrap_or_else(too_few)))
-    }
-
-    /// Waits until a write has ended or a replica must be checked.
-    async fn wait(&mut self) -> Option<WriteOutcome> {
-        self.wait_or(std::future::pending()).await
-    }
-
-    /// Like [`Self::wait`], but also returns when `has_capacity` resolves.
-    async fn wait_or(&mut self, has_capacity: impl Future<Output = ()>) -> Option<WriteOutcome> {
-        let due = self.next_check;
-        tokio::select! {
-            biased;
-            () = poll_fn(|context| {
-                if self.poll_writes(context) { Poll::Ready(()) } else { Poll::Pending }
-            }) => {}
-            () = has_capacity => {}
-            () = sleep_until(due) => return self.check_health(),
-        }
-        None
-    }
-
-    /// Gives up the replicas that should not be waited for any longer.
-    fn check_health(&mut self) -> Option<WriteOutcome> {
-        self.next_check = Instant::now() + PROBE_INTERVAL;
-        let (mut healthy, mut suspects) = (0, Vec::new());
-        for (at, replica) in self.replicas.iter_mut().enumerate() {
-            if matches!(replica.state, ReplicaWriteState::Failed(_)) {
-                continue;
-            }
-            let verdict = self.health.watch(&replica.datanode);
-            let is_busy = replica.is_busy();
-            let is_late = is_busy && replica.progress.wait() >= BUSY_REPLICA_TIMEOUT;
-            if is_late || (is_busy && verdict.is_stalled_for(PROGRESS_TIMEOUT)) {
-                give_up(replica, &self.health, verdict.health);
-            } else if verdict.is_healthy() {
-                // One that is about to be suspected too proves nothing.
-                healthy += usize::from(verdict.overdue < STALL_TIMEOUT / 2);
-            } else if is_busy && verdict.has_lasted() {
-                suspects.push((at, verdict.health));
-            }
-        }
-
-        if healthy >= self.needed {
-            for (at, health) in suspects {
-                give_up(&mut self.replicas[at], &self.health, health);
-            }
-            return None;
-        }
-
-        // If nearly all members stall at once, the reason is probably here, and no other block would
-        // do better.
-        let is_elsewhere = 2 * healthy >= suspects.len() || self.replicas.len() == 1;
-        let is_news = is_elsewhere && !suspects.is_empty() && !self.is_stuck_reported;
-        self.is_stuck_reported |= is_news;
-        let stuck = suspects.iter().map(|(at, _)| self.replicas[*at].datanode.id);
-        is_news.then(|| WriteOutcome::Stuck(stuck.collect()))
-    }
-
-    /// Takes in the outcomes of writes that have ended. Returns whether there were any.
-    fn poll_writes(&mut self, context: &mut Context<'_>) -> bool {
-        let mut has_ended = false;
-        for replica in &mut self.replicas {
-            let Some(write) = &mut replica.write else { continue };
-            let Poll::Ready(outcome) = write.as_mut().poll(context) else { continue };
-            has_ended = true;
-            match outcome {
-                Ok(receipt) if Some(receipt) == replica.expected => {
-                    replica.end(ReplicaWriteState::Acknowledged);
+                () = sleep_until(next_check) => {
+                    let check = |attempt: &mut Attempt| attempt.check(self.datanodes.health());
+                    let moving = attempts.iter_mut().map(check).filter(|is_moving| *is_moving);
+                    setbacks.pass_time(moving.count() > 0)?;
+                    next_check = Instant::now() + PROBE_INTERVAL;
+                    (may_begin, is_first_check) = (true, false);
                 }
-                Ok(_) => {
-                    let failure = Failure::new(
-                        Status::Corrupt,
-                        "a datanode stored other bytes than were sent",
-                    );
-                    fail(replica, &self.health, failure);
-                }
-                Err(failure) if is_refusal(&failure) => {
-                    // The datanode works, but it may refuse the next block too.
-                    if failure.status == Status::NotReady {
-                        self.health.note_failure(&replica.datanode);
-                    }
-                    replica.end(ReplicaWriteState::Refused(failure));
-                }
-                Err(failure) if replica.progress.was_starved() => {
-                    tracing::debug!(
-                        datanode = %replica.datanode.id,
-                        %failure,
-                        "a body came too slowly"
-                    );
-                    replica.end(ReplicaWriteState::Refused(Failure::new(
-                        Status::TooSlow,
-                        "the body came too slowly",
-                    )));
-                }
-                Err(failure) => fail(replica, &self.health, failure),
             }
         }
-        has_ended
+    }
+
+    /// Returns an id for the next attempt, or None if none should begin now. It can be cancelled.
+    async fn choose(
+        &self,
+        setbacks: &Setbacks,
+        is_alone: bool,
+        awaits_idle: bool,
+    ) -> Result<Option<LentBlock>, Failure> {
+        let (loans, length) = (self.loans, length_of(self.runs));
+        let avoided = loans.avoided();
+        for replication in self.code.map(Replication::Coded).into_iter().chain([self.replication]) {
+            if awaits_idle {
+                loans.wait_for_idle(replication, length, &avoided).await;
+            }
+            let taking = loans.take_avoiding(replication, length, &avoided);
+            let lent = match replication.code() {
+                None if avoided.datanodes.is_empty() => None,
+                // Loans of replicas may be at hand while SCM does not answer.
+                Some(_) if setbacks.stalled_for >= 2 * STALL_TIMEOUT => {
+                    taking.now_or_never().flatten()
+                }
+                _ => taking.await,
+            };
+            if lent.is_some() {
+                return Ok(lent);
+            }
+        }
+
+        if let Some(full) = setbacks.last.as_ref().filter(|it| it.status == Status::DiskFull)
+            && loans.lacks_space(self.replication, &avoided)
+        {
+            return Err(full.clone());
+        }
+        // A single failure is often that of a connection. After that, suspects are tried seldom.
+        let may_use_suspects =
+            is_alone && (setbacks.count <= 1 || setbacks.since_last >= STALL_TIMEOUT);
+        if avoided.datanodes.is_empty() || may_use_suspects {
+            return loans.take_any(self.replication, length).await.map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Begins an attempt. `pieces` keeps the coded pieces for later ones.
+    async fn begin(
+        &self,
+        lent: LentBlock,
+        pieces: &mut Option<(u64, Vec<Vec<ChunkRun>>)>,
+    ) -> Result<Attempt, Failure> {
+        // Use whole chunks, so that only the last chunk of a body can be short.
+        let longest = lent.token.claim.length_max / CHUNK_BYTES as u64 * CHUNK_BYTES as u64;
+        let (block, length) = (lent.block, length_of(self.runs).min(longest));
+        let runs = slice_runs(self.runs, 0..length);
+        let descriptor = Descriptor::new(block, length, crcs_of(&runs));
+        let entry = BlockEntry {
+            block,
+            offset: 0,
+            length,
+            block_length: length,
+            digest: descriptor.digest,
+        };
+
+        let members = lent.pipeline.members.iter();
+        let members = match lent.pipeline.replication.code() {
+            None => members.map(|member| self.send(&lent, member, None, runs.clone())).collect(),
+            Some(code) => {
+                let stripe = Stripe { code, local: block.local, length };
+                let coded = match pieces.take().filter(|(of_length, _)| *of_length == length) {
+                    Some((_, coded)) => coded,
+                    None => platform::task::spawn_blocking(move || stripe.pieces(&runs))
+                        .await
+                        .map_err(|_| Failure::new(Status::Retry, "the gateway is shutting down"))?,
+                };
+                let shards = stripe.shards(&pieces.insert((length, coded)).1, &descriptor);
+
+                let send = |((index, member), runs)| {
+                    let shard = Shard { code, index, origin: block.container };
+                    self.send(&lent, member, Some(shard), runs)
+                };
+                (0..).zip(members).zip(shards).map(send).collect()
+            }
+        };
+        Ok(Attempt { lent, entry, members, failed: 0, is_suspected: false })
+    }
+
+    fn send(
+        &self,
+        lent: &LentBlock,
+        datanode: &DatanodeAddress,
+        shard: Option<Shard>,
+        mut runs: Vec<ChunkRun>,
+    ) -> MemberWrite {
+        let (block, length) = (lent.block, length_of(&runs));
+        let expected =
+            BlockReceipt { length, digest: BlockDigest::new(block, length, &crcs_of(&runs)) };
+        let request = WriteBlock { block, token: lent.token.clone(), length, shard };
+        let (service, health) = (self.datanodes.get(datanode), self.datanodes.health().clone());
+        let has_moved = Arc::new(AtomicBool::new(false));
+
+        let (moved, id) = (has_moved.clone(), datanode.id);
+        let write = async move {
+            let receipt = match runs.len() {
+                1 => service?.write_small_block(request, runs.remove(0)).await?,
+                _ => {
+                    let take = move |run| {
+                        moved.store(true, Ordering::Relaxed);
+                        Ok(run)
+                    };
+                    let body = Box::pin(stream::iter(runs.into_iter().map(take)));
+                    service?.write_block(request, body).await?
+                }
+            };
+            if receipt != expected {
+                let message = "a datanode stored other bytes than were sent";
+                return Err(Failure::new(Status::Corrupt, message));
+            }
+            health.note_success(id);
+            Ok(())
+        };
+        MemberWrite {
+            datanode: datanode.clone(),
+            write: write.boxed(),
+            has_moved,
+            waited: Duration::ZERO,
+            was_silent: false,
+        }
+    }
+
+    fn won(&self, attempt: &Attempt) -> BlockEntry {
+        if attempt.lent.pipeline.replication.code().is_some() {
+            metrics::bytes_coded(attempt.entry.length);
+        }
+        attempt.entry
+    }
+
+    /// Makes later attempts of all writers avoid what has ended this one.
+    fn learn_from(
+        &self,
+        attempt: &Attempt,
+        member: &DatanodeAddress,
+        failure: &Failure,
+        before: u32,
+    ) {
+        let LentBlock { block, pipeline, .. } = &attempt.lent;
+        match failure.status {
+            Status::DiskFull => return self.loans.note_full(member.id),
+            Status::Refused => {
+                self.loans.leave(block.container);
+                // One closing container is usual. After two, the other loans are probably old too.
+                if before > 0 {
+                    self.loans.return_all(pipeline.replication);
+                }
+                return;
+            }
+            // Either the token or the datanode is out of date.
+            Status::Denied => self.loans.leave(block.container),
+            Status::NotReady => {}
+            _ => {
+                tracing::warn!(datanode = %member.id, %failure, "a replica failed a write");
+                metrics::write_replica_failed();
+            }
+        }
+        self.datanodes.health().note_failure(member);
     }
 }
 
-fn request_of(lent: &LentBlock, length: u64, is_exact: bool) -> WriteBlock {
-    WriteBlock { block: lent.block, token: lent.token.clone(), length, is_exact, shard: None }
-}
-
-/// Streams the runs of `receiver` to a datanode. This needs its own task, so that the next run can be
-/// hashed while the datanode checks this one.
-fn spawn_write(
-    datanode: Arc<dyn DatanodeService>,
-    request: WriteBlock,
-    receiver: mpsc::Receiver<ChunkRun>,
-    progress: Arc<ReplicaProgress>,
-) -> WriteFuture {
-    let body = body_of(receiver, progress.clone());
-    Box::pin(WriteTask(platform::task::spawn(async move {
-        let outcome = datanode.write_block(request, body).await;
-        // Record the time now, because nobody may look at the outcome before the body continues.
-        progress.note_ended();
-        outcome
-    })))
-}
-
-fn give_up(replica: &mut ReplicaWrite, monitor: &Arc<HealthMonitor>, health: Health) {
-    let why = match health {
-        Health::Healthy => "the data does not reach it",
-        Health::Failing | Health::Dead => "its disk has failed",
-        Health::Slow => "its disk has become many times slower",
-        Health::Stalled => "it does not answer, or its disk completes nothing",
+fn note_rewrite(lent: &LentBlock, is_alone: bool, setbacks: &Setbacks) {
+    let why = match setbacks.last.as_ref().map(|failure| failure.status) {
+        _ if !is_alone => "suspected",
+        Some(Status::Refused | Status::Denied | Status::DiskFull | Status::NotReady) => "refused",
+        _ => "failed",
     };
-    let message = format!("datanode {} makes no progress: {why}", replica.datanode.id);
-    fail(replica, monitor, Failure::new(Status::Retry, message));
+    metrics::block_rewritten(why);
+    tracing::debug!(block = %lent.block, why, "began to write a block again");
 }
 
-fn fail(replica: &mut ReplicaWrite, health: &Arc<HealthMonitor>, failure: Failure) {
-    tracing::warn!(datanode = %replica.datanode.id, %failure, "a replica failed a write");
-    metrics::write_replica_failed();
-    health.note_failure(&replica.datanode);
-    replica.end(ReplicaWriteState::Failed(failure));
+/// Whether asking for a loan again would not help.
+fn is_final(failure: &Failure) -> bool {
+    matches!(failure.status, Status::DiskFull | Status::Invalid | Status::Internal)
 }
 
-/// Whether the datanode works and just does not take this block. The container may be closing or
-/// full, its generation or the token may be out of date, or the datanode may have just started.
-/// `degrade` must never exclude such a replica, because it may hold every block of the container.
-fn is_refusal(failure: &Failure) -> bool {
-    if wire::planted::degrade_by_refusal() {
-        return false;
+fn crcs_of(runs: &[ChunkRun]) -> Vec<u32> {
+    runs.iter().flat_map(|run| &run.crcs).copied().collect()
+}
+
+impl Setbacks {
+    /// Records an attempt that has ended. Fails if there were too many.
+    fn add(&mut self, failure: Failure) -> Result<(), Failure> {
+        (self.count, self.last, self.since_last) = (self.count + 1, Some(failure), Duration::ZERO);
+        if self.count < RETRIES_MAX { Ok(()) } else { Err(self.failure()) }
     }
-    matches!(failure.status, Status::Refused | Status::Denied | Status::DiskFull | Status::NotReady)
+
+    /// Records a check. Fails if there has been no progress for too long.
+    fn pass_time(&mut self, is_moving: bool) -> Result<(), Failure> {
+        self.since_last += PROBE_INTERVAL;
+        self.stalled_for =
+            if is_moving { Duration::ZERO } else { self.stalled_for + PROBE_INTERVAL };
+        if self.stalled_for < PROGRESS_TIMEOUT { Ok(()) } else { Err(self.failure()) }
+    }
+
+    fn failure(&self) -> Failure {
+        let why =
+            self.last.as_ref().map_or("the disks or links make no progress", |it| &it.message);
+        Failure::new(Status::Retry, format!("a block could not be written: {why}"))
+    }
 }
 
-/// When a replica last made progress, and whether it has something to do.
-#[derive(Debug)]
-struct ReplicaProgress(Mutex<ReplicaProgressState>);
+/// One id on its way to one pipeline. Dropping it stops its writes.
+struct Attempt {
+    lent: LentBlock,
+    entry: BlockEntry,
+    /// The members that have not answered yet.
+    members: Vec<MemberWrite>,
+    /// The number of members that a planted bug has done without.
+    failed: usize,
+    /// Whether the last check found a reason to begin another attempt.
+    is_suspected: bool,
+}
 
-#[derive(Debug)]
-struct ReplicaProgressState {
-    /// When the datanode last took a run.
-    last: Instant,
-    /// How long the writer has waited for it since then, without the pauses of this process.
+/// `Err` has the member that ended the attempt.
+type AttemptOutcome = Result<(), (DatanodeAddress, Failure)>;
+
+struct MemberWrite {
+    datanode: DatanodeAddress,
+    write: BoxFuture<'static, Result<(), Failure>>,
+    /// Whether it has taken a run since the last check.
+    has_moved: Arc<AtomicBool>,
+    /// For how long it has not, while its node answered probes.
     waited: Duration,
-    /// When the write ended.
-    ended: Option<Instant>,
-    /// Number of runs that were given but not taken yet.
-    waiting: u32,
-    is_closed: bool,
+    /// Whether its node has been silent since it last took a run.
+    was_silent: bool,
 }
 
-impl ReplicaProgress {
-    fn new() -> Self {
-        let (waited, ended, waiting, is_closed) = Default::default();
-        let last = Instant::now();
-        Self(Mutex::new(ReplicaProgressState { last, waited, ended, waiting, is_closed }))
-    }
-
-    /// Counts one more check without progress, and returns how long that has lasted.
-    fn wait(&self) -> Duration {
-        let mut state = self.0.lock();
-        state.waited += PROBE_INTERVAL;
-        state.waited
-    }
-
-    fn is_busy(&self) -> bool {
-        self.0.lock().waiting > 0
-    }
-
-    fn note_queued(&self) {
-        self.0.lock().waiting += 1;
-    }
-
-    fn undo_queued(&self) {
-        self.0.lock().waiting -= 1;
-    }
-
-    fn note_dequeued(&self) {
-        let mut state = self.0.lock();
-        state.waiting = state.waiting.saturating_sub(1);
-        (state.last, state.waited) = (Instant::now(), Duration::ZERO);
-    }
-
-    /// Records that all runs were given.
-    fn close(&self) {
-        self.0.lock().is_closed = true;
-    }
-
-    fn note_ended(&self) {
-        self.0.lock().ended = Some(Instant::now());
-    }
-
-    /// Whether the write ended after the datanode had taken all runs and then waited a long time
-    /// for more.
-    fn was_starved(&self) -> bool {
-        let state = self.0.lock();
-        let waited = state.ended.map(|ended| ended.saturating_duration_since(state.last));
-        state.waiting == 0
-            && !state.is_closed
-            && waited.is_some_and(|waited| waited >= STARVATION_THRESHOLD)
-    }
-
-    fn is_closed(&self) -> bool {
-        self.0.lock().is_closed
-    }
+/// Returns the place and the outcome of an attempt that has ended.
+fn poll_attempts(
+    attempts: &mut [Attempt],
+    context: &mut Context<'_>,
+) -> Poll<(usize, AttemptOutcome)> {
+    let mut outcomes = attempts.iter_mut().map(|attempt| attempt.poll(context)).enumerate();
+    let ended = outcomes.find(|(_, outcome)| outcome.is_ready());
+    ended.map_or(Poll::Pending, |(at, outcome)| outcome.map(|outcome| (at, outcome)))
 }
 
-/// The body that a datanode reads. It ends properly if the block was closed, and with an error if
-/// it was given up.
-fn body_of(receiver: mpsc::Receiver<ChunkRun>, progress: Arc<ReplicaProgress>) -> ChunkStream {
-    Box::pin(stream::try_unfold((receiver, progress), |(mut receiver, progress)| async move {
-        match receiver.recv().await {
-            Some(run) => {
-                progress.note_dequeued();
-                Ok(Some((run, (receiver, progress))))
+impl Attempt {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<AttemptOutcome> {
+        let mut at = 0;
+        while let Some(member) = self.members.get_mut(at) {
+            let Poll::Ready(outcome) = member.write.poll_unpin(context) else {
+                at += 1;
+                continue;
+            };
+            let member = self.members.remove(at);
+            match outcome {
+                Ok(()) => {}
+                Err(_) if self.failed < self.planted_tolerance() => self.failed += 1,
+                Err(failure) => return Poll::Ready(Err((member.datanode, failure))),
             }
-            None if progress.is_closed() => Ok(None),
-            None => Err(Failure::new(Status::Retry, "the writer has given the block up")),
         }
-    }))
-}
+        if self.members.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
 
-/// A task that is stopped when this is dropped.
-struct WriteTask(JoinHandle<Result<BlockReceipt, Failure>>);
+    /// Returns how many members may fail. That is none, unless a bug is planted.
+    fn planted_tolerance(&self) -> usize {
+        match self.lent.pipeline.replication {
+            Replication::Three if wire::planted::commit_without_replica() => 1,
+            Replication::Coded(code) if wire::planted::coded_block_needs_k() => {
+                code.parity().into()
+            }
+            _ => 0,
+        }
+    }
 
-impl Future for WriteTask {
-    type Output = Result<BlockReceipt, Failure>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let lost = |error| Err(Failure::new(Status::Internal, format!("block write: {error}")));
-        self.0.poll_unpin(context).map(|outcome| outcome.unwrap_or_else(lost))
+    /// Asks for the health of the members that have not answered. Returns whether all can make
+    /// progress, however slowly.
+    fn check(&mut self, health: &Arc<HealthMonitor>) -> bool {
+        // Those that have answered are probed too, because a disk is slow only beside its peers.
+        for member in &self.lent.pipeline.members {
+            health.watch(member);
+        }
+        let worst = self.members.iter_mut().map(|member| member.check(health)).max();
+        self.is_suspected = worst > Some(Health::Healthy);
+        worst < Some(Health::Stalled)
     }
 }
 
-impl Drop for WriteTask {
-    fn drop(&mut self) {
-        self.0.abort();
+impl MemberWrite {
+    fn check(&mut self, health: &Arc<HealthMonitor>) -> Health {
+        let verdict = health.verdict(&self.datanode);
+        let has_moved = self.has_moved.swap(false, Ordering::Relaxed);
+        self.was_silent = verdict.is_silent || (self.was_silent && !has_moved);
+        self.waited = if has_moved || verdict.is_silent {
+            Duration::ZERO
+        } else {
+            self.waited + PROBE_INTERVAL
+        };
+
+        if self.waited >= PROGRESS_TIMEOUT {
+            health.note_failure(&self.datanode);
+            return Health::Stalled;
+        }
+        // After a pause TCP may back off for long, and a new connection does not.
+        let backs_off = self.was_silent && self.waited >= STALL_TIMEOUT;
+        if backs_off { verdict.health.max(Health::Slow) } else { verdict.health }
     }
 }

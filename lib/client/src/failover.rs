@@ -593,8 +593,7 @@ impl FailoverCall {
             | Status::NotFound
             | Status::Refused
             | Status::Corrupt
-            | Status::Internal
-            | Status::TooSlow => return true,
+            | Status::Internal => return true,
         }
         false
     }

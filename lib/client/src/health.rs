@@ -7,15 +7,15 @@
 //! Time is counted in the steps of that task and not by the clock. So a process that was paused or
 //! lacks CPU does not take its own delay for the silence of others.
 //!
-//! A suspicion is enough to ask another replica too. Only one that has *lasted* for another second is
-//! a reason to write elsewhere. When a pause of the network ends, its nodes answer one after the
+//! A suspicion is enough to use other datanodes too. Only one that has *lasted* for another second is
+//! a reason to write fewer replicas. When a pause of the network ends, its nodes answer one after the
 //! other, so the first answer gives the others that second anew.
 //!
 //! Not here: the verdict (`wire::health`), what callers do about it (`block_write`, `loans`,
 //! `block_reader`).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ pub struct Verdict {
     pub health: Health,
     /// For how long it has been suspected, without the pauses of this process.
     pub age: Duration,
-    /// How long its next progress was overdue when it was last probed.
-    pub overdue: Duration,
+    /// Whether its node does not answer.
+    pub is_silent: bool,
 }
 
 impl Verdict {
@@ -77,6 +77,8 @@ pub struct HealthMonitor {
     nodes: Mutex<BTreeMap<NodeKey, ProbedNode>>,
     /// The number of datanodes that are not healthy.
     suspects: AtomicUsize,
+    /// Whether a datanode may have failed a call and completed no write since.
+    has_failures: AtomicBool,
 }
 
 /// What one probe reaches.
@@ -103,9 +105,10 @@ struct ProbedDisk {
     /// How long nobody has asked about it while it was suspected.
     unasked_for: Duration,
     /// When a call failed. A probe that is sent a second later and answered clears this. Meanwhile
-    /// it is chosen last, but that suspicion does not age: one broken connection must not end the
-    /// writes on others.
+    /// it is suspected.
     failed_at: Option<Instant>,
+    /// When the first call failed that no completed write has followed.
+    failing_since: Option<Instant>,
     verdict: Verdict,
     /// When the suspicion began.
     suspected_at: Option<Instant>,
@@ -119,8 +122,8 @@ impl ProbedNode {
 
 impl HealthMonitor {
     pub(crate) fn new(directory: Arc<DatanodeDirectory>) -> Arc<Self> {
-        let (nodes, suspects) = Default::default();
-        Arc::new(Self { directory, spawner: Spawner::try_current(), nodes, suspects })
+        let (nodes, suspects, has_failures) = Default::default();
+        Arc::new(Self { directory, spawner: Spawner::try_current(), nodes, suspects, has_failures })
     }
 
     /// Returns what is known of a datanode, without sending anything.
@@ -138,28 +141,43 @@ impl HealthMonitor {
 
     /// Records that a call has failed in a way that the next one would too.
     pub fn note_failure(self: &Arc<Self>, datanode: &DatanodeAddress) {
-        let failed_at = Some(Instant::now());
+        let now = Instant::now();
         self.update(datanode, |node| {
-            node.disks.entry(datanode.id).or_default().failed_at = failed_at
+            let disk = node.disks.entry(datanode.id).or_default();
+            disk.failed_at = Some(now);
+            disk.failing_since.get_or_insert(now);
+            self.has_failures.store(true, Ordering::Relaxed);
         });
     }
 
-    /// Makes a datanode known, so that [`Self::avoided`] names it if its node falls silent.
+    /// Records that a datanode has completed a write, so that its earlier failures count no more.
+    pub(crate) fn note_success(&self, datanode: DatanodeId) {
+        if !self.has_failures.load(Ordering::Relaxed) {
+            return;
+        }
+        let (mut nodes, mut has_failures) = (self.nodes.lock(), false);
+        for (id, disk) in nodes.values_mut().flat_map(|node| &mut node.disks) {
+            disk.failing_since.take_if(|_| *id == datanode);
+            has_failures |= disk.failing_since.is_some();
+        }
+        self.has_failures.store(has_failures, Ordering::Relaxed);
+    }
+
+    /// Makes a datanode known, so that [`Self::suspects`] names it if its node falls silent. A
+    /// suspect is not forgotten for another while.
     pub(crate) fn introduce(self: &Arc<Self>, datanode: &DatanodeAddress) {
         self.update(datanode, |_| {});
     }
 
-    /// Returns the datanodes that should get no new blocks.
-    pub(crate) fn avoided(&self) -> BTreeSet<DatanodeId> {
+    /// Returns the datanodes that are not healthy, and for each whether that has lasted.
+    pub(crate) fn suspects(&self) -> BTreeMap<DatanodeId, bool> {
         if self.suspects.load(Ordering::Relaxed) == 0 {
-            return BTreeSet::new();
+            return BTreeMap::new();
         }
         let nodes = self.nodes.lock();
         let disks = nodes.values().flat_map(|node| &node.disks);
-        disks
-            .filter(|(_, disk)| disk.verdict.has_lasted() || disk.failed_at.is_some())
-            .map(|(id, _)| *id)
-            .collect()
+        let suspects = disks.filter(|(_, disk)| !disk.verdict.is_healthy());
+        suspects.map(|(id, disk)| (*id, disk.verdict.has_lasted())).collect()
     }
 
     /// Returns the nodes that do not answer, and for how long.
@@ -235,8 +253,10 @@ impl HealthMonitor {
             let was = disk.verdict;
             let age = if health == Health::Healthy { Duration::ZERO } else { was.age + elapsed };
             let health = disk.failed_at.map_or(health, |_| health.max(Health::Stalled));
-            let overdue = link_overdue.max(Duration::from_millis(disk.figures.overdue_ms));
-            disk.verdict = Verdict { health, age, overdue };
+            // Failures count like a stall that began with the first one.
+            let failed_for = disk.failed_at.and(disk.failing_since).map(|since| since.elapsed());
+            let age = age.max(failed_for.unwrap_or_default().saturating_sub(STALL_TIMEOUT));
+            disk.verdict = Verdict { health, age, is_silent: link_overdue >= STALL_TIMEOUT };
             self.count(was, disk.verdict);
 
             if health == Health::Healthy {
@@ -256,6 +276,7 @@ impl HealthMonitor {
                 if disk.verdict.health == Health::Stalled && disk.suspected_at.is_some_and(is_alike)
                 {
                     disk.verdict.age = Duration::ZERO;
+                    disk.failing_since = disk.failing_since.map(|_| Instant::now());
                 }
             }
         }

@@ -5,12 +5,11 @@
 //!   leader for nodes that cannot reach it.
 //! * `session`: a gateway's session with OM. `loans`: the block ids that OM has lent to it.
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
-//!   `block_write`: writes one block to all its replicas. `degrade`: excludes replicas that failed.
+//!   `block_write`: writes one block to all members of a pipeline.
 //!   `block_reader`: reads a range of one block, from replicas or shards.
 //! * `health`: what this process knows of the health of datanodes.
-//! * `stripe`: the pieces of an erasure-coded block. `coded_write`: writes them.
-//! * `admission`: lets long uploads wait while the disks are busy. `load`: the work under way on
-//!   each datanode.
+//! * `stripe`: the pieces of an erasure-coded block.
+//! * `load`: the work under way on each datanode.
 //! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an
 //!   implementation.
 //!
@@ -18,11 +17,8 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
-mod admission;
 pub mod block_reader;
 mod block_write;
-mod coded_write;
-mod degrade;
 mod error;
 pub mod failover;
 pub mod health;

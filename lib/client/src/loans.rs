@@ -1,9 +1,9 @@
 //! The block ids that OM has lent to this gateway. Writers take them one by one.
 //!
 //! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan
-//! up when its token is about to expire, when a datanode refused its container, when the container
-//! was degraded, or when its session has ended. The unused ids go back to OM. If possible, a writer
-//! gets no loan whose pipeline has a datanode that is suspected or full.
+//! up when its token is about to expire, when a datanode refused its container, or when its session
+//! has ended. The unused ids go back to OM. A loan whose pipeline has a datanode that is suspected or
+//! full rests, and is used again when that is over.
 //!
 //! A block goes to the first loan whose datanodes are idle, so a store with one writer fills one
 //! container, and short blocks share syncs. If all are busy, the block goes to those with the least
@@ -14,9 +14,8 @@
 //! * An id is handed out only once.
 //! * Only one call at a time asks for a loan of a kind, and all writers may use the loan.
 //!
-//! Not here: what happens to an id (see `key_writer`).
+//! Not here: what happens to an id (see `block_write`).
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,16 +24,15 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use wire::block::{BlockToken, Pipeline, Replication};
 use wire::clock;
-use wire::erasure::ErasureCode;
+use wire::health::STALL_TIMEOUT;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{LOAN_IDS_MAX, LOAN_USE_MS};
 use wire::om::{Loan, ReleaseBlocks, TakeLoan};
 use wire::status::{Failure, Status};
 
-use crate::admission::weight;
 use crate::error::failure_of;
 use crate::health::HealthMonitor;
 use crate::load::{DatanodeLoads, LoadCounter, LoadGuard};
@@ -42,20 +40,9 @@ use crate::session::Session;
 
 /// The next loan is fetched when fewer ids than this are left.
 const LOW_WATER: u32 = 96;
-/// Maximum number of containers that OM is asked to avoid, because they refused a write or were
-/// degraded. Older ones are forgotten, since they are closed by then.
+/// Maximum number of containers that OM is asked to avoid, because they refused a write. Older
+/// ones are forgotten, since they are closed by then.
 const AVOID_MAX: usize = CONTAINERS_MAX;
-/// How long a writer waits for a loan that avoids certain datanodes. A write may take three
-/// seconds, and giving up a slow replica takes two of them. This is half of the rest.
-const AVOIDING_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a writer waits for a loan in a coded container. Busy disks may need seconds to log it,
-/// and replicas would make them busier. If there is no such container, OM says so at once.
-const CODED_TIMEOUT: Duration = Duration::from_secs(5);
-/// If no loan avoids certain datanodes, it is this long before one is asked for again.
-const AVOIDING_PAUSE: Duration = Duration::from_secs(1);
-/// How many times one writer asks for such a loan. Other writers may use up the ids before it gets
-/// one.
-const AVOIDING_ATTEMPTS: usize = 3;
 /// Maximum number of containers of one kind that a gateway writes to. That many hard disks fill a
 /// network of 40 Gbit/s.
 const CONTAINERS_MAX: usize = 64;
@@ -66,10 +53,6 @@ const USELESS_LOANS_MAX: usize = 8;
 const LOANS_MAX: usize = CONTAINERS_MAX + 2 * USELESS_LOANS_MAX;
 /// Blocks shorter than this many bytes share datanodes until these have this much under way.
 const SHARED_BYTES: u64 = 1 << 20;
-/// How long a long block waits for an extra loan before it goes to busy datanodes.
-const EXTRA_TIMEOUT: Duration = Duration::from_millis(250);
-/// If there is no extra loan, it is this long before one is asked for again.
-const EXTRA_PAUSE: Duration = Duration::from_secs(2);
 /// How long a datanode that lacked space is avoided. SCM knows of it by then.
 const FULL_DATANODE_TTL: Duration = Duration::from_secs(10);
 
@@ -79,10 +62,18 @@ pub(crate) struct LentBlock {
     pub(crate) block: BlockId,
     pub(crate) token: BlockToken,
     pub(crate) pipeline: Arc<Pipeline>,
-    /// The session to which the id was lent. The block can be committed only in that session.
-    pub(crate) session: SessionId,
     /// Counts the block as work under way.
     _load: LoadGuard,
+}
+
+/// The datanodes that should get no new blocks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Avoided {
+    pub(crate) datanodes: BTreeSet<DatanodeId>,
+    /// Whether a suspicion is too new to be a reason for fewer replicas.
+    keeps_width: bool,
+    /// Whether another one is such a reason. Narrow loans at hand then stay in use.
+    has_lasting: bool,
 }
 
 /// What a loan is fetched for. One fetch for each purpose runs at a time.
@@ -90,15 +81,14 @@ pub(crate) struct LentBlock {
 enum FetchPurpose {
     /// More ids, on any datanodes.
     Any,
-    /// Ids that avoid datanodes that failed.
+    /// Ids that avoid some datanodes, or are in a coded container.
     Avoiding,
     /// Ids in another container than those at hand.
     Extra,
 }
 
-/// A loan that is being fetched, for all who wait for it. Returns whether it avoids the datanodes
-/// that it should.
-type LoanFetch = Shared<BoxFuture<'static, Result<bool, Failure>>>;
+/// A loan that is being fetched, for all who wait for it.
+type LoanFetch = Shared<BoxFuture<'static, Result<(), Failure>>>;
 
 /// All loans of a gateway.
 pub(crate) struct Loans {
@@ -116,10 +106,14 @@ pub(crate) struct Loans {
 struct LoanPool {
     loans: VecDeque<OpenLoan>,
     fetches: BTreeMap<FetchPurpose, LoanFetch>,
-    /// Until when no extra loan is asked for.
-    extra_paused_until: Option<Instant>,
-    /// Datanodes that no loan could avoid, and until when that is believed.
-    unavoidable: Option<(BTreeSet<DatanodeId>, Instant)>,
+    /// The last fetch for each purpose that brought nothing of use.
+    refusals: BTreeMap<FetchPurpose, Refusal>,
+}
+
+struct Refusal {
+    avoided: Avoided,
+    ended_at: Instant,
+    lacks_space: bool,
 }
 
 struct OpenLoan {
@@ -128,6 +122,8 @@ struct OpenLoan {
     session: SessionId,
     used: u16,
     taken_ms: u64,
+    /// See [`Pipeline::redundancy`].
+    redundancy: (bool, usize),
     /// The bytes under way in this loan, and then on each of its datanodes.
     loads: Arc<[LoadCounter]>,
 }
@@ -139,24 +135,26 @@ impl LoanPool {
 
     /// Returns the place of the best loan for a block of `length` bytes, and whether its datanodes
     /// are busy.
-    fn choose(&self, length: u64, avoided: &BTreeSet<DatanodeId>) -> Option<(usize, bool)> {
+    fn choose(&self, length: u64, avoided: &Avoided) -> Option<(usize, bool)> {
         let allowed = self.loans.iter().enumerate().filter(|(_, open)| open.avoids(avoided));
 
-        // Load is no reason to write fewer replicas.
-        let width = allowed.clone().next()?.1.width();
-        let allowed = allowed.filter(|(_, open)| open.width() >= width);
+        // Load is no reason for less redundancy.
+        let best = allowed.clone().map(|(_, open)| open.redundancy).max()?;
+        let allowed = allowed.filter(|(_, open)| open.redundancy == best);
 
-        let idle_below = if length < SHARED_BYTES { SHARED_BYTES * width as u64 } else { 1 };
+        let idle_below = if length < SHARED_BYTES { SHARED_BYTES * best.1 as u64 } else { 1 };
         if let Some((at, _)) = allowed.clone().find(|(_, open)| open.load().0 < idle_below) {
             return Some((at, false));
         }
-        let least_busy = allowed.min_by_key(|(_, open)| (Reverse(open.width()), open.load()));
-        least_busy.map(|(at, _)| (at, true))
+        allowed.min_by_key(|(_, open)| open.load()).map(|(at, _)| (at, true))
     }
 
-    fn may_fetch_extra(&self) -> bool {
-        self.extra_paused_until.is_none_or(|until| until <= Instant::now())
-            && self.loans.len() < CONTAINERS_MAX
+    /// Whether OM may be asked. It is not asked again for a second after it had nothing of use.
+    fn may_fetch(&self, purpose: FetchPurpose, avoided: &Avoided) -> bool {
+        let is_refused =
+            |it: &Refusal| it.avoided == *avoided && it.ended_at.elapsed() < STALL_TIMEOUT;
+        !self.refusals.get(&purpose).is_some_and(is_refused)
+            && (purpose != FetchPurpose::Extra || self.loans.len() < CONTAINERS_MAX)
     }
 }
 
@@ -169,10 +167,6 @@ impl OpenLoan {
         self.loan.count - self.used
     }
 
-    fn width(&self) -> usize {
-        self.pipeline.members.len()
-    }
-
     /// Returns the bytes under way on all its datanodes together, and those in this loan. The
     /// latter tell the disks of one datanode apart.
     fn load(&self) -> (u64, u64) {
@@ -180,9 +174,10 @@ impl OpenLoan {
         (self.loads[1..].iter().map(bytes).sum(), bytes(&self.loads[0]))
     }
 
-    fn avoids(&self, datanodes: &BTreeSet<DatanodeId>) -> bool {
-        datanodes.is_empty()
-            || !self.pipeline.members.iter().any(|member| datanodes.contains(&member.id))
+    fn avoids(&self, avoided: &Avoided) -> bool {
+        let Pipeline { members, replication, .. } = &*self.pipeline;
+        (members.len() == replication.width() || !avoided.keeps_width || avoided.has_lasting)
+            && !members.iter().any(|member| avoided.datanodes.contains(&member.id))
     }
 }
 
@@ -192,10 +187,9 @@ impl Loans {
         Arc::new(Self { session, health, full, loads, pools, avoid })
     }
 
-    /// Records that datanodes work but have no space.
-    pub(crate) fn note_full(&self, datanodes: BTreeSet<DatanodeId>) {
-        let until = Instant::now() + FULL_DATANODE_TTL;
-        self.full.lock().extend(datanodes.into_iter().map(|datanode| (datanode, until)));
+    /// Records that a datanode works but has no space.
+    pub(crate) fn note_full(&self, datanode: DatanodeId) {
+        self.full.lock().insert(datanode, Instant::now() + FULL_DATANODE_TTL);
     }
 
     fn full(&self) -> Vec<DatanodeId> {
@@ -205,122 +199,79 @@ impl Loans {
     }
 
     /// Returns the datanodes that should get no new blocks.
-    pub(crate) fn avoided(&self) -> BTreeSet<DatanodeId> {
-        let mut avoided = self.health.avoided();
-        avoided.extend(self.full());
-        avoided
+    pub(crate) fn avoided(&self) -> Avoided {
+        let suspects = self.health.suspects();
+        Avoided {
+            keeps_width: suspects.values().any(|has_lasted| !has_lasted),
+            has_lasting: suspects.values().any(|has_lasted| *has_lasted),
+            datanodes: suspects.into_keys().chain(self.full()).collect(),
+        }
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {
         &self.session
     }
 
-    /// Returns about how many disks the loans at hand lead to. A datanode may have several.
-    pub(crate) fn disk_count(&self) -> usize {
-        let pools = self.pools.lock();
-        let loans = pools.values().flat_map(|pool| &pool.loans);
-        let members = loans.flat_map(|open| &open.pipeline.members);
-        let datanodes: BTreeSet<DatanodeId> = members.map(|member| member.id).collect();
-        pools.values().map(|pool| pool.containers().len()).fold(datanodes.len(), usize::max)
-    }
-
-    /// Returns an id for a block of about `length` bytes, from a loan at hand or a new one. It
-    /// avoids datanodes that are suspected or full, if possible.
-    pub(crate) async fn take(
+    /// Returns an id for a block of `length` bytes on any datanodes.
+    pub(crate) async fn take_any(
         self: &Arc<Self>,
         replication: Replication,
         length: u64,
     ) -> Result<LentBlock, Failure> {
-        let failed = self.avoided();
-        if length >= SHARED_BYTES {
-            // After the timeout, the least busy loan at hand is used.
-            let _ = timeout(EXTRA_TIMEOUT, self.fetch_until_idle(replication, &failed)).await;
-        }
-
-        if !failed.is_empty()
-            && let Some(block) = self.take_avoiding(replication, length, &failed).await
-        {
-            return Ok(block);
-        }
-
         loop {
-            if let Some(block) = self.take_cached(replication, length, &BTreeSet::new()) {
+            if let Some(block) = self.take_cached(replication, length, &Avoided::default()) {
                 return Ok(block);
             }
-            self.fetch(replication, FetchPurpose::Any, BTreeSet::new()).await?;
+            self.fetch(replication, FetchPurpose::Any, Avoided::default()).await?;
         }
     }
 
-    /// Returns an id in a coded container, if there is one without a datanode that is avoided.
-    pub(crate) async fn take_coded(
-        self: &Arc<Self>,
-        code: ErasureCode,
-        length: u64,
-    ) -> Option<LentBlock> {
-        let (replication, failed) = (Replication::Coded(code), self.avoided());
-        let _ = timeout(EXTRA_TIMEOUT, self.fetch_until_idle(replication, &failed)).await;
-        self.take_avoiding(replication, length, &failed).await
-    }
-
-    /// Fetches extra loans until one at hand has idle datanodes, or there are no more.
-    async fn fetch_until_idle(
+    /// Like [`Self::take_any`], but returns None if there is no pipeline without `avoided`.
+    pub(crate) async fn take_avoiding(
         self: &Arc<Self>,
         replication: Replication,
-        avoided: &BTreeSet<DatanodeId>,
+        length: u64,
+        avoided: &Avoided,
+    ) -> Option<LentBlock> {
+        loop {
+            if let Some(block) = self.take_cached(replication, length, avoided) {
+                return Some(block);
+            }
+            if !self.pools.lock().get(&replication)?.may_fetch(FetchPurpose::Avoiding, avoided) {
+                return None;
+            }
+            self.fetch(replication, FetchPurpose::Avoiding, avoided.clone()).await.ok()?;
+        }
+    }
+
+    /// Returns whether SCM has said that the datanodes other than `avoided` lack space.
+    pub(crate) fn lacks_space(&self, replication: Replication, avoided: &Avoided) -> bool {
+        let pools = self.pools.lock();
+        let refusal =
+            pools.get(&replication).and_then(|it| it.refusals.get(&FetchPurpose::Avoiding));
+        refusal.is_some_and(|it| it.lacks_space && it.avoided == *avoided && !avoided.keeps_width)
+    }
+
+    /// Fetches extra loans for a long block until one at hand has idle datanodes, or there are no more.
+    pub(crate) async fn wait_for_idle(
+        self: &Arc<Self>,
+        replication: Replication,
+        length: u64,
+        avoided: &Avoided,
     ) {
         let wants_extra = |pool: &LoanPool| {
-            pool.may_fetch_extra()
-                && pool.choose(SHARED_BYTES, avoided).is_some_and(|(_, is_busy)| is_busy)
+            pool.may_fetch(FetchPurpose::Extra, avoided)
+                && pool.choose(length, avoided).is_some_and(|(_, is_busy)| is_busy)
         };
-        while self.pools.lock().get(&replication).is_some_and(wants_extra) {
+        while length >= SHARED_BYTES && self.pools.lock().get(&replication).is_some_and(wants_extra)
+        {
             if self.fetch(replication, FetchPurpose::Extra, avoided.clone()).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Returns an id whose pipeline has none of `datanodes`, if there is one or a new loan soon
-    /// brings one.
-    pub(crate) async fn take_avoiding(
-        self: &Arc<Self>,
-        replication: Replication,
-        length: u64,
-        datanodes: &BTreeSet<DatanodeId>,
-    ) -> Option<LentBlock> {
-        for _ in 0..AVOIDING_ATTEMPTS {
-            if let Some(block) = self.take_cached(replication, length, datanodes) {
-                return Some(block);
-            }
-            if self.is_unavoidable(replication, datanodes) {
-                return None;
-            }
-
-            let fetch = self.fetch(replication, FetchPurpose::Avoiding, datanodes.clone());
-            let limit = replication.code().map_or(AVOIDING_TIMEOUT, |_| CODED_TIMEOUT);
-            let fetched = timeout(limit, fetch).await;
-            if !matches!(fetched, Ok(Ok(true))) {
-                break;
-            }
-        }
-
-        let block = self.take_cached(replication, length, datanodes);
-        if block.is_none() {
-            let until = Instant::now() + AVOIDING_PAUSE;
-            self.pools.lock().entry(replication).or_default().unavoidable =
-                Some((datanodes.clone(), until));
-        }
-        block
-    }
-
-    fn is_unavoidable(&self, replication: Replication, datanodes: &BTreeSet<DatanodeId>) -> bool {
-        let pools = self.pools.lock();
-        let unavoidable = pools.get(&replication).and_then(|pool| pool.unavoidable.as_ref());
-        unavoidable
-            .is_some_and(|(fewer, until)| fewer.is_subset(datanodes) && *until > Instant::now())
-    }
-
-    /// Gives up the loans of a container that refused a block or was degraded, and asks OM to avoid
-    /// the container.
+    /// Gives up the loans of a container that refused a block, and asks OM to avoid the container.
     pub(crate) fn leave(self: &Arc<Self>, container: ContainerId) {
         {
             let mut avoid = self.avoid.lock();
@@ -338,7 +289,7 @@ impl Loans {
                 pool.loans.drain(..).partition(|open| open.loan.container == container);
             pool.loans = keep;
             if !leave.is_empty() {
-                pool.extra_paused_until = None;
+                pool.refusals.clear();
             }
             left.extend(leave);
         }
@@ -361,7 +312,7 @@ impl Loans {
         self: &Arc<Self>,
         replication: Replication,
         length: u64,
-        datanodes: &BTreeSet<DatanodeId>,
+        avoided: &Avoided,
     ) -> Option<LentBlock> {
         let session = self.session.id();
         let now_ms = clock::now_ms();
@@ -376,7 +327,7 @@ impl Loans {
             left.extend(leave);
         }
 
-        let chosen = pool.choose(length, datanodes);
+        let chosen = pool.choose(length, avoided);
         let taken = chosen.map(|(at, _)| {
             let open = &mut pool.loans[at];
             let local = LocalId(open.loan.first.0 + u64::from(open.used));
@@ -385,25 +336,30 @@ impl Loans {
                 block: BlockId { container: open.loan.container, local },
                 token: open.loan.token.clone(),
                 pipeline: open.pipeline.clone(),
-                session,
-                _load: LoadGuard::new(open.loads.clone(), weight(length)),
+                _load: LoadGuard::new(open.loads.clone(), length),
             }
         });
 
+        // A suspect must not be forgotten while a loan waits for it.
+        let resting = pool.loans.iter().filter(|open| !open.avoids(avoided));
+        let members = resting.clone().flat_map(|open| &open.pipeline.members);
+        members.for_each(|member| self.health.introduce(member));
+
         // Fetch the next loan before the ids run out, and an extra one if all datanodes are busy.
-        let good = pool.loans.iter().filter(|open| open.avoids(datanodes));
-        let has_room = pool.loans.len() - good.clone().count() < USELESS_LOANS_MAX;
-        let is_low = good.map(|open| u32::from(open.left())).sum::<u32>() < LOW_WATER;
+        let good = pool.loans.iter().filter(|open| open.avoids(avoided));
+        let is_low = good.map(|open| u32::from(open.left())).sum::<u32>() < LOW_WATER
+            && resting.count() < USELESS_LOANS_MAX;
         let purpose = match chosen {
-            Some(_) if is_low && has_room && datanodes.is_empty() => Some(FetchPurpose::Any),
-            Some(_) if is_low && has_room => Some(FetchPurpose::Avoiding),
-            Some((_, true)) if pool.may_fetch_extra() => Some(FetchPurpose::Extra),
+            Some(_) if is_low && avoided.datanodes.is_empty() => Some(FetchPurpose::Any),
+            Some(_) if is_low => Some(FetchPurpose::Avoiding),
+            Some((_, true)) => Some(FetchPurpose::Extra),
             _ => None,
         };
+        let purpose = purpose.filter(|purpose| pool.may_fetch(*purpose, avoided));
         drop(pools);
         if let Some(purpose) = purpose {
             // The fetch continues in its own task.
-            drop(self.fetch(replication, purpose, datanodes.clone()));
+            drop(self.fetch(replication, purpose, avoided.clone()));
         }
 
         left.retain(|open| open.left() > 0 && open.session == session);
@@ -416,7 +372,7 @@ impl Loans {
         self: &Arc<Self>,
         replication: Replication,
         purpose: FetchPurpose,
-        datanodes: BTreeSet<DatanodeId>,
+        avoided: Avoided,
     ) -> LoanFetch {
         let mut pools = self.pools.lock();
         let pool = pools.entry(replication).or_default();
@@ -429,7 +385,7 @@ impl Loans {
         let loans = self.clone();
         // This needs its own task, so that the loan is not lost when a writer stops waiting for it.
         let task = platform::task::spawn(async move {
-            let outcome = loans.fetch_one(replication, datanodes, &held).await;
+            let outcome = loans.fetch_one(replication, &avoided, &held).await;
             if let Err(failure) = &outcome {
                 tracing::debug!(%failure, ?purpose, "a loan could not be had");
             }
@@ -437,10 +393,12 @@ impl Loans {
             let mut pools = loans.pools.lock();
             let pool = pools.entry(replication).or_default();
             pool.fetches.remove(&purpose);
-            if is_extra && (outcome != Ok(true) || pool.containers().is_subset(&held)) {
-                pool.extra_paused_until = Some(Instant::now() + EXTRA_PAUSE);
+            if outcome != Ok(true) || (is_extra && pool.containers().is_subset(&held)) {
+                let lacks_space = outcome.as_ref().is_err_and(|it| it.status == Status::DiskFull);
+                pool.refusals
+                    .insert(purpose, Refusal { avoided, ended_at: Instant::now(), lacks_space });
             }
-            outcome
+            outcome.map(drop)
         });
 
         let ended = || Failure::new(Status::Retry, "the gateway is shutting down");
@@ -450,14 +408,15 @@ impl Loans {
         fetch
     }
 
+    /// Fetches a loan. Returns whether it avoids what it should.
     async fn fetch_one(
         self: &Arc<Self>,
         replication: Replication,
-        datanodes: BTreeSet<DatanodeId>,
+        avoided: &Avoided,
         held: &BTreeSet<ContainerId>,
     ) -> Result<bool, Failure> {
         let avoid: Vec<ContainerId> = self.avoid.lock().iter().copied().collect();
-        let avoid_datanodes: Vec<DatanodeId> = datanodes.iter().copied().collect();
+        let avoid_datanodes: Vec<DatanodeId> = avoided.datanodes.iter().copied().collect();
         // The loan belongs to the session that the context names.
         let session = Mutex::new(self.session.id());
         let make = |context: wire::om::WriteContext| {
@@ -472,8 +431,9 @@ impl Loans {
                 full_datanodes: self
                     .full()
                     .into_iter()
-                    .filter(|it| datanodes.contains(it))
+                    .filter(|it| avoided.datanodes.contains(it))
                     .collect(),
+                keeps_width: avoided.keeps_width,
             }
         };
 
@@ -484,7 +444,8 @@ impl Loans {
         pipeline.members.iter().for_each(|member| self.health.introduce(member));
         let of_members = pipeline.members.iter().map(|member| self.loads.of(member.id));
         let loads = std::iter::once(LoadCounter::default()).chain(of_members).collect();
-        let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms, loads };
+        let redundancy = pipeline.redundancy();
+        let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms, redundancy, loads };
 
         // The container may have been given up while OM answered. But if OM lends it although it
         // was asked to avoid it, there is no other.
@@ -494,7 +455,7 @@ impl Loans {
             return Ok(true);
         }
 
-        let avoids = open.avoids(&datanodes);
+        let avoids = open.avoids(avoided);
         let mut left = Vec::new();
         {
             let mut pools = self.pools.lock();

@@ -2,7 +2,6 @@
 //! Users cannot choose the value of any label.
 
 use metrics::counter;
-use wire::scm::DegradeDecision;
 
 pub(crate) fn write_replica_failed() {
     counter!("client_write_replica_failures_total").increment(1);
@@ -10,14 +9,6 @@ pub(crate) fn write_replica_failed() {
 
 pub(crate) fn block_rewritten(why: &'static str) {
     counter!("client_blocks_rewritten_total", "why" => why).increment(1);
-}
-
-pub(crate) fn degraded(answer: DegradeDecision) {
-    let answer = match answer {
-        DegradeDecision::Accepted => "accepted",
-        DegradeDecision::Refused => "refused",
-    };
-    counter!("client_degrades_total", "answer" => answer).increment(1);
 }
 
 pub(crate) fn read_replica_failed() {

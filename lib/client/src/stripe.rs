@@ -12,7 +12,7 @@
 //! descriptor even for an empty piece. So every shard lists every block, and any one of them is
 //! enough to check what is read from the others.
 //!
-//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_reader`, `coded_write`).
+//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_reader`, `block_write`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -81,20 +81,22 @@ impl Stripe {
         ((u64::from(shard) + shards - self.local.0 % shards) % shards) as u8
     }
 
-    /// Returns what each shard stores of a block. Only the last of the block's `runs` may end in a
-    /// short chunk. Their data is not copied.
-    pub fn encode(&self, runs: &[ChunkRun], descriptor: &Descriptor) -> Vec<Vec<ChunkRun>> {
+    /// Returns the data and parity pieces of a block, which do not depend on its id. Only the last of
+    /// the block's `runs` may end in a short chunk. Their data is not copied.
+    pub fn pieces(&self, runs: &[ChunkRun]) -> Vec<Vec<ChunkRun>> {
         let data_pieces = self.code.data();
         let data: Vec<_> =
             (0..data_pieces).map(|piece| slice_runs(runs, self.data_range(piece))).collect();
+        let parity = (data_pieces..self.code.shards()).map(|piece| self.parity(&data, piece));
+        let parity: Vec<_> = parity.collect();
+        data.into_iter().chain(parity).collect()
+    }
 
-        let piece = |piece: u8| match data.get(usize::from(piece)) {
-            Some(runs) => runs.clone(),
-            None => self.parity(&data, piece),
-        };
+    /// Returns what each shard stores of a block with these pieces.
+    pub fn shards(&self, pieces: &[Vec<ChunkRun>], descriptor: &Descriptor) -> Vec<Vec<ChunkRun>> {
         let descriptor = descriptor.encode();
-        let stored = |shard| with_descriptor(piece(self.piece_in(shard)), &descriptor);
-        (0..self.code.shards()).map(stored).collect()
+        let piece_in = |shard| pieces[usize::from(self.piece_in(shard))].clone();
+        (0..self.code.shards()).map(|shard| with_descriptor(piece_in(shard), &descriptor)).collect()
     }
 
     fn parity(&self, data: &[Vec<ChunkRun>], piece: u8) -> Vec<ChunkRun> {
@@ -120,6 +122,11 @@ pub(crate) fn combine(factors: &[u8], inputs: &[Vec<ChunkRun>], length: u64) -> 
         ChunkRun::new(sum.into())
     };
     (0..length).step_by(COMPUTED_RUN_BYTES).map(sum_from).collect()
+}
+
+/// Returns the number of bytes in some runs.
+pub fn length_of(runs: &[ChunkRun]) -> u64 {
+    runs.iter().map(|run| run.data.len() as u64).sum()
 }
 
 /// Returns the bytes `range` of consecutive runs. The range must begin at the start of a chunk, and
@@ -215,7 +222,7 @@ mod tests {
         let crcs = runs.iter().flat_map(|run| run.crcs.clone()).collect();
 
         let stripe = Stripe { code: code.parse().unwrap(), local: BLOCK.local, length };
-        let shards = stripe.encode(&runs, &Descriptor::new(BLOCK, length, crcs));
+        let shards = stripe.shards(&stripe.pieces(&runs), &Descriptor::new(BLOCK, length, crcs));
         for runs in &shards {
             assert!(runs.iter().all(ChunkRun::is_intact));
             assert!(runs.iter().rev().skip(1).all(|run| run.data.len() % CHUNK_BYTES == 0));

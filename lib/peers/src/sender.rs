@@ -136,6 +136,7 @@ impl PeerTransport for HttpPeers {
             method: &Method::POST,
             path: &path,
             receipt_deadline: INSTALL_TIMEOUT,
+            is_eager: false,
         };
 
         self.transport.upload::<()>(target, head, runs_of(body)).await?;

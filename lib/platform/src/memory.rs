@@ -61,6 +61,14 @@ impl Worker for Trim {
     }
 }
 
+/// Returns the memory in bytes that this process may use, or `u64::MAX` if the system does not tell.
+pub fn limit_bytes() -> u64 {
+    if is_simulated() {
+        return u64::MAX;
+    }
+    Some(*crate::read_ahead::MEMORY).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
 /// Returns the memory that this process uses in bytes, or 0 if the system does not tell.
 fn resident_bytes() -> u64 {
     if is_simulated() {

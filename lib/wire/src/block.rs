@@ -138,6 +138,14 @@ pub struct Pipeline {
     pub members: Vec<DatanodeAddress>,
 }
 
+impl Pipeline {
+    /// Returns whether its members are on several nodes, and their number. The safer one sorts last.
+    pub fn redundancy(&self) -> (bool, usize) {
+        let is_spread = self.members.windows(2).any(|pair| pair[0].address != pair[1].address);
+        (is_spread, self.members.len())
+    }
+}
+
 /// Where the replicas of a container are, according to SCM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerLocation {

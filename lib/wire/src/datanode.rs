@@ -18,10 +18,8 @@ pub struct WriteBlock {
     /// Permission to write the block. It also has the generation and replication type for the
     /// container's replica, which the first write creates.
     pub token: BlockToken,
-    /// The length of the block in bytes. If `is_exact` is false, this is the maximum length.
+    /// The length of the block in bytes.
     pub length: u64,
-    /// Whether `length` is exact. If not, the datanode frees the space that the block does not use.
-    pub is_exact: bool,
     /// The shard, if the container is coded. The data is then that shard's piece of the block.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<Shard>,

@@ -23,13 +23,9 @@ pub const BUCKETS_PER_OWNER_MAX: usize = 10_000;
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum size of a block in bytes, as in Ozone.
 pub const BLOCK_BYTES_MAX: u64 = 256 << 20;
-/// The size up to which a body of unknown length is buffered, in bytes. If it is longer, it is
-/// written in blocks of the following two sizes.
-pub const STREAM_BUFFER_BYTES: usize = 4 << 20;
-/// The size of the first block of such a body.
-pub const STREAM_FIRST_BLOCK_BYTES: u64 = 16 << 20;
-/// The size of its further blocks. The space that the last one does not use is freed.
-pub const STREAM_BLOCK_BYTES: u64 = 64 << 20;
+/// The usual size of a block in bytes. It is the part size of most clients, and a hard disk writes it
+/// in the time of ten seeks.
+pub const BLOCK_BYTES_DEFAULT: u64 = 8 << 20;
 /// The maximum size of a [`crate::chunk::ChunkRun`] in bytes.
 pub const CHUNK_RUN_BYTES_MAX: usize = 1 << 20;
 

@@ -30,10 +30,7 @@ bugs! {
     read_before_term_start "a new leader answers reads before it has applied an entry of its term",
     gc_without_grace "freed blocks are handed to deletion at once, under readers",
     staged_blocks_released "a commit leaves its staged blocks to the session, which frees them",
-    degrade_by_refusal "a datanode's refusal is taken for a failure, and the replica left out",
-    commit_without_degrade "a key is committed with the acknowledgement of some replicas, nobody \
-                            told",
-    degraded_stays_valid "degrade closes the container and leaves the failed replica VALID",
+    commit_without_replica "a block is committed although a replica has not acknowledged it",
     snapshot_forgets_vote "installing a snapshot resets term and vote",
     dedup_off "a repeated command is applied again",
     copy_from_unsealed "the replication manager copies a replica that still takes blocks",

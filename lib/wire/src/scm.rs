@@ -61,7 +61,7 @@ pub struct GrantLease {
     /// Containers that should not be used, because OM already has leases in them or
     /// their datanodes refused a write.
     pub avoid: Vec<ContainerId>,
-    /// Datanodes that failed recently. SCM avoids containers on them if it can.
+    /// See [`TakeLoan::avoid_datanodes`](crate::om::TakeLoan::avoid_datanodes).
     #[serde(default)]
     pub avoid_datanodes: Vec<DatanodeId>,
     /// See [`TakeLoan::held`](crate::om::TakeLoan::held).
@@ -70,6 +70,9 @@ pub struct GrantLease {
     /// See [`TakeLoan::full_datanodes`](crate::om::TakeLoan::full_datanodes).
     #[serde(default)]
     pub full_datanodes: Vec<DatanodeId>,
+    /// See [`TakeLoan::keeps_width`](crate::om::TakeLoan::keeps_width).
+    #[serde(default)]
+    pub keeps_width: bool,
 }
 
 /// A range of block ids in one open container.
@@ -137,31 +140,6 @@ pub struct LogDeletions {
 pub struct LocateContainers {
     /// The containers. Those that do not exist are missing in the answer.
     pub containers: Vec<ContainerId>,
-}
-
-/// Excludes the replicas that did not acknowledge a write. OM sends this for a gateway.
-/// A repeat has no further effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DegradeContainer {
-    /// The container.
-    pub container: ContainerId,
-    /// The generation that the writer used.
-    pub generation: Generation,
-    /// The datanodes that acknowledged every block that the writer will commit in this container.
-    /// At least two if the container has three replicas, and one if it has one.
-    pub acknowledged: Vec<DatanodeId>,
-    /// The datanodes that did not. SCM uses this to judge which datanodes work.
-    pub failed: Vec<DatanodeId>,
-}
-
-/// The answer to [`DegradeContainer`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DegradeDecision {
-    /// All VALID replicas now have the blocks, so the blocks may be committed. The
-    /// container takes no new blocks.
-    Accepted,
-    /// This is not possible. The blocks must be written to another container.
-    Refused,
 }
 
 /// Deletes a container that OM has declared empty. OM uses no lease of it and commits no block in
@@ -266,7 +244,6 @@ service_calls! {
     once SyncLeases => LeasesSynced,
     once LogDeletions => (),
     read LocateContainers => Vec<ContainerLocation>,
-    once DegradeContainer => DegradeDecision,
     once RetireContainer => (),
     read ListRetirable => Vec<ContainerId>,
     once RegisterDatanode => RegistrationReply,

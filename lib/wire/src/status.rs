@@ -39,8 +39,6 @@ pub enum Status {
     /// The peer cannot serve at the moment, for example because it has just started. Ask another
     /// one, but do not treat this one as failed, because its data is intact.
     NotReady,
-    /// The caller sent its own data too slowly. The call had no effect.
-    TooSlow,
 }
 
 /// The error of a call that got no answer.

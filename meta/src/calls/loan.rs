@@ -1,5 +1,4 @@
-//! Answers to gateways about sessions and loans: renewing a session, lending block ids, degrading
-//! containers.
+//! Answers to gateways about sessions and loans: renewing a session, lending block ids.
 //!
 //! Not here: which ids are lent (see `state::loan`), leases from SCM (see `workers`).
 
@@ -10,8 +9,7 @@ use client::service::CallError;
 use wire::block::Replication;
 use wire::erasure::{GetWriteCoding, WriteCoding};
 use wire::ids::{LeaseId, SessionId};
-use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
-use wire::scm::{DegradeContainer, DegradeDecision};
+use wire::om::{EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
 use wire::status::{Failure, Status};
 
 use super::Handle;
@@ -25,11 +23,8 @@ use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a call for an extra or a coded loan waits for SCM, whose disks may be busy.
+/// How long a call for any other loan waits for SCM, whose disks may be busy.
 const EXTRA_LEASE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a call for a loan waits for a lease that avoids the failed datanodes. After that any
-/// lease is used.
-const AVOIDING_LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Handle for OpenSession {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SessionId, CallError> {
@@ -71,29 +66,22 @@ impl Handle for TakeLoan {
             avoid: &avoid,
             avoid_datanodes: &avoid_datanodes,
             full_datanodes: &self.full_datanodes,
+            keeps_width: self.keeps_width,
         };
 
-        if !self.held.is_empty() || self.replication.code().is_some() {
+        if !self.held.is_empty() || !avoid_datanodes.is_empty() || self.replication.code().is_some()
+        {
             return om.lend_extra(memory, &self, filter).await;
         }
 
-        // Prefer a lease whose pipeline avoids the datanodes that failed this gateway.
-        if !avoid_datanodes.is_empty()
-            && let Some(lease) = om.lease_avoiding(memory, filter).await?
-            && let Some(loan) = om.lend(memory, &self, lease).await?
-        {
-            return Ok(loan);
-        }
-
-        // Otherwise take any lease, and wait for one if there is none.
+        // Any lease will do, so wait for one if there is none.
         let mut changed = memory.subscribe();
         let mut has_asked = false;
         let timeout = tokio::time::sleep(LEASE_TIMEOUT);
         tokio::pin!(timeout);
         loop {
             changed.mark_seen();
-            if let Some(lease) =
-                om.choose_lease(LeaseFilter { avoid_datanodes: &BTreeSet::new(), ..filter }).await?
+            if let Some(lease) = om.choose_lease(filter).await?
                 && memory.check_token_keys().is_ok()
             {
                 match om.lend(memory, &self, lease).await? {
@@ -119,42 +107,6 @@ impl Handle for TakeLoan {
     }
 }
 
-/// Asks SCM to degrade a container and ends its leases, so that no new loan comes from it.
-/// Existing loans keep their ids, because blocks that the remaining replicas acknowledged may
-/// still be committed. OM itself stores nothing about replicas.
-impl Handle for DegradeBlocks {
-    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<DegradeDecision, CallError> {
-        om.check_session(self.session).await?;
-        let Self { container, generation, acknowledged, failed, .. } = self;
-        let degraded =
-            memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
-        memory.forget_location(container);
-
-        if degraded == DegradeDecision::Accepted {
-            let leases = lease::all(&om.applied_view()?).map_err(|error| om.store_error(&error))?;
-            let open = leases.iter().filter(|(_, row)| row.container == container && !row.is_ended);
-            let leases: Vec<LeaseId> = open.map(|(id, _)| *id).collect();
-            if !leases.is_empty() {
-                tracing::info!(
-                    %container,
-                    ?leases,
-                    "leases end: replicas of their container were left out"
-                );
-                // If this command is not logged, the next comparison with SCM ends the leases.
-                if let Err(error) = om.propose(command::EndLeases { leases }).await {
-                    tracing::info!(
-                        %container,
-                        %error,
-                        "the leases of a degraded container are not ended yet"
-                    );
-                }
-            }
-            memory.keeper_wakeup.notify_one();
-        }
-        Ok(degraded)
-    }
-}
-
 impl Om {
     async fn check_session(&self, session: SessionId) -> Result<(), CallError> {
         let row =
@@ -171,33 +123,8 @@ impl Om {
         Ok(lease::choose(&leases, &filter, wire::random::u64()))
     }
 
-    /// Returns a lease whose pipeline has none of these datanodes, if there is one or SCM can grant
-    /// one.
-    async fn lease_avoiding(
-        &self,
-        memory: &LeaderMemory,
-        filter: LeaseFilter<'_>,
-    ) -> Result<Option<LeaseId>, CallError> {
-        if let Some(lease) = self.choose_lease(filter).await? {
-            return Ok(Some(lease));
-        }
-        if !memory.may_request_avoiding_lease(filter.replication) {
-            return Ok(None);
-        }
-
-        let asked = workers::lease_avoiding(self, memory, filter);
-        match tokio::time::timeout(AVOIDING_LEASE_TIMEOUT, asked).await {
-            Ok(Ok(lease)) => Ok(lease),
-            Ok(Err(failure)) => {
-                tracing::debug!(%failure, "no lease around failed datanodes");
-                Ok(None)
-            }
-            // SCM may have granted a lease that is not logged. The lease keeper returns it.
-            Err(_) => Ok(None),
-        }
-    }
-
-    /// Lends ids in a coded container, or in another container than those that the gateway holds.
+    /// Lends ids in a coded container, in one that avoids datanodes, or in another than those that the
+    /// gateway holds.
     async fn lend_extra(
         &self,
         memory: &LeaderMemory,
@@ -210,7 +137,7 @@ impl Om {
         let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)
             .await
             .map_err(|_| refused("scm does not answer"))?
-            .map_err(|failure| refused(&failure.message))?;
+            .map_err(|it| if it.status == Status::DiskFull { it } else { refused(&it.message) })?;
 
         let loan = match lease {
             Some(lease) => self.lend(memory, request, lease).await?,

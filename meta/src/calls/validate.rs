@@ -47,10 +47,6 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
                 "a code is chosen for the whole cluster, with `ferrozone admin coding set`".into(),
             ));
         }
-        OmRequest::DegradeBlocks(degrade) => {
-            at_most(degrade.acknowledged.len(), AVOID_MAX, "datanodes that acknowledged")?;
-            at_most(degrade.failed.len(), AVOID_MAX, "datanodes that failed")?;
-        }
         OmRequest::RefreshLocations(refresh) => {
             at_most(refresh.containers.len(), LAYOUT_PAGE_ENTRIES_MAX, "containers to locate")?;
         }

@@ -141,6 +141,8 @@ pub(crate) struct LeaseFilter<'a> {
     pub(crate) avoid_datanodes: &'a BTreeSet<DatanodeId>,
     /// Those of `avoid_datanodes` that are full. Only SCM needs to know that.
     pub(crate) full_datanodes: &'a [DatanodeId],
+    /// Whether the pipeline must have all its members.
+    pub(crate) keeps_width: bool,
 }
 
 /// Chooses a lease to lend from. `choice` is a random number, which spreads gateways over the open
@@ -150,11 +152,12 @@ pub(crate) fn choose(
     filter: &LeaseFilter<'_>,
     choice: u64,
 ) -> Option<LeaseId> {
-    let mut good: Vec<(usize, LeaseId)> = leases
+    let mut good: Vec<_> = leases
         .iter()
         .filter(|(_, row)| {
             row.left() > 0
                 && row.pipeline.replication == filter.replication
+                && (row.pipeline.members.len() == filter.replication.width() || !filter.keeps_width)
                 && !filter.avoid.contains(&row.container)
                 && row
                     .pipeline
@@ -162,13 +165,11 @@ pub(crate) fn choose(
                     .iter()
                     .all(|member| !filter.avoid_datanodes.contains(&member.id))
         })
-        .map(|(id, row)| (row.pipeline.members.len(), *id))
+        .map(|(id, row)| (row.pipeline.redundancy(), *id))
         .collect();
 
-    // Prefer the pipelines with the most members. A container that starts with fewer replicas
-    // survives fewer failures.
-    let most = good.iter().map(|(members, _)| *members).max()?;
-    good.retain(|(members, _)| *members == most);
+    let best = good.iter().map(|(redundancy, _)| *redundancy).max()?;
+    good.retain(|(redundancy, _)| *redundancy == best);
     Some(good[(choice % good.len() as u64) as usize].1)
 }
 

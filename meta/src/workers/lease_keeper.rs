@@ -187,8 +187,13 @@ async fn top_up(
     if left >= IDS_LOW {
         return Ok(0);
     }
-    let filter =
-        LeaseFilter { replication, avoid, avoid_datanodes: &BTreeSet::new(), full_datanodes: &[] };
+    let filter = LeaseFilter {
+        replication,
+        avoid,
+        avoid_datanodes: &BTreeSet::new(),
+        full_datanodes: &[],
+        keeps_width: false,
+    };
     grant(om, memory, &filter, &[]).await?;
     Ok(1)
 }
@@ -200,7 +205,7 @@ async fn grant(
     filter: &LeaseFilter<'_>,
     held: &[ContainerId],
 ) -> Result<LeaseId, Failure> {
-    let LeaseFilter { replication, avoid, avoid_datanodes, full_datanodes } = *filter;
+    let LeaseFilter { replication, avoid, avoid_datanodes, full_datanodes, keeps_width } = *filter;
     let grant = GrantLease {
         replication,
         request: memory.grant_request(replication),
@@ -208,6 +213,7 @@ async fn grant(
         avoid_datanodes: avoid_datanodes.iter().copied().collect(),
         held: held.to_vec(),
         full_datanodes: full_datanodes.to_vec(),
+        keeps_width,
     };
     let lease = memory.call(grant).await?;
 
@@ -218,34 +224,8 @@ async fn grant(
     Ok(id)
 }
 
-/// Returns a lease that avoids datanodes that just failed a gateway. It is an existing one or one
-/// that SCM grants. None if SCM has none either.
-pub(crate) async fn lease_avoiding(
-    om: &Om,
-    memory: &LeaderMemory,
-    filter: LeaseFilter<'_>,
-) -> Result<Option<LeaseId>, Failure> {
-    let _leasing = memory.leasing.lock().await;
-    let replication = filter.replication;
-    let choose = |leases: &[_]| lease::choose(leases, &filter, wire::random::u64());
-
-    // Another gateway may have met the same failure a moment ago and got a lease.
-    if let Some(lease) = choose(&leases(om)?) {
-        return Ok(Some(lease));
-    }
-    if !memory.may_request_avoiding_lease(replication) {
-        return Ok(None);
-    }
-
-    let granted = grant(om, memory, &filter, &[]).await;
-    let chosen = choose(&publish(om, memory)?);
-    if chosen.is_none() {
-        memory.pause_avoiding_leases(replication);
-    }
-    granted.map(|_| chosen)
-}
-
-/// Returns a lease in another container than `held`. It is an existing one or one that SCM grants.
+/// Returns a lease that passes a filter, in another container than `held`. It is an existing one or one
+/// that SCM grants.
 pub(crate) async fn extra_lease(
     om: &Om,
     memory: &LeaderMemory,

@@ -35,7 +35,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::hold;
 
-pub(crate) use lease_keeper::{extra_lease, lease_avoiding};
+pub(crate) use lease_keeper::extra_lease;
 pub(crate) use lifecycle::{
     LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,
 };

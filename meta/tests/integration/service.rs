@@ -20,17 +20,16 @@ use wire::limits::{
 use wire::names::BucketName;
 use wire::om::{
     Authority, BucketRef, CheckQuota, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
-    DegradeBlocks, DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession, GetBucket,
-    GetBucketConfig, GetLayout, GetSigningKey, KeyOrigin, ListBuckets, ListItem, ListKeys,
-    ListParts, OpenSession, PutBucketConfig, PutUser, RefreshLocations, Rejection, ReleaseBlocks,
-    RenewSession, RenewTokens, RetainAccessKeys, Secret, SignV2, SigningKey, StorageClass,
-    TakeLoan, UserId, WriteCondition,
+    DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession, GetBucket, GetBucketConfig,
+    GetLayout, GetSigningKey, KeyOrigin, ListBuckets, ListItem, ListKeys, ListParts, OpenSession,
+    PutBucketConfig, PutUser, RefreshLocations, Rejection, ReleaseBlocks, RenewSession,
+    RenewTokens, RetainAccessKeys, Secret, SignV2, SigningKey, StorageClass, TakeLoan, UserId,
+    WriteCondition,
 };
 use wire::operator::{
     CreateNamespaceBucket, CreateVolume, GetGroup, GetOmOverview, ListContainerKeys,
     ListNamespaceBuckets, ListVolumes, Quota, SetDefaultReplication, WhereKey,
 };
-use wire::scm::DegradeDecision;
 use wire::status::Status;
 
 fn rejected<T: std::fmt::Debug>(outcome: Result<T, CallError>) -> Rejection {
@@ -190,6 +189,7 @@ async fn without_scm_a_loan_says_what_is_awaited_and_comes_when_it_can() {
         avoid_datanodes: Vec::new(),
         full_datanodes: Vec::new(),
         held: Vec::new(),
+        keeps_width: false,
     };
     match fixture.call(request.clone()).await {
         Err(CallError::Failed(failure)) => {
@@ -221,6 +221,7 @@ async fn containers_that_closed_or_are_avoided_lend_no_more() {
         avoid_datanodes: Vec::new(),
         full_datanodes: Vec::new(),
         held: Vec::new(),
+        keeps_width: false,
     };
     let second = fixture.call(request).await.unwrap();
     assert_ne!(second.container, first.container);
@@ -575,38 +576,6 @@ fn datanode(number: u128) -> DatanodeId {
 }
 
 #[tokio::test]
-async fn a_degraded_container_lends_no_more_and_its_loans_still_commit() {
-    let dir = TempDir::new().unwrap();
-    let scm = Arc::new(FakeScm::default());
-    let mut fixture = OmFixture::open(&dir, scm.clone()).await;
-    let bucket = fixture.create_bucket("first").await;
-    let loan = fixture.loan(8).await;
-
-    let degrade = DegradeBlocks {
-        session: fixture.session,
-        container: loan.container,
-        generation: loan.generation,
-        acknowledged: Vec::new(),
-        failed: vec![datanode(1)],
-    };
-    assert_eq!(fixture.call(degrade.clone()).await.unwrap(), DegradeDecision::Refused);
-    assert_eq!(fixture.loan(1).await.container, loan.container);
-
-    let degrade = DegradeBlocks { acknowledged: vec![datanode(2), datanode(3)], ..degrade };
-    // A repeat gets the same answer.
-    for _ in 0..2 {
-        assert_eq!(fixture.call(degrade.clone()).await.unwrap(), DegradeDecision::Accepted);
-    }
-    assert_eq!(scm.state.lock().degraded, [loan.container, loan.container]);
-    assert_ne!(fixture.loan(1).await.container, loan.container);
-    fixture.put(&bucket, "k", vec![entry(&loan, 0, 10)]).await;
-
-    fixture.call(EndSession { session: fixture.session }).await.unwrap();
-    assert_eq!(rejected(fixture.call(degrade).await), Rejection::SessionEnded);
-    fixture.om.shutdown().await;
-}
-
-#[tokio::test]
 async fn a_loan_goes_around_failed_datanodes_if_it_can() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
@@ -622,21 +591,16 @@ async fn a_loan_goes_around_failed_datanodes_if_it_can() {
             avoid_datanodes: avoid.to_vec(),
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
-        fixture.call(request).await.unwrap().pipeline.members[0].id
+        fixture.call(request).await.ok().map(|loan| loan.pipeline.members[0].id)
     };
 
-    assert_eq!(loan_avoiding(&[]).await, datanode(1));
-    assert_eq!(loan_avoiding(&[datanode(1)]).await, datanode(2));
-    assert_eq!(loan_avoiding(&[datanode(2)]).await, datanode(1));
+    assert_eq!(loan_avoiding(&[]).await, Some(datanode(1)));
+    assert_eq!(loan_avoiding(&[datanode(1)]).await, Some(datanode(2)));
+    assert_eq!(loan_avoiding(&[datanode(2)]).await, Some(datanode(1)));
 
-    let granted = scm.state.lock().leases.len();
-    // No lease avoids both datanodes, so any is used. SCM is asked only once, and not again for a
-    // while.
-    for _ in 0..5 {
-        loan_avoiding(&[datanode(1), datanode(2)]).await;
-    }
-    assert_eq!(scm.state.lock().leases.len(), granted + 1);
+    assert_eq!(loan_avoiding(&[datanode(1), datanode(2)]).await, None);
     fixture.om.shutdown().await;
 }
 
@@ -683,7 +647,8 @@ async fn locations_are_remembered_until_a_reader_asks_anew() {
 #[tokio::test]
 async fn read_tokens_are_renewed_for_blocks_that_live() {
     let dir = TempDir::new().unwrap();
-    let mut fixture = OmFixture::open(&dir, Arc::default()).await;
+    let config = OmConfig { delete_grace_ms: 3_600_000, ..config(&dir) };
+    let mut fixture = OmFixture::open_with(config, Arc::default()).await;
     let bucket = fixture.create_bucket("first").await;
     let loan = fixture.loan(4).await;
     fixture.put(&bucket, "k", vec![entry(&loan, 0, 10)]).await;
@@ -945,6 +910,7 @@ async fn who_asks_for_block_ids_is_told_at_once_that_the_disks_are_full() {
         avoid_datanodes: Vec::new(),
         full_datanodes: Vec::new(),
         held: Vec::new(),
+        keeps_width: false,
     };
     let refused = fixture.call(request).await;
     assert!(

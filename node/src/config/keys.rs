@@ -86,8 +86,15 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "s3.body_memory",
-        "memory for uploads in flight, of which each user has a share; downloads may take half as \
-         much besides, and so may their read-ahead, and XML bodies and listings",
+        "memory for the blocks of long uploads, in which accounts take turns; default: 32MiB for \
+         each data disk and at least 96MiB, but at most an eighth of the memory. Short uploads \
+         may take half as much besides, and so may downloads, their read-ahead, and XML bodies \
+         and listings",
+    ),
+    (
+        "s3.block_size",
+        "the length of new blocks, from 1MiB to 256MiB; above the default, s3.body_memory must be \
+         four times as much",
     ),
     ("s3.shutdown_deadline", "requests still running are cut off so long after a signal"),
     ("s3.certificate", "PEM file with the certificate chain of the S3 port: then it speaks HTTPS"),

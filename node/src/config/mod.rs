@@ -83,6 +83,7 @@ mod tests {
         config.admin.metrics_token = Some(Secret("t".into()));
         config.console.address = Some(config.s3.address);
         config.node.listen = Some(config.s3.address.ip());
+        config.s3.body_memory = Some(config.s3.block_size);
         config.console.url = Some("u".into());
         config.console.s3_url = Some("u".into());
         config.console.oidc_issuer = Some("u".into());

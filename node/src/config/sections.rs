@@ -194,7 +194,9 @@ pub struct S3 {
     pub website_domains: Vec<String>,
     pub connections_max: usize,
     pub trusted_proxies: Vec<String>,
-    pub body_memory: Size,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_memory: Option<Size>,
+    pub block_size: Size,
     pub shutdown_deadline: Span,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
@@ -227,7 +229,8 @@ impl Default for S3 {
             website_domains: defaults.website_domains,
             connections_max: defaults.connections_max,
             trusted_proxies: Vec::new(),
-            body_memory: Size(defaults.body_memory_bytes as u64),
+            body_memory: None,
+            block_size: Size(defaults.block_bytes as u64),
             shutdown_deadline: Span(defaults.shutdown_deadline),
             certificate: None,
             key: None,

@@ -6,11 +6,22 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 use wire::lifecycle::Day;
+use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX};
 
 use super::sections::Config;
 use super::topology::Role;
 
+/// The least memory for uploads in bytes, with which blocks still have 2 MiB.
+const BODY_MEMORY_BYTES_MIN: u64 = 8 << 20;
+
 impl Config {
+    /// Returns the memory for the blocks of long uploads in bytes.
+    pub(crate) fn body_memory_bytes(&self) -> u64 {
+        let wanted = (32 << 20) * self.data_disk_count().max(3) as u64;
+        let default = wanted.min(platform::memory::limit_bytes() / 8).max(BODY_MEMORY_BYTES_MIN);
+        self.s3.body_memory.map_or(default, |size| size.0)
+    }
+
     /// Refuses settings that would not work, and says why.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         self.check_cluster()?;
@@ -64,8 +75,15 @@ impl Config {
         self.check_console()?;
         self.check_single_sign_on()?;
         self.check_backup()?;
-        if self.s3.body_memory.0 < 8 << 20 {
+        if self.s3.body_memory.is_some_and(|size| size.0 < BODY_MEMORY_BYTES_MIN) {
             bail!("s3.body_memory must be at least 8MiB");
+        }
+        let block_bytes = self.s3.block_size.0;
+        if !(1 << 20..=BLOCK_BYTES_MAX).contains(&block_bytes) {
+            bail!("s3.block_size must be from 1MiB to 256MiB");
+        }
+        if block_bytes > BLOCK_BYTES_DEFAULT && self.body_memory_bytes() < 4 * block_bytes {
+            bail!("s3.block_size needs an s3.body_memory of four times as much: raise that");
         }
         Ok(())
     }

@@ -39,11 +39,6 @@ pub struct DatanodeConfig {
     /// Maximum number of replicas copied from other datanodes at once. SCM orders as many by
     /// default.
     pub copies_max: usize,
-    /// How long, in milliseconds, a block may still be arriving after its container began to close.
-    /// Then it is broken off, so that one slow client does not keep other clients' blocks from
-    /// being sealed and repaired. Half an hour is enough for a whole block at 1.2 Mbit/s: a
-    /// container also closes when it is full, and then nothing is wrong.
-    pub closing_timeout_ms: u64,
     /// Milliseconds between two updates of the index with new blocks, off the write path.
     pub index_flush_ms: u64,
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
@@ -72,7 +67,6 @@ impl DatanodeConfig {
             index_cache_bytes: 16 << 20,
             open_files_max: 512,
             copies_max: 4,
-            closing_timeout_ms: 30 * 60 * 1000,
             index_flush_ms: 200,
             index_checkpoint_ms: 5000,
             scrub_period_ms: 14 * 24 * 60 * 60 * 1000,

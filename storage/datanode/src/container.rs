@@ -65,9 +65,6 @@ pub(crate) struct Container {
     file: Mutex<Option<Arc<dyn BlockFile>>>,
     pub(crate) growth: Mutex<()>,
     pub(crate) state: Mutex<ContainerInner>,
-    /// Whether the container has been closing for so long that writes still waiting for bytes must
-    /// end.
-    is_cut_short: platform::watch::Sender<bool>,
 }
 
 /// The mutable state of a container.
@@ -85,8 +82,6 @@ pub(crate) struct ContainerInner {
     /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is under
     /// way.
     pub(crate) is_closing: bool,
-    /// When closing began, on the steady clock. None until the first attempt to seal.
-    pub(crate) closing_since_ns: Option<u64>,
     /// A block did not fit.
     pub(crate) is_full: bool,
     /// Whether the replica was dropped.
@@ -263,7 +258,6 @@ impl Container {
             file: Mutex::new(file),
             growth: Mutex::new(()),
             state: Mutex::new(state),
-            is_cut_short: platform::watch::Sender::default(),
         }
     }
 
@@ -413,28 +407,11 @@ impl Container {
         self.state.lock()
     }
 
-    /// Ends the writes that still wait for bytes from their clients.
-    pub(crate) fn cut_short(&self) {
-        if self.is_cut_short.send_if_modified(|is_cut_short| !std::mem::replace(is_cut_short, true))
-        {
-            tracing::info!(
-                container = %self.id(),
-                "closing for too long: breaking off blocks that are still arriving"
-            );
-        }
-    }
-
-    /// Returns a receiver that turns true when [`Self::cut_short`] is called.
-    pub(crate) fn when_cut_short(&self) -> platform::watch::Receiver<bool> {
-        self.is_cut_short.subscribe()
-    }
-
     /// Allocates space for one block.
     pub(crate) fn begin_write(
         self: &Arc<Self>,
         local: LocalId,
         reserved: u64,
-        is_exact: bool,
         may_block: bool,
     ) -> Result<WriteAdmission, BlockError> {
         self.disk.check(self.id())?;
@@ -454,7 +431,7 @@ impl Container {
             }
         }
 
-        let begun = self.begin_claimed(local, reserved, is_exact, may_block);
+        let begun = self.begin_claimed(local, reserved, may_block);
         if !matches!(begun, Ok(WriteAdmission::Reserved(_))) {
             self.state.lock().writing.remove(&local);
         }
@@ -465,7 +442,6 @@ impl Container {
         self: &Arc<Self>,
         local: LocalId,
         reserved: u64,
-        is_exact: bool,
         may_block: bool,
     ) -> Result<WriteAdmission, BlockError> {
         // After the look in `recent`: a block enters the index before it leaves `recent`, so one of
@@ -491,7 +467,7 @@ impl Container {
             generation: self.header.generation,
             nonce: wire::random::u64(),
             reserved,
-            is_exact,
+            is_exact: true,
         };
         let mut reservation = ExtentReservation {
             container: self.clone(),

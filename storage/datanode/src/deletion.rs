@@ -199,11 +199,6 @@ fn is_punchable(
 
 /// Stops taking blocks and seals the container durably once no write is under way. Call it again
 /// until it is sealed.
-///
-/// Writes get some time to finish by themselves. Those whose bytes have not all arrived by then are
-/// broken off, because a container must be sealed on all its datanodes before it can be repaired,
-/// and a slow client may take hours for a block. A write that only waits for its sync is not broken
-/// off.
 pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     disk.check(container.id())?;
@@ -211,16 +206,7 @@ pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     {
         let mut state = container.state.lock();
         state.is_closing = true;
-        if state.is_sealed || state.is_dropped {
-            return Ok(());
-        }
-        let now_ns = wire::clock::steady_ns();
-        let since_ns = *state.closing_since_ns.get_or_insert(now_ns);
-        if !state.in_flight.is_empty() {
-            drop(state);
-            if now_ns.saturating_sub(since_ns) >= disk.closing_timeout_ns() {
-                container.cut_short();
-            }
+        if state.is_sealed || state.is_dropped || !state.in_flight.is_empty() {
             return Ok(());
         }
     }

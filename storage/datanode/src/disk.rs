@@ -48,7 +48,6 @@ use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
-use crate::turns::{Stretch, TurnQueue};
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 
@@ -86,9 +85,10 @@ pub(crate) struct Disk {
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
     pub(crate) load: Arc<DiskLoad>,
-    pub(crate) turns: TurnQueue,
-    /// The turn that all copies share. Locked by the one that waits for permits.
-    pub(crate) copy_stretch: tokio::sync::Mutex<Stretch>,
+    /// One permit for each byte of long blocks that may wait in memory.
+    pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
+    /// Locked by the copy that waits for permits.
+    pub(crate) copy_turn: tokio::sync::Mutex<()>,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
@@ -181,8 +181,8 @@ impl Disk {
             files,
             commits: CommitQueue::default(),
             load: Arc::default(),
-            turns: TurnQueue::default(),
-            copy_stretch: tokio::sync::Mutex::default(),
+            receive_memory: tokio::sync::Semaphore::new(crate::write::RECEIVE_BYTES_MAX).into(),
+            copy_turn: tokio::sync::Mutex::default(),
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
@@ -240,10 +240,6 @@ impl Disk {
 
     pub(crate) fn container_bytes_max(&self) -> u64 {
         self.config.container_bytes_max
-    }
-
-    pub(crate) fn closing_timeout_ns(&self) -> u64 {
-        self.config.closing_timeout_ms.saturating_mul(1_000_000)
     }
 
     pub(crate) fn prepare_ahead(&self) -> u64 {

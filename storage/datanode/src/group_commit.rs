@@ -38,7 +38,7 @@ use crate::metrics;
 pub(crate) struct PendingCommit {
     pub(crate) reservation: ExtentReservation,
     pub(crate) extent: Extent,
-    /// The permits of a short block. Those of a long block belong to its runs.
+    /// The permits of its last bytes.
     pub(crate) permit: Option<UnsyncedPermit>,
     pub(crate) done: oneshot::Sender<Result<(), BlockError>>,
     /// It waits for the disk even if its writer has given up.
@@ -201,8 +201,8 @@ impl CommitQueue {
 }
 
 impl Disk {
-    /// Waits for the permits to write a run of a long block. They must be passed to
-    /// [`CommitQueue::written`].
+    /// Waits for the permits to write runs of a long block. They must be passed to
+    /// [`CommitQueue::written`] or to a commit.
     pub(crate) async fn permit_run(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
         let _wait = self.load.begin_wait();
         self.permit(&self.commits.permits, bytes).await
@@ -211,8 +211,7 @@ impl Disk {
     /// Like [`Self::permit_run`] for a copy. All copies together take one place in the clients'
     /// queue, so their share shrinks as clients come, but never to nothing.
     pub(crate) async fn permit_copy(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
-        let mut stretch = self.copy_stretch.lock().await;
-        self.wait_for_turn(&mut stretch, bytes, u64::MAX).await?;
+        let _turn = self.copy_turn.lock().await;
         self.permit_run(bytes).await
     }
 
@@ -222,7 +221,7 @@ impl Disk {
     }
 
     /// Returns the number of bytes that all permits of a kind stand for.
-    pub(crate) fn unsynced_limit(&self) -> u64 {
+    fn unsynced_limit(&self) -> u64 {
         (self.load.write_rate() / 2).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
     }
 
@@ -316,7 +315,6 @@ mod tests {
     use crate::extent::{ContainerHeader, Salt};
     use crate::layout::LAYOUT_CURRENT;
     use crate::open::{create_container, open_disk};
-    use crate::turns::Stretch;
     use platform::disk::{DiskIo, OpenMode};
     use platform::simulated::{DiskFaults, SimulatedDisk};
 
@@ -324,7 +322,6 @@ mod tests {
     fn disk_and_container(simulated: &SimulatedDisk) -> (Arc<Disk>, Arc<Container>) {
         let mut config = DatanodeConfig::new(ClusterId::default());
         config.reserve_bytes = 0;
-        config.closing_timeout_ms = 0;
         let changes = Arc::new(ChangedContainers::default());
         let opened = open_disk(&config, Arc::new(simulated.clone()), &changes, 0).unwrap();
 
@@ -345,7 +342,7 @@ mod tests {
     type CommitReceiver = oneshot::Receiver<Result<(), BlockError>>;
 
     fn push(disk: &Disk, container: &Arc<Container>, local: u64) -> CommitReceiver {
-        let begun = container.begin_write(LocalId(local), 100, true, true).unwrap();
+        let begun = container.begin_write(LocalId(local), 100, true).unwrap();
         let WriteAdmission::Reserved(reservation) = begun else { panic!("the id is new") };
         container.file().unwrap().write_at(reservation.offset, &[&[1; 4096]]).unwrap();
 
@@ -458,30 +455,6 @@ mod tests {
         assert!(!disk.commits.is_saturated());
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn long_blocks_take_turns_by_stretches() {
-        let (disk, _) = disk_and_container(&SimulatedDisk::new(1 << 30));
-        disk.load.record_sync(16 << 20, 0..1_000_000_000, true);
-        let wait_ms = async |stretch: &mut Stretch| {
-            disk.load.record_progress();
-            let began = tokio::time::Instant::now();
-            disk.wait_for_turn(stretch, 1 << 20, u64::MAX).await.unwrap();
-            began.elapsed().as_millis()
-        };
-
-        // A stretch has 2 MiB here. One that is not finished holds up the next for 1/16 s.
-        let [mut slow, mut fast, mut third] = Default::default();
-        assert_eq!((wait_ms(&mut slow).await, wait_ms(&mut fast).await), (0, 63));
-        assert_eq!((wait_ms(&mut fast).await, wait_ms(&mut third).await), (0, 0));
-
-        // With room for one more run, a stretch goes on but none begins.
-        let take = || disk.permit_run(1 << 20).now_or_never();
-        let _taken: Vec<_> = std::iter::from_fn(take).take(7).collect();
-        assert_eq!(wait_ms(&mut slow).await, 0);
-        let minute = std::time::Duration::from_secs(60);
-        assert!(tokio::time::timeout(minute, wait_ms(&mut fast)).await.is_err());
-    }
-
     #[test]
     fn a_failed_sync_fails_its_batch_and_all_that_wait_and_is_not_repeated() {
         let simulated = SimulatedDisk::new(1 << 30);
@@ -503,14 +476,14 @@ mod tests {
             assert!(matches!(result.try_recv(), Ok(Err(BlockError::DiskFailed(_)))));
         }
         assert!(matches!(
-            container.begin_write(LocalId(9), 1, true, true),
+            container.begin_write(LocalId(9), 1, true),
             Err(BlockError::DiskFailed(_))
         ));
         assert!(disk.flush_index(true).is_err(), "nothing of that disk is recorded any more");
     }
 
     #[test]
-    fn a_write_that_waits_for_its_sync_ends_however_long_its_container_has_been_closing() {
+    fn a_write_that_waits_for_its_sync_ends_although_its_container_is_closing() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
         let mut result = push(&disk, &container, 1);
@@ -518,7 +491,7 @@ mod tests {
         for _ in 0..2 {
             crate::deletion::close(&container).unwrap();
         }
-        assert!(!container.state.lock().is_sealed && *container.when_cut_short().borrow());
+        assert!(!container.state.lock().is_sealed);
 
         commit_batch(&disk, take(&disk).unwrap(), Vec::new());
         assert!(matches!(result.try_recv(), Ok(Ok(()))));
@@ -539,7 +512,7 @@ mod tests {
         let file = container.file().unwrap();
         assert!(file.read_at(offset, 4096).unwrap().iter().all(|byte| *byte == 0));
         assert!(matches!(
-            container.begin_write(LocalId(1), 1, true, true),
+            container.begin_write(LocalId(1), 1, true),
             Ok(WriteAdmission::Reserved(_))
         ));
         assert!(container.state.lock().in_flight.is_empty());

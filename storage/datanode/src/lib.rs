@@ -58,7 +58,6 @@ mod service;
 mod shard;
 mod source;
 mod stored_block;
-mod turns;
 mod verify;
 mod workers;
 mod write;

@@ -244,7 +244,7 @@ impl DiskLoad {
         let mut state = self.state.lock();
         state.add_work(bytes);
         state.window.written_bytes += bytes;
-        // Writers that take turns may leave permits unused, even on a very slow disk.
+        // A lone writer leaves permits unused, even on a very slow disk.
         let took_ns = time_ns.end - time_ns.start;
         if is_throttled || took_ns >= WINDOW_NS {
             state.window.throttled_ns += took_ns;

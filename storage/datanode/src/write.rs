@@ -1,9 +1,12 @@
 //! Writes blocks: turns chunks from the network into an extent that the group commit makes durable.
 //!
-//! A small block is one buffer and one pwrite on the caller's task. A streamed block is written run
-//! by run on blocking threads while the next run arrives. Its pwrites cover whole pages, because
-//! the kernel must read a page to write part of it; the rest is carried over. The trailer is
-//! written last, and only if all chunks were right.
+//! A small block is one buffer and one pwrite on the caller's task. Long blocks wait in line for
+//! memory, are received into it, and are written at once on a blocking thread. So a sync covers whole
+//! blocks in the order of the file, and a hard disk hardly seeks. A block whose sender is slow gives
+//! the memory back, and is written run by run.
+//!
+//! The pwrites cover whole pages, because the kernel must read a page to write part of it; the rest
+//! is carried over. The trailer is written last, and only if all chunks were right.
 //!
 //! Invariants:
 //! * A chunk is checked against its writer's CRC before it is written.
@@ -16,11 +19,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::service::ChunkStream;
-use futures_util::StreamExt;
+use client::stripe::length_of;
+use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_crc};
 use wire::datanode::{BlockReceipt, WriteBlock};
-use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
+use wire::health::{PROBE_INTERVAL, PROGRESS_TIMEOUT};
+use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::status::{Failure, Status};
 
 use crate::container::{Container, ExtentReservation, WriteAdmission};
@@ -30,7 +36,6 @@ use crate::group_commit::{PendingCommit, UnsyncedPermit};
 use crate::index::Extent;
 use crate::load::DiskWait;
 use crate::metrics;
-use crate::turns::Stretch;
 use platform::disk::BlockFile;
 
 /// Maximum length of a block that is written with one pwrite on the caller's task. That takes about
@@ -39,6 +44,10 @@ const INLINE_WRITE_BYTES_MAX: u64 = 256 << 10;
 /// Number of bytes after which write-back to the disk is started, so that the final sync has little
 /// left to do.
 const WRITEBACK_BYTES: u64 = 4 << 20;
+/// Maximum number of bytes of a block that are written at once. That is a gateway's usual last block.
+const WRITE_BYTES_MAX: u64 = BLOCK_BYTES_DEFAULT + BLOCK_BYTES_DEFAULT / 8;
+/// Maximum number of bytes that wait in memory for one disk.
+pub(crate) const RECEIVE_BYTES_MAX: usize = 3 * WRITE_BYTES_MAX as usize;
 
 /// Writes a block that has arrived as a whole.
 pub(crate) async fn write_small(
@@ -48,7 +57,7 @@ pub(crate) async fn write_small(
 ) -> Result<BlockReceipt, BlockError> {
     let length = run.data.len() as u64;
     check_lengths(&request)?;
-    if length == 0 || length > request.length || (request.is_exact && length != request.length) {
+    if length != request.length {
         return Err(BlockError::Invalid("the block's length is not the announced one"));
     }
     if length > INLINE_WRITE_BYTES_MAX {
@@ -60,8 +69,7 @@ pub(crate) async fn write_small(
     let digest = BlockDigest::new(request.block, length, &run.crcs);
     let wait = Arc::new(container.disk.load.begin_wait());
     let permit = container.disk.permit_short(length).await?;
-    // The final length is known, so the extent has exactly this size.
-    let reservation = match begin(&container, &request, length, true).await? {
+    let reservation = match begin(&container, &request).await? {
         WriteTarget::Reserved(reservation) => reservation,
         WriteTarget::Exists(extent) => return repeat(&container, &request, extent, length, digest),
     };
@@ -80,7 +88,7 @@ pub(crate) async fn write_stream(
     mut body: ChunkStream,
 ) -> Result<BlockReceipt, BlockError> {
     check_lengths(&request)?;
-    let reservation = match begin(&container, &request, request.length, request.is_exact).await? {
+    let reservation = match begin(&container, &request).await? {
         WriteTarget::Reserved(reservation) => reservation,
         WriteTarget::Exists(extent) => {
             let (length, digest) = digest_of(&request, body).await?;
@@ -88,48 +96,77 @@ pub(crate) async fn write_stream(
         }
     };
 
-    let _big = container.disk.big_write();
-    let file = container.file()?;
-    let mut writer = StreamWriter::new(reservation, file);
-    let mut cut_short = container.when_cut_short();
-    let mut stretch = Stretch::default();
+    let disk = &container.disk;
+    let _big = disk.big_write();
+    let mut writer = StreamWriter::new(reservation, container.file()?);
+    let mut is_slow = false;
+    loop {
+        // Receive as much as is written at once.
+        let wanted = (request.length - writer.length).min(WRITE_BYTES_MAX);
+        let (mut runs, mut memory) = (Vec::new(), None);
+        if !is_slow {
+            let permits = disk.receive_memory.clone().acquire_many_owned(wanted as u32).await;
+            memory = Some(permits.map_err(|_| BlockError::Stopping)?);
+            let received = timeout(PROBE_INTERVAL, receive(&mut body, &mut runs, wanted)).await;
+            is_slow = received.is_err();
+            received.unwrap_or(Ok(()))?;
+        }
+        if runs.is_empty() {
+            memory = None;
+            receive(&mut body, &mut runs, 1).await?;
+        }
 
-    let mut next = next_run(&container, &mut body, &mut cut_short).await;
-    while let Some(run) = next? {
-        let (bytes, rest_bytes) = (run.data.len() as u64, request.length - writer.length);
-        container.disk.wait_for_turn(&mut stretch, bytes, rest_bytes).await?;
-        let permits = container.disk.permit_run(bytes).await?;
-        let step = container.disk.load.spawn_blocking(move || {
-            writer.write(run)?;
-            // Released here, so that writers waiting for permits wait only for disks and never for
-            // this block's client.
-            writer.free_after_sync(permits);
-            Ok::<_, BlockError>(writer)
+        let bytes = length_of(&runs);
+        let permits = disk.permit_run(bytes).await?;
+        let is_last = writer.length + bytes >= request.length;
+        let step = disk.load.spawn_blocking(move || {
+            // A disk that hangs must keep the memory counted.
+            let _memory = memory;
+            runs.into_iter().try_for_each(|run| writer.write(run))?;
+            let tail = if is_last { Some(writer.finish()?) } else { None };
+            Ok::<_, BlockError>((writer, tail))
         });
-        // The next run arrives while this one is written.
-        next = next_run(&container, &mut body, &mut cut_short).await;
-        writer = step.await.map_err(|_| BlockError::Stopping)??;
-    }
+        let digest;
+        (writer, digest) = step.await.map_err(|_| BlockError::Stopping)??;
 
-    let finish = container.disk.load.spawn_blocking(move || writer.finish());
-    let (reservation, length, digest) = finish.await.map_err(|_| BlockError::Stopping)??;
-    commit(reservation, length, digest, None, Arc::new(container.disk.load.begin_wait())).await
+        // The permits go to the sync before the sender is waited for.
+        let Some(digest) = digest else {
+            disk.commits.written(container.id(), &writer.file, permits);
+            continue;
+        };
+        let permits = match body.next().now_or_never() {
+            Some(None) => Some(permits),
+            next => {
+                disk.commits.written(container.id(), &writer.file, permits);
+                if next.is_some() || next_run(&mut body).await?.is_some() {
+                    return Err(BlockError::Invalid("more bytes came than were announced"));
+                }
+                None
+            }
+        };
+        let wait = Arc::new(disk.load.begin_wait());
+        return commit(writer.reservation, request.length, digest, permits, wait).await;
+    }
 }
 
-/// Returns the next run, or refuses the block if the container has been closing for too long.
-async fn next_run(
-    container: &Container,
+/// Adds runs until they have at least `bytes`. It can be cancelled.
+async fn receive(
     body: &mut ChunkStream,
-    cut_short: &mut platform::watch::Receiver<bool>,
-) -> Result<Option<ChunkRun>, BlockError> {
-    tokio::select! {
-        biased;
-        run = body.next() => run.transpose().map_err(BlockError::Stream),
-        // This is a refusal, so that the writer does not treat the datanode as failed.
-        _ = cut_short.wait_for(|is_cut_short| *is_cut_short) => {
-            Err(BlockError::Refused(container.id(), "it is closing, and the block came too slowly"))
-        }
+    runs: &mut Vec<ChunkRun>,
+    bytes: u64,
+) -> Result<(), BlockError> {
+    while length_of(runs) < bytes {
+        let run = next_run(body).await?.filter(|run| !run.data.is_empty());
+        runs.push(run.ok_or(BlockError::Invalid("fewer bytes came than were announced"))?);
     }
+    Ok(())
+}
+
+/// Returns the next run. A sender that stalls is given up, because its container cannot be sealed.
+async fn next_run(body: &mut ChunkStream) -> Result<Option<ChunkRun>, BlockError> {
+    let stalled = |_| Some(Err(Failure::new(Status::Retry, "the block has stopped arriving")));
+    let run = timeout(PROGRESS_TIMEOUT, body.next()).await.unwrap_or_else(stalled);
+    run.transpose().map_err(BlockError::Stream)
 }
 
 fn check_lengths(request: &WriteBlock) -> Result<(), BlockError> {
@@ -147,18 +184,16 @@ enum WriteTarget {
 async fn begin(
     container: &Arc<Container>,
     request: &WriteBlock,
-    reserved: u64,
-    is_exact: bool,
 ) -> Result<WriteTarget, BlockError> {
-    let local = request.block.local;
-    match container.begin_write(local, reserved, is_exact, false)? {
+    let (local, length) = (request.block.local, request.length);
+    match container.begin_write(local, length, false)? {
         WriteAdmission::Reserved(reservation) => return Ok(WriteTarget::Reserved(reservation)),
         WriteAdmission::Exists(extent) => return Ok(WriteTarget::Exists(extent)),
         WriteAdmission::MustWait => {}
     }
 
     let (load, container) = (&container.disk.load, container.clone());
-    let begun = load.spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
+    let begun = load.spawn_blocking(move || container.begin_write(local, length, true));
     match begun.await.map_err(|_| BlockError::Stopping)?? {
         WriteAdmission::Reserved(reservation) => Ok(WriteTarget::Reserved(reservation)),
         WriteAdmission::Exists(extent) => Ok(WriteTarget::Exists(extent)),
@@ -189,8 +224,7 @@ async fn digest_of(
 ) -> Result<(u64, BlockDigest), BlockError> {
     let mut length = 0;
     let mut crcs = Vec::new();
-    while let Some(run) = body.next().await {
-        let run = run.map_err(BlockError::Stream)?;
+    while let Some(run) = next_run(&mut body).await? {
         check_run(&run, length, request.length)?;
         length += run.data.len() as u64;
         crcs.extend_from_slice(&run.crcs);
@@ -316,12 +350,9 @@ impl StreamWriter {
         check_run(&run, self.length, self.reservation.header.reserved)?;
         self.length += run.data.len() as u64;
         self.crcs.extend_from_slice(&run.crcs);
-        self.put(&run.data)
-    }
-
-    fn free_after_sync(&self, permits: UnsyncedPermit) {
-        let container = &self.reservation.container;
-        container.disk.commits.written(container.id(), &self.file, permits);
+        self.put(&run.data)?;
+        self.reservation.container.disk.load.record_progress();
+        Ok(())
     }
 
     /// Writes whole pages and keeps the rest for the next call.
@@ -353,51 +384,15 @@ impl StreamWriter {
         self.file.write_at(offset, parts).map_err(|error| disk.io_failed("write a block", error))
     }
 
-    fn finish(mut self) -> Result<(ExtentReservation, u64, BlockDigest), BlockError> {
-        let header = self.reservation.header;
-        if self.length == 0 || (header.is_exact && self.length != header.reserved) {
-            return Err(BlockError::Stream(Failure::new(
-                Status::Invalid,
-                format!("the body ended after {} of {} bytes", self.length, header.reserved),
-            )));
-        }
-
-        let digest = BlockDigest::new(header.block, self.length, &self.crcs);
+    /// Writes the rest of the data, the chunk list and the trailer. Returns the block's digest.
+    fn finish(&mut self) -> Result<BlockDigest, BlockError> {
+        let digest = BlockDigest::new(self.reservation.header.block, self.length, &self.crcs);
         let tail = encode_tail(&self.reservation, self.length, &self.crcs, digest);
         let end = self.reservation.offset + self.reservation.size;
-        let tail_at = end - tail.len() as u64;
-        let tail_page = tail_at - tail_at % PAGE_BYTES;
+        self.reservation.allocate_range(self.position..end)?;
 
-        // The data ends in `carry`. The space between it and the tail was never written, so it is
-        // zero already, except within the pages written here.
-        let data_end = self.position + self.carry.len() as u64;
-        self.reservation.allocate_range(self.position..data_end.next_multiple_of(PAGE_BYTES))?;
-        self.reservation.allocate_range(tail_page..end)?;
-        if data_end > tail_page {
-            let mut last = std::mem::take(&mut self.carry);
-            last.resize((tail_at - self.position) as usize, 0);
-            self.write_at(self.position, &[&last, &tail])?;
-        } else {
-            if !self.carry.is_empty() {
-                let mut last = std::mem::take(&mut self.carry);
-                last.resize(PAGE_BYTES as usize, 0);
-                self.write_at(self.position, &[&last])?;
-                self.position += PAGE_BYTES;
-            }
-            let padding = vec![0; (tail_at - tail_page) as usize];
-            self.write_at(tail_page, &[&padding, &tail])?;
-            self.punch_unused(tail_page)?;
-        }
-        Ok((self.reservation, self.length, digest))
-    }
-
-    /// Punches the whole pages between data and chunk list.
-    fn punch_unused(&self, to: u64) -> Result<(), BlockError> {
-        if to <= self.position || !self.reservation.container.disk.can_punch {
-            return Ok(());
-        }
-        let disk = &self.reservation.container.disk;
-        let punched = self.file.punch(self.position, to - self.position);
-        punched.map_err(|error| disk.io_failed("punch the unused end of a block", error))
+        self.carry.resize((end - self.position) as usize - tail.len(), 0);
+        self.write_at(self.position, &[&self.carry, &tail])?;
+        Ok(digest)
     }
 }

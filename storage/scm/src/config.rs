@@ -39,10 +39,6 @@ pub struct ScmConfig {
     pub stale_silence_ms: u64,
     /// A datanode silent for this long is dead, and its open containers are closed. 60 s.
     pub dead_silence_ms: u64,
-    /// How long a datanode gets no new writes after a writer failed at it, even if it reports. Does
-    /// not apply if too few others are left. 15 s: a disk that hangs has mostly shown itself by
-    /// then.
-    pub failed_writer_ms: u64,
     /// How long to wait before a dead node's replica is replaced, if its container has others. 5
     /// min, because most nodes that die are back after a restart.
     pub repair_delay_ms: u64,
@@ -87,7 +83,6 @@ impl ScmConfig {
             write_silence_ms: 5000,
             stale_silence_ms: 15_000,
             dead_silence_ms: 60_000,
-            failed_writer_ms: 15_000,
             repair_delay_ms: 5 * 60 * 1000,
             repair_copies_max: 4,
             repair_bandwidth: 128 << 20,

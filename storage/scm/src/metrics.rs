@@ -32,9 +32,3 @@ pub(crate) fn containers_located(count: usize) {
 pub(crate) fn heartbeat() {
     counter!("scm_heartbeats_total").increment(1);
 }
-
-/// Requests of writers to leave out datanodes, by outcome.
-pub(crate) fn degraded(is_accepted: bool) {
-    let outcome = if is_accepted { "accepted" } else { "refused" };
-    counter!("scm_degrades_total", "outcome" => outcome).increment(1);
-}

@@ -320,10 +320,10 @@ impl<R: Rows> OrderWriter<'_, R> {
 
             let there = row.on(datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
-            // A shard stays a suspect until it is sealed. Its container may be closed while it is
+            // A replica stays a suspect until it is sealed. Its container may be closed while it is
             // away, and it does not report again when it is back.
-            if let Some(shard) = there.filter(|_| is_ours && row.is_coded())
-                && shard.state == ReplicaState::Valid
+            if let Some(replica) = there.filter(|_| is_ours)
+                && replica.state == ReplicaState::Valid
                 && self
                     .cluster
                     .fleet
@@ -333,7 +333,7 @@ impl<R: Rows> OrderWriter<'_, R> {
                 if matches!(row.state, ContainerState::Closed | ContainerState::Standby)
                     && self.may_order(replica_id, OrderKind::Close)
                 {
-                    self.push(replica_id, row.shard_of(id, shard), DatanodeAction::Close);
+                    self.push(replica_id, row.shard_of(id, replica), DatanodeAction::Close);
                 }
                 continue;
             }

@@ -1,6 +1,6 @@
 //! Judges placements by the disks, nodes and racks that hold the replicas.
 //!
-//! [`Topology::spread`] is the one function that does so. New containers, `degrade`, copies, drops,
+//! [`Topology::spread`] is the one function that does so. New containers, copies, drops,
 //! the balancer and status all ask it.
 //!
 //! The logged failure domain is a rule: each domain holds at most one replica. Wider domains are a

@@ -235,6 +235,7 @@ impl Client {
     async fn block(&mut self, namespace: &Namespace) -> Result<BlockId> {
         if self.loan.as_ref().is_none_or(|loan| self.used == loan.count) {
             let make = |context| TakeLoan {
+                keeps_width: false,
                 context,
                 replication: namespace.replication,
                 count: LOAN_IDS_MAX,

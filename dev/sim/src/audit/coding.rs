@@ -148,7 +148,7 @@ pub(super) async fn encoded(run: Rc<Run>) -> Result<(), String> {
             }
             let whole = ChunkRun::new(data.into());
             let descriptor = Descriptor::new(block, length, whole.crcs.clone());
-            for (shard, runs) in (0..).zip(stripe.encode(&[whole], &descriptor)) {
+            for (shard, runs) in (0..).zip(stripe.shards(&stripe.pieces(&[whole]), &descriptor)) {
                 let expected: Vec<&[u8]> = runs.iter().map(|run| &run.data[..]).collect();
                 if pieces.get(&stripe.piece_in(shard)) != Some(&&expected.concat()[..]) {
                     return Err(format!("shard {shard} has a wrong piece of block {block}"));

@@ -212,6 +212,7 @@ impl TestOm {
                 avoid_datanodes: Vec::new(),
                 full_datanodes: Vec::new(),
                 held: Vec::new(),
+                keeps_width: false,
             };
             let loan = self.session.command(make).await.unwrap();
             let block = BlockId { container: loan.container, local: loan.first };

@@ -3,17 +3,15 @@
 //! ```text
 //!   write  PUT /block/v1
 //!            up to 1 MiB:  head(WriteBlock) run end -->  <-- RpcResponse<BlockReceipt>
-//!            longer:       head(WriteBlock)         -->  <-- go
-//!                          run run .. end           -->  <-- receipt
+//!            longer:       head(WriteBlock) run run .. end -->  <-- receipt
 //!   read   POST /block/v1/read  head(ReadBlock)     -->  <-- run run .. end | error
 //!   probe  POST /block/v1/probe head(Probe)         -->  <-- RpcResponse<ProbeReply>
 //! ```
 //!
 //! The query of each request is the id of the datanode, because a node has one for each disk.
 //!
-//! A short block of known length takes one round trip. For any other block the caller first waits
-//! for the datanode's `go` (see `upload`). So a container that is full or closing refuses the block
-//! before any data is sent.
+//! Every write takes one round trip. The receipt of a longer block may come before its end (see
+//! `upload`).
 //!
 //! Invariants:
 //! * The receiver of a chunk, caller or datanode, checks it against its CRC.
@@ -113,7 +111,7 @@ impl DatanodeStub {
         })
     }
 
-    /// Writes a short block in one round trip. Its data is not copied: the writers of all replicas
+    /// Writes a short block. Its data is not copied: the writers of all replicas
     /// share it.
     async fn write_at_once(
         &self,
@@ -170,6 +168,7 @@ impl DatanodeService for DatanodeStub {
             method: &Method::PUT,
             path: &self.target(WRITE_PATH),
             receipt_deadline: WRITE_DEADLINE,
+            is_eager: true,
         };
         self.transport.upload(target, request.encode().into(), body).await
     }
@@ -209,9 +208,9 @@ impl DatanodeService for DatanodeStub {
     }
 }
 
-/// Whether a block is written in one round trip.
+/// Whether a block is sent and received as a whole.
 fn is_short(request: &WriteBlock) -> bool {
-    request.is_exact && request.length <= CHUNK_RUN_BYTES_MAX as u64
+    request.length <= CHUNK_RUN_BYTES_MAX as u64
 }
 
 fn too_long() -> Failure {

@@ -40,7 +40,6 @@ const HEAD: u8 = 1;
 const RUN: u8 = 2;
 const END: u8 = 3;
 const ERROR: u8 = 4;
-const GO: u8 = 5;
 const RECEIPT: u8 = 6;
 const REPLICA: u8 = 7;
 const BLOCK: u8 = 8;
@@ -62,8 +61,6 @@ pub(crate) enum Frame {
     End,
     /// The sender failed.
     Error(Failure),
-    /// The receiver of the stream is ready for the runs.
-    Go,
     /// The outcome of an upload, and the signature that it comes from a node with the key.
     Receipt([u8; MAC_BYTES], Bytes),
     /// The head of a replica, still encoded.
@@ -79,11 +76,6 @@ pub(crate) enum Frame {
 /// Encodes the head frame of a request.
 pub(crate) fn encode_head(message: &[u8]) -> Bytes {
     encode_frame(HEAD, message)
-}
-
-/// Encodes the frame that asks the sender of a stream for the runs.
-pub(crate) fn encode_go() -> Bytes {
-    encode_frame(GO, &[])
 }
 
 /// Encodes the frame that reports the outcome of an upload.
@@ -227,7 +219,6 @@ where
             HEAD | ERROR | RECEIPT | REPLICA | BLOCK | SKIPPED | SIGNED => MESSAGE_BYTES_MAX,
             RUN => RUN_PAYLOAD_MAX,
             END => 8,
-            GO => 0,
             _ => return Err(malformed("a frame of unknown kind")),
         };
         if length > length_max || self.buffer[1..4] != [0, 0, 0] {
@@ -247,7 +238,6 @@ where
             }
             END if payload[..] == self.total.to_le_bytes() => Ok(Frame::End),
             END => Err(malformed("an end that counts other bytes")),
-            GO => Ok(Frame::Go),
             RECEIPT | SIGNED => {
                 let mac = payload.first_chunk().ok_or_else(|| malformed("no signature"))?;
                 let frame = if kind == RECEIPT { Frame::Receipt } else { Frame::Signed };

@@ -115,8 +115,8 @@ pub const RPC_DEADLINE: Duration = Duration::from_secs(30);
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long to wait for the next run of a block that is being read.
 pub const READ_IDLE_DEADLINE: Duration = Duration::from_secs(30);
-/// How long to wait for more data of a body that is being received. This is longer than a slow S3
-/// client may pause.
+/// How long to wait for more data of a body that is being received. The source of a snapshot may
+/// be a slow disk.
 pub const BODY_IDLE_DEADLINE: Duration = Duration::from_secs(120);
 /// How long the rest of a request is read after an early response.
 pub const DRAIN_DEADLINE: Duration = Duration::from_secs(10);

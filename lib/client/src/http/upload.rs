@@ -2,10 +2,8 @@
 //!
 //! ```text
 //!   caller                            service
-//!   head frame       ---------->      checks it
-//!                    <----------      go (or, if it refuses the stream, the receipt at once)
-//!   run run .. end   ---------->
-//!                    <----------      receipt
+//!   head run run .. end   ----->
+//!                         <-----      receipt
 //! ```
 //!
 //! The response begins before the body has ended, because HTTP/1.1 can send in both directions at
@@ -14,7 +12,6 @@
 //! the connection would be reset and the receipt could be lost.
 //!
 //! Invariants:
-//! * No run is sent before the service has asked for the first one.
 //! * The service checks every chunk against its CRC when it arrives.
 //! * If the source of a stream fails, the connection breaks. The service then sees no end frame and
 //!   keeps nothing.
@@ -28,13 +25,13 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, maybe_done, select};
 use futures_util::{Stream, StreamExt, stream};
 use http::{Method, Request};
 use http_body::Frame as BodyFrame;
 use http_body_util::{BodyExt, StreamBody};
 use platform::task;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use wire::chunk::ChunkRun;
@@ -46,8 +43,7 @@ use wire::status::{Failure, Status};
 use super::auth::{Nonce, Verifier};
 use super::exchange::RpcExchange;
 use super::frame::{
-    Frame, FrameReader, MESSAGE_BYTES_MAX, encode_end, encode_go, encode_head, encode_receipt,
-    encode_run_head,
+    Frame, FrameReader, MESSAGE_BYTES_MAX, encode_end, encode_head, encode_receipt, encode_run_head,
 };
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
 use super::transport::Transport;
@@ -76,14 +72,17 @@ pub struct UploadTarget<'a> {
     pub path: &'a str,
     /// How long the receipt may take after the last run.
     pub receipt_deadline: Duration,
+    /// Whether runs are sent before the peer has proved that it has the cluster key. That saves a
+    /// round trip.
+    pub is_eager: bool,
 }
 
 impl Transport {
     /// Streams `body` to a service and returns the receipt. `head` is the message before the runs,
     /// at most 16 KiB.
     ///
-    /// Dropping the future breaks the stream off. The first run is taken from `body` only after the
-    /// service has accepted the stream. Each further run that is taken shows that data is moving.
+    /// Dropping the future breaks the stream off. Each run that is taken from `body` shows that data
+    /// is moving.
     pub async fn upload<R>(
         &self,
         target: UploadTarget<'_>,
@@ -110,7 +109,6 @@ impl Transport {
             return Err(Failure::new(Status::Invalid, message));
         }
 
-        // Send the head and wait until the service accepts the stream.
         let peer = target.peer;
         let late = || Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
         let (pieces, received) = mpsc::channel(PIECES_MAX);
@@ -118,31 +116,28 @@ impl Transport {
         pieces.try_send(Ok(encode_head(&head))).expect("the channel is empty");
         let sent =
             self.send(peer, target.method.clone(), target.path, &digest, channel_body(received));
-        let reply = timeout(WRITE_DEADLINE, sent).await.map_err(|_| late())??;
-        let nonce = reply.nonce;
-        let mut frames = reply.frames();
-        match timeout(WRITE_DEADLINE, frames.next()).await.map_err(|_| late())? {
-            Ok(Frame::Go) => {}
-            other => return self.receipt(peer, &nonce, other),
+        let mut sent = pin!(maybe_done(sent));
+        if !target.is_eager {
+            timeout(WRITE_DEADLINE, &mut sent).await.map_err(|_| late())?;
         }
 
+        let receipt = pin!(async {
+            (&mut sent).await;
+            let reply = sent.take_output().expect("it is done")?;
+            let nonce = reply.nonce;
+            self.receipt(peer, &nonce, reply.frames().next().await)
+        });
         // Boxed, so that dropping the feed also drops its end of the channel.
-        let feed = Box::pin(feed(body, pieces));
-        let receipt = pin!(frames.next());
-        let receipt = match select(receipt, feed).await {
+        match select(receipt, Box::pin(feed(body, pieces))).await {
             // The receipt came early. Dropping the feed ends the body, and then the service ends
             // its response.
-            Either::Left((receipt, feed)) => {
-                drop(feed);
-                receipt
-            }
+            Either::Left((receipt, _)) => receipt,
             Either::Right((fed, receipt)) => {
                 // If the source failed, return its failure. The connection breaks too.
                 fed?;
                 timeout(target.receipt_deadline, receipt).await.map_err(|_| late())?
             }
-        };
-        self.receipt(peer, &nonce, receipt)
+        }
     }
 
     fn receipt(
@@ -193,8 +188,7 @@ impl IncomingUpload {
         (self.exchange, self.frames)
     }
 
-    /// Passes the runs to `work`, whose outcome becomes the receipt. The caller sends no run before
-    /// `work` asks for the first one.
+    /// Passes the runs to `work`, whose outcome becomes the receipt.
     pub fn consume<T, W>(self, work: impl FnOnce(ChunkStream) -> W) -> Response
     where
         T: Send + 'static,
@@ -203,14 +197,13 @@ impl IncomingUpload {
     {
         let Self { exchange, frames } = self;
         let frames = Arc::new(Mutex::new(frames));
-        let (pulls, pulled) = oneshot::channel();
         // This needs its own task. When the connection breaks, the response is dropped at once, but
         // the service must still see its stream fail.
-        let work = task::spawn(work(Box::pin(body(frames.clone(), pulls))));
+        let work = task::spawn(work(Box::pin(body(frames.clone()))));
         let responder = UploadResponder {
             exchange: exchange.clone(),
             frames,
-            stage: UploadStage::Begun { work, pulled },
+            stage: UploadStage::Receiving(work),
         };
         exchange.stream(stream::unfold(responder, UploadResponder::next))
     }
@@ -226,8 +219,6 @@ struct UploadResponder<T> {
 type UploadTask<T> = JoinHandle<Result<T, Failure>>;
 
 enum UploadStage<T> {
-    /// The service is looking at the head.
-    Begun { work: UploadTask<T>, pulled: oneshot::Receiver<()> },
     /// The service is taking the runs.
     Receiving(UploadTask<T>),
     /// The receipt was sent. Next, the rest of the request is read.
@@ -243,17 +234,6 @@ where
     async fn next(self) -> Option<(Bytes, Self)> {
         let Self { exchange, frames, stage } = self;
         let outcome = match stage {
-            UploadStage::Begun { work, pulled } => match select(work, pulled).await {
-                Either::Left((outcome, _)) => outcome,
-                Either::Right((Ok(()), work)) => {
-                    return Some((
-                        encode_go(),
-                        Self { exchange, frames, stage: UploadStage::Receiving(work) },
-                    ));
-                }
-                // The service dropped the stream without taking a run.
-                Either::Right((Err(_), work)) => work.await,
-            },
             UploadStage::Receiving(work) => work.await,
             UploadStage::Done => {
                 let mut rest = frames.lock().await;
@@ -277,17 +257,11 @@ where
     }
 }
 
-/// Returns the runs of a request. `pulls` is notified when the first run is asked for.
-fn body(
-    frames: SharedFrames,
-    pulls: oneshot::Sender<()>,
-) -> impl Stream<Item = Result<ChunkRun, Failure>> + Send {
-    stream::try_unfold((frames, Some(pulls)), |(frames, mut pulls)| async move {
-        if let Some(pulls) = pulls.take() {
-            let _ = pulls.send(());
-        }
+/// Returns the runs of a request.
+fn body(frames: SharedFrames) -> impl Stream<Item = Result<ChunkRun, Failure>> + Send {
+    stream::try_unfold(frames, |frames| async move {
         let run = next_run(&mut *frames.lock().await, BODY_IDLE_DEADLINE, Status::Retry).await?;
-        Ok(run.map(|run| (run, (frames, pulls))))
+        Ok(run.map(|run| (run, frames)))
     })
 }
 

@@ -199,7 +199,7 @@ fn token(operation: BlockOperation) -> BlockToken {
 
 fn write_request(length: u64) -> WriteBlock {
     let block = BlockId { container: ContainerId(1), local: LocalId(1) };
-    WriteBlock { block, token: token(BlockOperation::Write), length, is_exact: true, shard: None }
+    WriteBlock { block, token: token(BlockOperation::Write), length, shard: None }
 }
 
 fn read_request(local: u64, length: u64) -> ReadBlock {
@@ -359,9 +359,7 @@ async fn failing_source_never_passes_for_a_complete_block() {
     let mut items: Vec<_> = runs().into_iter().map(Ok).collect();
     items.push(Err(Failure::new(Status::Invalid, "the client went away")));
 
-    // The length is not exact, so the datanode cannot use it to find out that the body was cut
-    // short.
-    let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
+    let request = write_request(64 << 20);
     let failed = server.datanode().write_block(request, body(items)).await.unwrap_err();
     assert_eq!(failed, Failure::new(Status::Invalid, "the client went away"));
     assert_eq!(failure.await.unwrap().status, Status::Retry);
@@ -385,7 +383,7 @@ async fn abandoned_write_never_passes_for_a_complete_block() {
     let source = stream::iter(runs().into_iter().map(Ok)).chain(pause);
 
     let datanode = server.datanode();
-    let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
+    let request = write_request(64 << 20);
     let writing =
         tokio::spawn(async move { datanode.write_block(request, Box::pin(source)).await });
 
@@ -406,20 +404,6 @@ async fn early_refusal_ends_an_endless_write() {
         let refused =
             datanode.write_block(write_request(256 << 20), Box::pin(endless)).await.unwrap_err();
         assert_eq!(refused, Failure::new(Status::Refused, "container 1 is closing"));
-    }
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn refusal_comes_before_a_byte_has_moved() {
-    let server =
-        Server::start(Arc::new(FakeDatanode { refuses: true, ..FakeDatanode::default() })).await;
-    let datanode = server.datanode();
-    for is_exact in [true, false] {
-        let source = stream::once(async { panic!("a refused block is not read") });
-        let request = WriteBlock { is_exact, ..write_request(2 << 20) };
-        let refused = datanode.write_block(request, Box::pin(source)).await.unwrap_err();
-        assert_eq!(refused.status, Status::Refused);
     }
     server.stop().await;
 }

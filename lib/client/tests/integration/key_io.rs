@@ -1,17 +1,14 @@
 //! Writes bodies of all sizes as blocks, reads them back, and checks that blocks that nobody
 //! commits are released.
 
-use crate::cluster::{BLOCK_MAX, Cluster, bucket, page_of, pattern};
-use bytes::Bytes;
+use crate::cluster::{BLOCK_BYTES, BLOCK_MAX, Cluster, bucket, page_of, pattern};
 use client::key_reader::KeyReader;
-use client::key_writer::BODY_MEMORY_MIN;
 use wire::block::{
     BlockEntry,
     Replication::{One, Three},
 };
 use wire::ids::WriteId;
 use wire::limits::CHUNK_BYTES;
-use wire::status::Status;
 
 async fn read(cluster: &Cluster, entries: &[BlockEntry], from: usize, to: usize) -> Vec<u8> {
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
@@ -23,31 +20,15 @@ async fn read(cluster: &Cluster, entries: &[BlockEntry], from: usize, to: usize)
 async fn bodies_of_all_sizes_come_back() {
     let cluster = Cluster::of(1).await;
     let block = BLOCK_MAX as usize;
-    for length in [
-        1,
-        CHUNK_BYTES - 1,
-        CHUNK_BYTES,
-        4 * CHUNK_BYTES,
-        block - 1,
-        block,
-        block + 1,
-        2 * block + 70_000,
-    ] {
+    for length in [1, CHUNK_BYTES, 4 * CHUNK_BYTES, block, block + 1, 6 * BLOCK_BYTES + 70_000] {
         let data = pattern(length);
-        for known in [Some(length as u64), None] {
-            for piece in [8192, 100_000, 1 << 20] {
-                let written = cluster.stream(One, &data, known, piece).await.unwrap();
-                let entries = written.entries().to_vec();
-                written.committed();
+        let entries = cluster.put(One, &data).await.0.unwrap();
+        let blocks = data.chunks(BLOCK_BYTES).map(|bytes| bytes.len().div_ceil(block));
+        assert_eq!(entries.len(), blocks.sum::<usize>(), "no needless blocks");
 
-                if known.is_some() {
-                    assert_eq!(entries.len(), length.div_ceil(block), "no needless blocks");
-                }
-                assert!(read(&cluster, &entries, 0, length).await == data);
-                let (from, to) = (length / 3, length - length / 4);
-                assert!(read(&cluster, &entries, from, to).await == data[from..to]);
-            }
-        }
+        assert!(read(&cluster, &entries, 0, length).await == data);
+        let (from, to) = (length / 3, length - length / 4);
+        assert!(read(&cluster, &entries, from, to).await == data[from..to]);
     }
     assert!(cluster.om.state.lock().released.is_empty(), "committed blocks are not released");
 }
@@ -55,53 +36,42 @@ async fn bodies_of_all_sizes_come_back() {
 #[tokio::test(start_paused = true)]
 async fn bodies_come_back_where_memory_is_scarce() {
     let cluster = Cluster::of(3).await;
-    for replication in [One, Three] {
-        for length in [1, BODY_MEMORY_MIN, BODY_MEMORY_MIN + 1, 2 * BLOCK_MAX as usize + 70_000] {
-            let data = pattern(length);
-            for known in [Some(length as u64), None] {
-                let mut sink = cluster.writer.begin(replication, known);
-                sink.minimize_memory();
-                for piece in data.chunks(100_000) {
-                    sink.push(data.slice_ref(piece)).await.unwrap();
-                }
-                let written = sink.finish().await.unwrap();
-                assert!(read(&cluster, written.entries(), 0, length).await == data);
+    for length in [1, 4 * CHUNK_BYTES + 1, 2 * BLOCK_MAX as usize + 70_000] {
+        let data = pattern(length);
+        let entries = cluster.put(Three, &data).await.0.unwrap();
 
-                // Reading in pieces gives the same bytes, here from the middle of a chunk.
-                let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
-                let page = page_of(written.entries(), &cluster.ids(), u64::MAX);
-                let from = length / 3;
-                let range = from as u64..length as u64;
-                let mut cursor = reader.cursor(bucket(), WriteId::default(), page, range);
-                cursor.set_memory(client::key_reader::PIECES_BYTES);
+        // Reading in pieces gives the same bytes, here from the middle of a chunk.
+        let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
+        let page = page_of(&entries, &cluster.ids(), u64::MAX);
+        let from = length / 3;
+        let mut cursor =
+            reader.cursor(bucket(), WriteId::default(), page, from as u64..length as u64);
+        cursor.set_memory(client::key_reader::PIECES_BYTES);
 
-                let mut position = from;
-                while let Some(piece) = cursor.next().await.unwrap() {
-                    assert!(piece.len() <= 2 * CHUNK_BYTES && data[position..].starts_with(&piece));
-                    // The end of a long piece is read again.
-                    position += piece.len().min(100_000);
-                    if piece.len() > 100_000 {
-                        cursor.seek(position as u64);
-                    }
-                }
-                assert_eq!(position, length);
+        let mut position = from;
+        while let Some(piece) = cursor.next().await.unwrap() {
+            assert!(piece.len() <= 2 * CHUNK_BYTES && data[position..].starts_with(&piece));
+            // The end of a long piece is read again.
+            position += piece.len().min(100_000);
+            if piece.len() > 100_000 {
+                cursor.seek(position as u64);
             }
         }
+        assert_eq!(position, length);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn refused_container_is_left_for_another() {
     let cluster = Cluster::of(1).await;
-    let small = cluster.writer.write_small(One, Bytes::from_static(b"small")).await.unwrap();
-    let open = small.entries()[0].block.container;
+    let open = cluster.put(One, &pattern(5)).await.0.unwrap()[0].block.container;
     cluster.nodes[0].closed.lock().insert(open);
     // The model of OM does not close containers itself.
     cluster.om.state.lock().containers.get_mut(&open).unwrap().is_open = false;
 
     for length in [100, 2 << 20] {
         let data = pattern(length);
-        let (entries, _) = cluster.put(One, &data, true).await;
+        let (entries, _) = cluster.put(One, &data).await;
         let entries = entries.unwrap();
         assert!(entries.iter().all(|entry| entry.block.container != open));
         assert!(read(&cluster, &entries, 0, length).await == data);
@@ -111,27 +81,15 @@ async fn refused_container_is_left_for_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn abandoned_blocks_are_released() {
+async fn abandoned_blocks_are_released_whether_they_were_staged_or_not() {
     let cluster = Cluster::of(1).await;
-    let mut sink = cluster.writer.begin(One, Some(1 << 30));
-    sink.push(pattern(BLOCK_MAX as usize + 5)).await.unwrap();
+    let sink = cluster.begin(One, &pattern(8 * BLOCK_BYTES)).await.unwrap();
+    assert_eq!(cluster.om.state.lock().staged.len(), 1);
     drop(sink);
+    let finished = cluster.begin(One, &pattern(3 * BLOCK_BYTES)).await.unwrap().finish().await;
+    drop(finished.unwrap());
 
-    let written = cluster.writer.write_small(One, Bytes::from_static(b"x")).await.unwrap();
-    let kept = written.entries()[0].block;
-    drop(written);
-
-    while cluster.om.state.lock().released.len() < 2 {
-        tokio::task::yield_now().await;
-    }
-    assert!(cluster.om.state.lock().released.contains(&kept));
-}
-
-#[tokio::test(start_paused = true)]
-async fn wrong_length_fails() {
-    let cluster = Cluster::of(1).await;
-    for (length, declared) in [(10, 11), (12, 11)] {
-        let written = cluster.stream(One, &pattern(length), Some(declared), 4).await;
-        assert_eq!(written.err().map(|failure| failure.status), Some(Status::Invalid));
-    }
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let (state, stored) = (cluster.om.state.lock(), cluster.nodes[0].blocks.lock());
+    assert!(state.staged.is_empty() && stored.keys().all(|id| state.released.contains(id)));
 }

@@ -23,7 +23,7 @@ struct ReadFixture {
 
 async fn fixture() -> ReadFixture {
     let cluster = Cluster::of(4).await;
-    let (outcome, _) = cluster.put(Replication::Three, &pattern(LENGTH), true).await;
+    let (outcome, _) = cluster.put(Replication::Three, &pattern(LENGTH)).await;
     let entries = outcome.expect("all nodes are well");
     let holders = (0..4).filter(|at| cluster.nodes[*at].has(&entries[0])).collect();
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
@@ -139,14 +139,12 @@ async fn a_failed_read_ends_no_write_to_the_same_datanode() {
     cluster.nodes[0].set(Mode::Busy(Duration::from_secs(5)));
     let fail_reads = async {
         let datanode = wire::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
-        for _ in 0..10 {
-            tokio::time::sleep(Duration::from_millis(400)).await;
-            cluster.datanodes.health().note_failure(&datanode);
-        }
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        cluster.datanodes.health().note_failure(&datanode);
     };
 
     let data = pattern(LENGTH);
-    let ((outcome, _), ()) = tokio::join!(cluster.put(Replication::Three, &data, true), fail_reads);
+    let ((outcome, _), ()) = tokio::join!(cluster.put(Replication::Three, &data), fail_reads);
     assert!(cluster.nodes[0].has(&outcome.unwrap()[0]));
 }
 
@@ -259,8 +257,8 @@ async fn read_after(pause: Duration, is_deleted: bool) -> (Result<(), Failure>, 
     let cluster = Cluster::of(3).await;
     cluster.om.state.lock().is_deleted = is_deleted;
     let data = pattern(3 * crate::cluster::BLOCK_MAX as usize - 5);
-    let entries = cluster.put(Replication::Three, &data, true).await.0.unwrap();
-    assert_eq!(entries.len(), 3);
+    let entries = cluster.put(Replication::Three, &data).await.0.unwrap();
+    assert_eq!(entries.len(), 5);
 
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
     let expires_ms = STARTED_MS + TOKEN_LIFE.as_millis() as u64;
@@ -288,7 +286,7 @@ async fn download_that_outlives_its_tokens_gets_new_ones() {
     assert_eq!(read_after(Duration::from_secs(1), false).await, (Ok(()), Vec::new()));
     // One call renews the tokens of all blocks, also shortly before they expire.
     for pause in [TOKEN_LIFE * 2, TOKEN_LIFE - Duration::from_secs(10)] {
-        assert_eq!(read_after(pause, false).await, (Ok(()), vec![3]));
+        assert_eq!(read_after(pause, false).await, (Ok(()), vec![5]));
     }
 }
 

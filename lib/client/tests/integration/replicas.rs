@@ -1,132 +1,183 @@
-//! Writes to three datanodes of which some hang, refuse, break off in the middle of a block or
-//! answer late.
+//! Writes to datanodes of which some hang, refuse, break off in the middle of a block or answer late.
 //!
-//! In every case, a committed block is whole on every replica that SCM counts as VALID. And if only
-//! one datanode is gone, no write fails or takes three seconds.
+//! In every case, a committed block is whole on every member of its container. And if only one
+//! datanode is gone, no write fails or takes three seconds.
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Mode, on_paused_clock, pattern};
-use bytes::Bytes;
+use crate::cluster::{Cluster, LOAN_IDS, Mode, on_paused_clock, pattern};
 use futures_util::future::join_all;
 use proptest::prelude::*;
+use tokio::time::sleep;
+use wire::block::BlockEntry;
 use wire::block::Replication::{One, Three};
 use wire::status::Status;
 
 const SMALL: usize = 10_000;
-const BUFFERED: usize = 1 << 20;
+const ONE_BLOCK: usize = 1 << 20;
 const LONG: usize = 5 << 20;
+const LENGTHS: [usize; 3] = [SMALL, ONE_BLOCK, LONG];
 const SECONDS: fn(u64) -> Duration = Duration::from_secs;
+const MILLIS: fn(u64) -> Duration = Duration::from_millis;
 
-/// Returns body sizes, each with whether the length is declared in advance.
-fn bodies() -> [(usize, bool); 5] {
-    [(SMALL, true), (SMALL, false), (BUFFERED, true), (LONG, true), (LONG, false)]
+/// Returns the least number of members that the containers of these blocks have.
+fn width(cluster: &Cluster, entries: &[BlockEntry]) -> usize {
+    let containers = &cluster.om.state.lock().containers;
+    entries.iter().map(|entry| containers[&entry.block.container].members.len()).min().unwrap()
+}
+
+/// Writes a body that must succeed. Returns its least number of replicas, and how long it took.
+async fn put(cluster: &Cluster, length: usize) -> (usize, Duration) {
+    let (outcome, took) = cluster.put(Three, &pattern(length)).await;
+    let modes: Vec<Mode> = cluster.nodes.iter().map(|node| *node.mode.lock()).collect();
+    (width(cluster, &outcome.unwrap_or_else(|it| panic!("{modes:?} {length}: {it}"))), took)
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_three_gone_fails_nothing() {
-    one_of_three_gone(false).await;
-    one_of_three_gone(true).await;
-}
-
-/// If `opens_pairs`, SCM opens containers on the two other nodes at once, so that nothing needs to
-/// be degraded.
-async fn one_of_three_gone(opens_pairs: bool) {
+async fn one_of_three_gone_costs_two_seconds_once() {
     for mode in [
         Mode::Hangs,
         Mode::HangsAfter(1),
-        Mode::HangsAfter(3),
         Mode::Dead,
         Mode::DiesAfter(0),
-        Mode::DiesAfter(2),
-        Mode::DiesAfter(9),
         Mode::AcksAfter(SECONDS(60)),
         Mode::WrongDigest,
         Mode::Refuses(Status::Internal),
+        Mode::Refuses(Status::NotReady),
     ] {
-        for (length, is_known) in bodies() {
+        for length in LENGTHS {
             let cluster = Cluster::of(3).await;
-            *cluster.om.opens_pairs.lock() = opens_pairs;
             cluster.nodes[1].set(mode);
 
-            let data = pattern(length);
-            let (outcome, took) = cluster.put(Three, &data, is_known).await;
-            outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
-            assert!(took < SECONDS(3), "{mode:?} {length}: {took:?}");
-
-            // From now on the node is avoided, so no write waits for it again.
-            let (outcome, took) = cluster.put(Three, &data, is_known).await;
-            outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
-            assert!(took < Duration::from_millis(100), "{mode:?} {length} again: {took:?}");
+            let (replicas, took) = put(&cluster, length).await;
+            assert!(
+                replicas == 2 && (SECONDS(2)..SECONDS(3)).contains(&took),
+                "{mode:?}: {took:?}"
+            );
+            for pause in [0, 5, 100] {
+                let (_, took) = put(&cluster, length).await;
+                assert!(took < MILLIS(100), "{mode:?} {length} before {pause} s: {took:?}");
+                sleep(SECONDS(pause)).await;
+            }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_disk_costs_no_redundancy() {
-    for (length, is_known) in bodies() {
-        let cluster = Cluster::of(3).await;
-        cluster.nodes[1].set(Mode::AcksAfter(Duration::from_millis(1700)));
-        let data = pattern(length);
-        let entries = cluster.put(Three, &data, is_known).await.0.unwrap();
-        cluster.check(&entries);
-        assert_eq!(cluster.degrades(), 0, "{length}: it lives, and answers in time");
-        assert!(entries.iter().all(|entry| cluster.nodes[1].has(entry)));
+async fn a_container_rests_while_a_member_hangs_and_is_used_again() {
+    let cluster = Cluster::of(3).await;
+    let container =
+        async || cluster.put(Three, &pattern(SMALL)).await.0.unwrap()[0].block.container;
+    let first = container().await;
+
+    let mut pairs = Vec::new();
+    for _ in 0..3 {
+        cluster.nodes[2].set(Mode::Hangs);
+        pairs.push(container().await);
+        cluster.nodes[2].set(Mode::Healthy);
+        sleep(SECONDS(1)).await;
+        assert_eq!(container().await, first);
+    }
+    assert!(pairs.iter().all(|pair| *pair == pairs[0] && *pair != first), "{pairs:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_stall_or_a_long_queue_costs_no_replica() {
+    for mode in [Mode::AcksAfter(MILLIS(1700)), Mode::Slow(MILLIS(900)), Mode::Busy(SECONDS(20))] {
+        for length in LENGTHS {
+            let cluster = Cluster::of(3).await;
+            cluster.nodes[1].set(mode);
+            assert_eq!(put(&cluster, length).await.0, 3, "{mode:?} {length}");
+            assert_eq!(cluster.om.state.lock().containers.len(), 1);
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_disk_is_waited_for() {
-    for (length, is_known) in bodies() {
+async fn the_first_attempt_wins_if_it_is_complete_first() {
+    let cluster = Cluster::of(6).await;
+    let first = cluster.put(Three, &pattern(SMALL)).await.0.unwrap()[0];
+    for node in &cluster.nodes {
+        node.set(if node.has(&first) {
+            Mode::AcksAfter(SECONDS(3))
+        } else {
+            Mode::Busy(SECONDS(20))
+        });
+    }
+
+    let (outcome, took) = cluster.put(Three, &pattern(SMALL)).await;
+    assert_eq!((outcome.unwrap()[0].block.container, took.as_secs()), (first.block.container, 3));
+    sleep(SECONDS(1)).await;
+    let released = &cluster.om.state.lock().released;
+    assert!(released.len() == 1 && released.iter().all(|id| id.container != first.block.container));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_return_from_a_pause_one_after_the_other_keep_three_replicas() {
+    for (mode, pause) in [(Mode::Hangs, 2), (Mode::Hangs, 12), (Mode::Dead, 12)] {
         let cluster = Cluster::of(3).await;
-        cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
-        let entries = cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
-        assert!(entries.iter().all(|entry| cluster.nodes[1].has(entry)), "{length}");
-        assert_eq!(cluster.degrades(), 0);
+        cluster.nodes[1..].iter().for_each(|node| node.set(mode));
+        let returning = async {
+            sleep(SECONDS(pause)).await;
+            cluster.nodes[1].set(Mode::Healthy);
+            sleep(MILLIS(400)).await;
+            cluster.nodes[2].set(Mode::Healthy);
+        };
+
+        // The first calls never return, like those on connections that back off.
+        let ((replicas, took), ()) = tokio::join!(put(&cluster, ONE_BLOCK), returning);
+        assert!(replicas == 3 && took < SECONDS(pause + 3), "{mode:?}: {replicas} in {took:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_writer_that_is_short_of_cpu_blames_nobody() {
-    for (length, is_known) in bodies() {
-        let cluster = Cluster::of(3).await;
-        cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
+    let cluster = Cluster::of(3).await;
+    cluster.nodes[1].set(Mode::Busy(SECONDS(20)));
 
-        // This task takes 100 ms of each round of the scheduler, so a probe takes a second.
-        let hog = tokio::spawn(async {
-            loop {
-                tokio::time::advance(Duration::from_millis(100)).await;
-            }
-        });
-        cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
-        hog.abort();
-        assert_eq!(cluster.degrades(), 0, "{length}");
-    }
+    // This task takes 100 ms of each round of the scheduler, so a probe takes a second.
+    let hog = tokio::spawn(async {
+        loop {
+            tokio::time::advance(MILLIS(100)).await;
+        }
+    });
+    assert_eq!(put(&cluster, LONG).await.0, 3);
+    hog.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_that_a_working_disk_never_completes_is_given_up() {
+async fn a_writer_that_stood_still_blames_nobody() {
+    let cluster = Cluster::of(3).await;
+    cluster.nodes[0].set(Mode::Busy(SECONDS(41)));
+    let stopped = async {
+        sleep(MILLIS(300)).await;
+        // This process is stopped, as by SIGSTOP.
+        tokio::time::advance(SECONDS(40)).await;
+    };
+    let ((replicas, _), ()) = tokio::join!(put(&cluster, SMALL), stopped);
+    assert_eq!(replicas, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_that_a_working_disk_never_completes_goes_elsewhere() {
     let cluster = Cluster::of(3).await;
     cluster.nodes[1].set(Mode::Busy(SECONDS(3600)));
-    let (outcome, took) = cluster.put(Three, &pattern(SMALL), true).await;
-    outcome.unwrap();
-    assert!(SECONDS(30) < took && took < SECONDS(60), "{took:?}");
+    let (_, took) = put(&cluster, SMALL).await;
+    assert!(SECONDS(30) < took && took < SECONDS(35), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_has_slowed_is_excluded_unless_its_peers_have_too() {
-    for (length, is_known) in bodies() {
+async fn a_disk_that_has_slowed_is_avoided_unless_its_peers_have_too() {
+    for length in LENGTHS {
         let cluster = Cluster::of(3).await;
         cluster.nodes[1].set(Mode::Sick(SECONDS(20)));
-        let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
-        outcome.unwrap();
+        let (_, took) = put(&cluster, length).await;
         assert!(took < SECONDS(3), "{length}: {took:?}");
 
         let cluster = Cluster::of(3).await;
         cluster.nodes.iter().for_each(|node| node.set(Mode::Sick(SECONDS(1))));
         cluster.nodes[1].set(Mode::Sick(SECONDS(20)));
-        cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
-        assert_eq!(cluster.degrades(), 0, "{length}");
+        assert_eq!(put(&cluster, length).await.0, 3, "{length}");
     }
 }
 
@@ -135,11 +186,8 @@ async fn long_blocks_use_all_datanodes_and_short_ones_share_a_container() {
     for (length, writers, datanodes_used) in [(SMALL, 30, 3), (2 << 20, 1, 3), (2 << 20, 6, 9)] {
         let cluster = Cluster::of(9).await;
         cluster.nodes.iter().for_each(|node| node.set(Mode::Busy(SECONDS(1))));
-        let data = pattern(length);
-        cluster.put(Three, &data, true).await.0.unwrap();
-        for (outcome, _) in join_all((0..writers).map(|_| cluster.put(Three, &data, true))).await {
-            outcome.unwrap();
-        }
+        put(&cluster, length).await;
+        join_all((0..writers).map(|_| put(&cluster, length))).await;
 
         let used = cluster.nodes.iter().filter(|node| !node.blocks.lock().is_empty()).count();
         assert_eq!(used, datanodes_used, "{writers} writers of {length} bytes");
@@ -147,12 +195,11 @@ async fn long_blocks_use_all_datanodes_and_short_ones_share_a_container() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_outlives_the_closing_of_more_containers_than_it_could_try() {
+async fn a_writer_does_not_try_each_of_many_closed_containers() {
     let cluster = Cluster::of(30).await;
     cluster.nodes.iter().for_each(|node| node.set(Mode::Busy(SECONDS(1))));
-    let data = pattern(1 << 20);
-    cluster.put(Three, &data, true).await.0.unwrap();
-    join_all((0..10).map(|_| cluster.put(Three, &data, true))).await;
+    put(&cluster, ONE_BLOCK).await;
+    join_all((0..10).map(|_| put(&cluster, ONE_BLOCK))).await;
 
     {
         let containers = &mut cluster.om.state.lock().containers;
@@ -160,122 +207,18 @@ async fn a_writer_outlives_the_closing_of_more_containers_than_it_could_try() {
         containers.values_mut().for_each(|container| container.is_open = false);
         cluster.nodes.iter().for_each(|node| node.closed.lock().extend(containers.keys()));
     }
-    cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+    assert!(put(&cluster, SMALL).await.1 < MILLIS(1500));
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_stops_between_blocks_and_in_mid_block() {
-    for stop_after in [100, 300, 2500, 3500, 4900].map(|kib| kib << 10) {
-        let cluster = Cluster::of(3).await;
-        let data = pattern(LONG);
-        let mut sink = cluster.writer.begin(Three, Some(LONG as u64));
-        let mut rest = data.clone();
-        sink.push(rest.split_to(stop_after)).await.unwrap();
+async fn three_replicas_elsewhere_need_no_lasting_suspicion() {
+    for (mode, limit) in [(Mode::Hangs, 1750), (Mode::Dead, 100), (Mode::DiesAfter(1), 100)] {
+        let cluster = Cluster::of(4).await;
+        let first = cluster.put(Three, &pattern(SMALL)).await.0.unwrap()[0];
+        cluster.nodes.iter().find(|node| node.has(&first)).unwrap().set(mode);
 
-        cluster.nodes[2].set(Mode::Hangs);
-        sink.push(rest).await.unwrap();
-        let written = sink.finish().await.unwrap();
-
-        cluster.check(written.entries());
-        let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
-        assert_eq!(bytes, LONG as u64);
-        assert!(cluster.degrades() >= 1);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn long_body_in_a_pipeline_of_two_outlives_one_of_them() {
-    for mode in [Mode::Hangs, Mode::Dead] {
-        for is_known in [true, false] {
-            for stop_after in [300, 2500, 4900].map(|kib| kib << 10) {
-                let cluster = Cluster::of(3).await;
-                *cluster.om.opens_pairs.lock() = true;
-                cluster.om.state.lock().out.insert(cluster.nodes[0].id);
-
-                let data = pattern(2 * LONG);
-                let mut sink = cluster.writer.begin(Three, is_known.then_some(data.len() as u64));
-                let mut rest = data.clone();
-                sink.push(rest.split_to(stop_after)).await.unwrap();
-
-                // The node that was away is back, and one of the pair fails.
-                cluster.om.state.lock().out = [cluster.nodes[2].id].into();
-                cluster.nodes[2].set(mode);
-                let pushed = sink.push(rest).await;
-                pushed.unwrap_or_else(|failure| {
-                    panic!("{mode:?} {is_known} {stop_after}: {failure}")
-                });
-                let written = sink.finish().await.unwrap();
-
-                cluster.check(written.entries());
-                let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
-                assert_eq!(bytes, data.len() as u64);
-                assert_eq!(cluster.degrades(), 0, "a pair has nobody to leave out");
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn long_body_begun_again_on_two_outlives_one_of_them() {
-    for mode in [Mode::Hangs, Mode::Dead] {
-        for is_known in [true, false] {
-            for dies_after in [0, 1, 2] {
-                let cluster = Cluster::of(3).await;
-                *cluster.om.opens_pairs.lock() = true;
-                cluster.nodes[2].set(Mode::DiesAfter(dies_after));
-
-                let data = pattern(LONG);
-                let mut sink = cluster.writer.begin(Three, is_known.then_some(data.len() as u64));
-                let mut rest = data.clone();
-                // This is in the middle of a block, if the first block is as long as it was when it
-                // began.
-                sink.push(rest.split_to(LONG / 2)).await.unwrap();
-
-                // The node is back, and one of the others fails.
-                cluster.nodes[2].set(Mode::Healthy);
-                cluster.om.state.lock().out = [cluster.nodes[1].id].into();
-                cluster.nodes[1].set(mode);
-                let pushed = sink.push(rest).await;
-                pushed.unwrap_or_else(|failure| {
-                    panic!("{mode:?} {is_known} {dies_after}: {failure}")
-                });
-                let written = sink.finish().await;
-                let written = written.unwrap_or_else(|failure| {
-                    panic!("{mode:?} {is_known} {dies_after}: {failure}")
-                });
-
-                cluster.check(written.entries());
-                let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
-                assert_eq!(bytes, data.len() as u64);
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn body_that_is_here_goes_round_the_failed_node() {
-    for (length, is_known) in [(SMALL, true), (BUFFERED, true), (BUFFERED, false)] {
-        for mode in [Mode::Hangs, Mode::Dead, Mode::DiesAfter(1)] {
-            let cluster = Cluster::of(4).await;
-            // Find a member of the first container.
-            let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-            let container = first.unwrap()[0].block.container;
-            let member = cluster.om.state.lock().containers[&container].members[0];
-            let node = cluster.nodes.iter().find(|node| node.id == member).unwrap();
-            node.set(mode);
-
-            let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
-            let entries = outcome.unwrap();
-            assert!(took < SECONDS(3));
-
-            assert_eq!(
-                cluster.degrades(),
-                0,
-                "three whole replicas elsewhere are better than two here"
-            );
-            let holders = cluster.nodes.iter().filter(|node| node.has(&entries[0])).count();
-            assert_eq!(holders, 3);
-        }
+        let (replicas, took) = put(&cluster, LONG).await;
+        assert!(replicas == 3 && took <= MILLIS(limit), "{mode:?}: {replicas} in {took:?}");
     }
 }
 
@@ -284,403 +227,142 @@ async fn later_blocks_avoid_a_datanode_that_cannot_be_reached() {
     for missing in 0..4 {
         let cluster = Cluster::without(4, missing).await;
         let stored = || cluster.nodes.iter().map(|node| node.blocks.lock().len()).sum::<usize>();
-        cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+        put(&cluster, SMALL).await;
 
         let before = stored();
-        cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
+        put(&cluster, SMALL).await;
         assert_eq!(stored() - before, 3, "the block is written once");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusal_is_no_failure() {
-    for status in [Status::Refused, Status::Denied, Status::DiskFull, Status::NotReady] {
-        for (length, is_known) in bodies() {
-            let cluster = Cluster::of(3).await;
-            let data = pattern(length);
-
-            // One container is closing on one node.
-            let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-            let closing = first.unwrap()[0].block.container;
-            cluster.nodes[0].closed.lock().insert(closing);
-            let (outcome, took) = cluster.put(Three, &data, is_known).await;
-            assert!(outcome.unwrap().iter().all(|entry| entry.block.container != closing));
-            assert!(took < SECONDS(1));
-
-            // Now one node refuses every block. It is not excluded for that.
-            cluster.nodes[0].set(Mode::Refuses(status));
-            let (outcome, _) = cluster.put(Three, &data, is_known).await;
-            let failure = outcome.unwrap_err();
-            assert!(matches!(failure.status, Status::Retry | Status::DiskFull), "{failure}");
-            assert_eq!(cluster.degrades(), 0);
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn slowest_body_that_the_gateway_bears_is_stored() {
-    for is_known in [true, false] {
+async fn a_container_that_closes_under_a_block_is_left_at_once_and_nobody_is_blamed() {
+    for length in LENGTHS {
         let cluster = Cluster::of(3).await;
-        cluster.nodes.iter().for_each(|node| node.set(Mode::TimesOut));
-        let data = pattern(BUFFERED + 5 * 65_536 + 7);
-        // A body of unknown length must be longer than the buffer before its first block begins.
-        let head = if is_known { 0 } else { LONG };
-        let declared = is_known.then_some(data.len() as u64);
-        let mut sink = cluster.writer.begin(Three, declared);
-        sink.push(pattern(head)).await.unwrap();
+        let closing = cluster.put(Three, &pattern(SMALL)).await.0.unwrap()[0].block;
+        cluster.nodes[0].closed.lock().insert(closing.container);
 
-        let mut rest = data;
-        while !rest.is_empty() {
-            sink.push(rest.split_to(rest.len().min(30 << 10))).await.unwrap();
-            tokio::time::sleep(SECONDS(30)).await;
-        }
+        let (replicas, took) = put(&cluster, length).await;
+        assert!(replicas == 3 && took < SECONDS(1), "{length}: {replicas} in {took:?}");
 
-        let written = sink.finish().await.unwrap();
-        cluster.check(written.entries());
-        assert_eq!(cluster.degrades(), 0);
+        sleep(SECONDS(1)).await;
+        let state = cluster.om.state.lock();
+        let returned = state.released.iter().filter(|id| id.container == closing.container).count();
+        assert!(!state.released.contains(&closing));
+        assert_eq!((returned + 1) % usize::from(LOAN_IDS), 0, "all other ids there are returned");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn body_that_stands_still_blames_nobody() {
-    for length in [BUFFERED, LONG] {
-        let cluster = Cluster::of(4).await;
-        cluster.nodes.iter().for_each(|node| node.set(Mode::TimesOut));
-        let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-        let container = first.unwrap()[0].block.container;
-
-        let mut sink = cluster.writer.begin(Three, Some(length as u64));
-        let mut rest = pattern(length);
-        sink.push(rest.split_to(length / 2)).await.unwrap();
-        tokio::time::sleep(SECONDS(300)).await;
-        let outcome = match sink.push(rest).await {
-            Ok(()) => sink.finish().await.map(|written| cluster.check(written.entries())),
-            Err(failure) => Err(failure),
+async fn a_datanode_that_has_just_started_is_waited_for() {
+    for length in LENGTHS {
+        let cluster = Cluster::of(3).await;
+        cluster.nodes[1].set(Mode::Refuses(Status::NotReady));
+        let starting = async {
+            sleep(MILLIS(600)).await;
+            cluster.nodes[1].set(Mode::Healthy);
         };
 
-        match outcome {
-            Ok(()) => assert_eq!(length, BUFFERED, "its bytes were here still"),
-            Err(failure) => {
-                assert_eq!((length, failure.status), (LONG, Status::TooSlow), "{failure}")
-            }
-        }
-
-        let entries = cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
-        assert_eq!(entries[0].block.container, container, "its members are as good as before");
-        assert_eq!(cluster.degrades(), 0);
+        let ((replicas, took), ()) = tokio::join!(put(&cluster, length), starting);
+        assert!(replicas == 3 && took < SECONDS(2), "{length}: {replicas} in {took:?}");
+        assert_eq!(cluster.om.state.lock().containers.len(), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn block_that_its_container_did_not_wait_for_blames_nobody() {
-    for (length, is_known) in bodies() {
-        let cluster = Cluster::of(3).await;
-        cluster.nodes[0].set(Mode::RefusesAfter(1));
-
-        let mut sink = cluster.writer.begin(Three, is_known.then_some(length as u64));
-        let mut rest = pattern(length);
-        let begun = sink.push(rest.split_to(length / 2)).await;
-        tokio::time::sleep(SECONDS(60)).await;
-        cluster.nodes[0].set(Mode::Healthy);
-        let outcome = match begun.and(sink.push(rest).await) {
-            Ok(()) => sink.finish().await.map(drop),
-            Err(failure) => Err(failure),
-        };
-
-        match outcome {
-            Ok(()) => assert!(length <= BUFFERED || !is_known, "its bytes were here still"),
-            Err(failure) => {
-                assert_eq!((length, failure.status), (LONG, Status::Retry), "{failure}")
-            }
-        }
-        assert_eq!(cluster.degrades(), 0);
-
-        // Neither that node nor the two whose writes were stopped with it are avoided.
-        let entries = cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
-        assert!(cluster.nodes.iter().all(|node| node.has(&entries[0])), "{length}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn datanode_that_has_just_started_is_waited_for_and_never_left_out() {
-    for (length, is_known) in bodies() {
-        let cluster = Cluster::of(3).await;
-        let data = pattern(length);
-        let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-        let container = first.unwrap()[0].block.container;
-
-        let node = cluster.nodes[1].clone();
-        node.set(Mode::Refuses(Status::NotReady));
-        tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(600)).await;
-            node.set(Mode::Healthy);
-        });
-
-        let (outcome, took) = cluster.put(Three, &data, is_known).await;
-        let entries = outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
-        assert!(took < SECONDS(3), "{length}: {took:?}");
-        assert!(
-            entries.iter().all(|entry| entry.block.container == container),
-            "it need not be left"
-        );
-        assert_eq!(cluster.degrades(), 0);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn pipeline_of_two_that_loses_one_is_left_even_if_another_takes_a_while() {
+async fn a_pipeline_of_two_that_loses_one_is_left_even_if_another_takes_a_while() {
     for mode in [Mode::Dead, Mode::Hangs, Mode::DiesAfter(0)] {
-        for (length, is_known) in
-            [(SMALL, true), (SMALL, false), (BUFFERED, true), (BUFFERED, false)]
-        {
+        for length in LENGTHS {
             let cluster = Cluster::of(4).await;
-            // Two nodes are away when the container is opened, so it has only two members.
-            let away = [cluster.nodes[2].id, cluster.nodes[3].id];
-            cluster.om.state.lock().out.extend(away);
-            let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-            let container = first.unwrap()[0].block.container;
-            assert_eq!(cluster.om.state.lock().containers[&container].members.len(), 2);
+            cluster.om.state.lock().out.extend([cluster.nodes[2].id, cluster.nodes[3].id]);
+            assert_eq!(put(&cluster, SMALL).await.0, 2);
 
-            // One member fails. OM learns only a second later that the other nodes are back.
+            // SCM learns only a second later that the other nodes are back.
             cluster.nodes[0].set(mode);
-            let om = cluster.om.clone();
-            tokio::spawn(async move {
-                tokio::time::sleep(SECONDS(1)).await;
-                om.state.lock().out.clear();
-            });
-
-            let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
-            outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
+            let returning = async {
+                sleep(SECONDS(1)).await;
+                cluster.om.state.lock().out.clear();
+            };
+            let ((_, took), ()) = tokio::join!(put(&cluster, length), returning);
             assert!(took < SECONDS(3), "{mode:?} {length}: {took:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_datanode_is_gone_round() {
-    for (length, is_known) in bodies() {
+async fn a_full_datanode_is_avoided_but_never_costs_a_replica() {
+    for length in LENGTHS {
+        // OM does not know that the disk is full.
         let cluster = Cluster::of(4).await;
-        let data = pattern(length);
-        // OM does not know that the disk is full. Unless it is told, sooner or later it lends
-        // blocks on that node.
-        cluster.nodes[0].set(Mode::Refuses(Status::DiskFull));
-
+        cluster.nodes[1].set(Mode::Refuses(Status::DiskFull));
         for _ in 0..4 {
-            let (outcome, took) = cluster.put(Three, &data, is_known).await;
-            outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
-            assert!(took < SECONDS(1), "{length}: {took:?}");
+            let (replicas, took) = put(&cluster, length).await;
+            assert!(replicas == 3 && took < SECONDS(1), "{length}: {replicas} in {took:?}");
         }
-        assert_eq!(cluster.degrades(), 0, "a full datanode keeps what it has");
-    }
-}
 
-#[tokio::test(start_paused = true)]
-async fn full_disks_are_told_as_such_and_at_once() {
-    for (length, is_known) in bodies() {
         let cluster = Cluster::of(3).await;
-        cluster.nodes.iter().for_each(|node| node.set(Mode::Refuses(Status::DiskFull)));
+        cluster.nodes[1].set(Mode::Refuses(Status::DiskFull));
         for _ in 0..3 {
-            let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
-            assert_eq!(outcome.unwrap_err().status, Status::DiskFull, "{length}");
-            assert!(took < SECONDS(2), "{length}: {took:?}");
+            let (outcome, took) = cluster.put(Three, &pattern(length)).await;
+            assert_eq!((outcome.unwrap_err().status, took.as_secs()), (Status::DiskFull, 0));
         }
-
-        cluster.nodes.iter().for_each(|node| node.set(Mode::Healthy));
-        cluster.put(Three, &pattern(length), is_known).await.0.unwrap();
+        cluster.nodes[1].set(Mode::Healthy);
+        put(&cluster, length).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusal_beside_a_failure_still_degrades_nothing() {
-    let cluster = Cluster::of(3).await;
-    let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-    let closing = first.unwrap()[0].block.container;
-    cluster.nodes[0].closed.lock().insert(closing);
-    cluster.nodes[1].set(Mode::Dead);
-
-    let (outcome, took) = cluster.put(Three, &pattern(SMALL), true).await;
-    let entries = outcome.unwrap();
-    assert!(took < SECONDS(3));
-    assert_ne!(entries[0].block.container, closing);
-    let state = cluster.om.state.lock();
-    assert!(state.degrades.iter().all(|(container, ..)| *container != closing));
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_but_alive_is_waited_for() {
-    for mode in [
-        Mode::AcksAfter(Duration::from_millis(900)),
-        Mode::Slow(Duration::from_millis(900)),
-        Mode::Slow(Duration::from_millis(50)),
-    ] {
-        for length in [BUFFERED, LONG] {
-            let cluster = Cluster::of(3).await;
-            cluster.nodes[0].set(mode);
-
-            let (outcome, _) = cluster.put(Three, &pattern(length), true).await;
-            let entries = outcome.unwrap();
-            assert_eq!(cluster.degrades(), 0);
-            for entry in &entries {
-                assert!(cluster.nodes.iter().all(|node| node.has(entry)));
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn stalled_replica_holds_the_body_back() {
-    let cluster = Cluster::of(3).await;
-    cluster.nodes[0].set(Mode::Slow(Duration::from_millis(500)));
-    let mut sink = cluster.writer.begin(Three, Some(LONG as u64));
-    let started = tokio::time::Instant::now();
-    let mut rest = pattern(LONG);
-    // Twenty runs take half a second each. The writer must have waited for all but those in the
-    // window.
-    sink.push(rest.split_to(20 * 256 * 1024)).await.unwrap();
-    assert!(started.elapsed() >= Duration::from_millis(500 * 16), "{:?}", started.elapsed());
-    assert_eq!(cluster.degrades(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn refused_degrade_means_elsewhere_or_try_again() {
-    for (length, may_pass) in [(SMALL, true), (BUFFERED, true), (LONG, false)] {
-        let cluster = Cluster::of(3).await;
-        cluster.om.state.lock().refuses_degrade = true;
-        cluster.nodes[0].set(Mode::Dead);
-        let data = pattern(length);
-
-        let (outcome, _) = cluster.put(Three, &data, true).await;
-        match outcome {
-            // Meanwhile SCM knows that the node is out, and has opened a container on the other
-            // two.
-            Ok(_) => assert!(may_pass),
-            Err(failure) => {
-                assert!(!may_pass, "{failure}");
-                assert_eq!(failure.status, Status::Retry);
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn two_of_three_gone_is_an_error_and_commits_nothing() {
+async fn two_of_three_gone_is_an_error_after_30_seconds_and_all_ids_go_back() {
     for mode in [Mode::Hangs, Mode::Dead] {
-        for (length, is_known) in bodies() {
+        for length in LENGTHS {
             let cluster = Cluster::of(3).await;
-            cluster.nodes[0].set(mode);
-            cluster.nodes[1].set(mode);
-            let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
+            cluster.nodes[1..].iter().for_each(|node| node.set(mode));
+            let (outcome, took) = cluster.put(Three, &pattern(length)).await;
             assert_eq!(outcome.unwrap_err().status, Status::Retry);
-            assert!(took < SECONDS(90), "{took:?}");
-            assert_eq!(cluster.degrades(), 0, "never on one replica");
+            assert!((SECONDS(30)..SECONDS(33)).contains(&took), "{mode:?}: {took:?}");
+
+            sleep(SECONDS(1)).await;
+            let (stored, state) = (cluster.nodes[0].blocks.lock(), cluster.om.state.lock());
+            assert!(!stored.is_empty() && stored.keys().all(|id| state.released.contains(id)));
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn disk_that_stalls_is_waited_for_where_nothing_else_can_be_done() {
-    let cluster = Cluster::of(1).await;
-    cluster.nodes[0].set(Mode::AcksAfter(SECONDS(5)));
-    for (length, is_known) in bodies() {
-        let (outcome, _) = cluster.put(One, &pattern(length), is_known).await;
-        outcome.unwrap();
+async fn disks_that_stall_are_waited_for_where_nothing_else_can_be_done() {
+    for (count, replication) in [(1, One), (3, Three)] {
+        let cluster = Cluster::of(count).await;
+        cluster.nodes.iter().for_each(|node| node.set(Mode::AcksAfter(SECONDS(12))));
+        for length in LENGTHS {
+            let entries = cluster.put(replication, &pattern(length)).await.0.unwrap();
+            assert_eq!(width(&cluster, &entries), count);
+        }
     }
-
-    let cluster = Cluster::of(3).await;
-    cluster.nodes.iter().for_each(|node| node.set(Mode::AcksAfter(SECONDS(5))));
-    let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
-    assert_eq!(outcome.unwrap().len(), 1);
-    assert_eq!(cluster.degrades(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_replica_goes_to_another_node() {
     for mode in [Mode::Hangs, Mode::Dead] {
-        for length in [SMALL, BUFFERED, LONG] {
+        for length in LENGTHS {
             let cluster = Cluster::of(2).await;
-            let (first, _) = cluster.put(One, &pattern(SMALL), true).await;
-            let node =
-                cluster.nodes.iter().find(|node| node.has(&first.as_ref().unwrap()[0])).unwrap();
-            node.set(mode);
+            let first = cluster.put(One, &pattern(SMALL)).await.0.unwrap()[0];
+            cluster.nodes.iter().find(|node| node.has(&first)).unwrap().set(mode);
 
-            let (outcome, took) = cluster.put(One, &pattern(length), true).await;
+            let (outcome, took) = cluster.put(One, &pattern(length)).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
-            assert!(took < SECONDS(3));
+            assert!(took < SECONDS(2));
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn degrade_is_asked_once_for_all_writers() {
-    let cluster = Cluster::of(3).await;
-    let (first, _) = cluster.put(Three, &pattern(SMALL), true).await;
-    first.unwrap();
-    cluster.nodes[2].set(Mode::Hangs);
-
-    let data = pattern(SMALL);
-    let outcomes = join_all((0..40).map(|_| cluster.put(Three, &data, true))).await;
-    for (outcome, took) in outcomes {
-        outcome.unwrap();
-        assert!(took < SECONDS(3), "{took:?}");
-    }
-
-    let state = cluster.om.state.lock();
-    let containers: std::collections::BTreeSet<_> =
-        state.degrades.iter().map(|(id, ..)| id).collect();
-    assert_eq!(containers.len(), state.degrades.len(), "{:?}", state.degrades);
-}
-
-#[tokio::test(start_paused = true)]
-async fn degraded_container_takes_no_more() {
-    let cluster = Cluster::of(3).await;
-    cluster.nodes[2].set(Mode::Dead);
-    let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
-    let degraded = outcome.unwrap()[0].block;
-
-    cluster.nodes[2].set(Mode::Healthy);
-    for _ in 0..5 {
-        let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
-        assert_ne!(outcome.unwrap()[0].block.container, degraded.container);
-    }
-
-    tokio::time::sleep(SECONDS(1)).await;
-    let state = cluster.om.state.lock();
-    let returned =
-        state.released.iter().filter(|block| block.container == degraded.container).count();
-    assert!(!state.released.contains(&degraded));
-    let loan = usize::from(crate::cluster::LOAN_IDS);
-    assert_eq!(returned % loan, loan - 1, "all ids of the loans there but the one committed");
-}
-
-#[tokio::test(start_paused = true)]
-async fn process_that_stood_still_blames_nobody() {
-    let cluster = Cluster::of(3).await;
-    cluster.nodes.iter().for_each(|node| node.set(Mode::AcksAfter(Duration::from_millis(1050))));
-    let data = pattern(SMALL);
-    let put = cluster.put(Three, &data, true);
-    tokio::pin!(put);
-    assert!(futures_util::poll!(&mut put).is_pending());
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(futures_util::poll!(&mut put).is_pending());
-
-    // This process is stopped, as by SIGSTOP.
-    tokio::time::advance(SECONDS(20)).await;
-    let (outcome, _) = put.await;
-    outcome.unwrap();
-    assert_eq!(cluster.degrades(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn blocks_that_were_not_committed_go_back() {
-    let cluster = Cluster::of(3).await;
-    cluster.nodes[0].set(Mode::Refuses(Status::Refused));
-    let (outcome, _) = cluster.put(Three, &pattern(SMALL), true).await;
-    outcome.unwrap_err();
-    tokio::time::sleep(SECONDS(1)).await;
-    let state = cluster.om.state.lock();
-    for container in state.containers.keys() {
-        let first = wire::ids::BlockId { container: *container, local: wire::ids::LocalId(0) };
-        assert!(state.released.contains(&first), "{first}");
+async fn a_coded_block_gets_replicas_if_a_shard_is_suspected() {
+    for (mode, members) in [(Mode::Healthy, 6), (Mode::Hangs, 3), (Mode::Dead, 3)] {
+        let cluster = Cluster::of(6).await;
+        cluster.om.state.lock().code = Some("rs-4-2".parse().unwrap());
+        cluster.nodes[2].set(mode);
+        let (width, took) = put(&cluster, LONG).await;
+        assert!(width == members && took < SECONDS(2), "{mode:?}: {width} in {took:?}");
     }
 }
 
@@ -691,90 +373,50 @@ fn mode() -> impl Strategy<Value = Mode> {
         (0..6usize).prop_map(Mode::HangsAfter),
         Just(Mode::Dead),
         (0..6usize).prop_map(Mode::DiesAfter),
-        (0..2500u64).prop_map(|ms| Mode::AcksAfter(Duration::from_millis(ms))),
-        (0..1500u64).prop_map(|ms| Mode::Slow(Duration::from_millis(ms))),
+        (0..2500u64).prop_map(|ms| Mode::AcksAfter(MILLIS(ms))),
+        (0..1500u64).prop_map(|ms| Mode::Slow(MILLIS(ms))),
         Just(Mode::Refuses(Status::Refused)),
         Just(Mode::Refuses(Status::Internal)),
         Just(Mode::WrongDigest),
     ]
 }
 
-#[derive(Debug, Clone)]
-struct ModeChange {
-    at_ms: u64,
-    node: usize,
-    mode: Mode,
-}
-
-#[derive(Debug, Clone)]
-struct Put {
-    at_ms: u64,
-    length: usize,
-    is_known: bool,
-}
-
-fn changes() -> impl Strategy<Value = Vec<ModeChange>> {
-    let change = (0..8000u64, 0..5usize, mode()).prop_map(|(at_ms, node, mode)| ModeChange {
-        at_ms,
-        node,
-        mode,
-    });
-    proptest::collection::vec(change, 0..8)
-}
-
-fn puts() -> impl Strategy<Value = Vec<Put>> {
-    let length = prop_oneof![Just(100usize), Just(70_000), Just(700_000), Just(4_400_000)];
-    let put = (0..8000u64, length, any::<bool>()).prop_map(|(at_ms, length, is_known)| Put {
-        at_ms,
-        length,
-        is_known,
-    });
-    proptest::collection::vec(put, 1..8)
+/// Returns when bodies are written, in milliseconds, and their lengths.
+fn puts() -> impl Strategy<Value = Vec<(u64, usize)>> {
+    let length = prop::sample::select(vec![100, 70_000, 700_000, 4_400_000]);
+    prop::collection::vec((0..8000u64, length), 1..8)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Whatever the nodes do, a committed block is whole on every replica that counts, also at the
-    /// end.
+    /// Whatever the nodes do, `Cluster::put` finds a committed block whole on every member.
     #[test]
-    fn committed_blocks_are_on_every_valid_replica(
+    fn committed_blocks_are_on_every_member(
         count in 3..6usize,
-        changes in changes(),
+        changes in prop::collection::vec((0..8000u64, 0..5usize, mode()), 0..8),
         puts in puts(),
     ) {
         on_paused_clock(async {
             let cluster = Cluster::of(count).await;
-            let faults = async {
-                let mut changes = changes.clone();
-                changes.sort_by_key(|change| change.at_ms);
-                let started = tokio::time::Instant::now();
-                for change in changes {
-                    tokio::time::sleep_until(started + Duration::from_millis(change.at_ms)).await;
-                    cluster.nodes[change.node % count].set(change.mode);
-                }
-            };
-            let writes = puts.iter().map(|put| async {
-                tokio::time::sleep(Duration::from_millis(put.at_ms)).await;
-                let data: Bytes = pattern(put.length);
-                cluster.put(Three, &data, put.is_known).await.0
+            let faults = changes.iter().map(async |(at_ms, node, mode)| {
+                sleep(MILLIS(*at_ms)).await;
+                cluster.nodes[node % count].set(*mode);
+            });
+            let writes = puts.iter().map(async |(at_ms, length)| {
+                sleep(MILLIS(*at_ms)).await;
+                cluster.put(Three, &pattern(*length)).await.0
             });
 
-            let ((), outcomes) = tokio::join!(faults, join_all(writes));
-            for outcome in outcomes {
-                match outcome {
-                    Ok(entries) => cluster.check(&entries),
-                    Err(failure) => assert!(
-                        matches!(failure.status, Status::Retry | Status::DiskFull),
-                        "a passing state is told as one: {failure:?}"
-                    ),
-                }
+            let (_, outcomes) = tokio::join!(join_all(faults), join_all(writes));
+            for failure in outcomes.into_iter().filter_map(Result::err) {
+                assert_eq!(failure.status, Status::Retry, "{failure}");
             }
         });
     }
 
     /// If one node of three fails in any way except by refusing, every write succeeds within three
-    /// seconds. A node that is only slow is waited for, up to two seconds per block.
+    /// seconds.
     #[test]
     fn one_bad_node_of_three_fails_nothing(
         node in 0..3usize,
@@ -788,21 +430,15 @@ proptest! {
         on_paused_clock(async {
             let cluster = Cluster::of(3).await;
             let fault = async {
-                tokio::time::sleep(Duration::from_millis(at_ms)).await;
+                sleep(MILLIS(at_ms)).await;
                 cluster.nodes[node].set(bad);
             };
-            let writes = puts.iter().map(|put| async {
-                tokio::time::sleep(Duration::from_millis(put.at_ms)).await;
-                let data: Bytes = pattern(put.length);
-                cluster.put(Three, &data, put.is_known).await
-            });
-
-            let ((), outcomes) = tokio::join!(fault, join_all(writes));
-            for (outcome, took) in outcomes {
-                let entries = outcome.unwrap_or_else(|failure| panic!("{bad:?}: {failure}"));
+            let writes = puts.iter().map(async |(at_ms, length)| {
+                sleep(MILLIS(*at_ms)).await;
+                let (_, took) = put(&cluster, *length).await;
                 assert!(took < SECONDS(3), "{bad:?}: {took:?}");
-                cluster.check(&entries);
-            }
+            });
+            tokio::join!(fault, join_all(writes));
         });
     }
 }

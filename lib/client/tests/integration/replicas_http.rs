@@ -10,43 +10,26 @@ use wire::block::Replication::Three;
 const LONG: usize = 5 << 20;
 
 #[tokio::test]
-async fn datanode_that_dies_in_mid_block_is_left_out() {
-    let cluster = Cluster::over_http(3).await;
-    cluster.nodes[2].set(Mode::DiesAfter(7));
-    let (outcome, _) = cluster.put(Three, &pattern(LONG), true).await;
-    outcome.unwrap();
-    assert!(cluster.degrades() >= 1);
+async fn a_datanode_that_stops_or_dies_in_mid_block_is_avoided() {
+    let cases = [(Mode::DiesAfter(7), LONG), (Mode::Hangs, 10_000), (Mode::Hangs, LONG)];
+    let writes = cases.map(async |(mode, length)| {
+        let cluster = Cluster::over_http(3).await;
+        cluster.nodes[2].set(mode);
+        let entries = cluster.put(Three, &pattern(length)).await.0.unwrap();
+        assert!(!cluster.nodes[2].has(&entries[0]));
+    });
+    join_all(writes).await;
 }
 
-mod slow {
-    use super::*;
+#[tokio::test]
+async fn a_refusal_arrives_while_the_block_is_being_sent() {
+    for node in 0..3 {
+        let cluster = Cluster::over_http(3).await;
+        let closing = cluster.put(Three, &pattern(1000)).await.0.unwrap()[0].block.container;
+        cluster.nodes[node].closed.lock().insert(closing);
 
-    #[tokio::test]
-    async fn stopped_datanode_is_left_out() {
-        let cases = [10_000, 1 << 20, LONG].map(|length| async move {
-            let cluster = Cluster::over_http(3).await;
-            cluster.nodes[1].set(Mode::Hangs);
-            let data = pattern(length);
-            let (outcome, _) = cluster.put(Three, &data, true).await;
-            outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
-            assert_eq!(cluster.degrades(), 1);
-        });
-        join_all(cases).await;
-    }
-
-    /// A refusal may arrive while the body is being sent. All bytes sent by then must still be in
-    /// memory.
-    #[tokio::test]
-    async fn refusal_reaches_the_writer_of_a_long_body_in_time() {
-        for round in 0..8 {
-            let cluster = Cluster::over_http(3).await;
-            let (first, _) = cluster.put(Three, &pattern(1000), true).await;
-            let closing = first.unwrap()[0].block.container;
-            cluster.nodes[round % 3].closed.lock().insert(closing);
-            let (outcome, _) = cluster.put(Three, &pattern(LONG), true).await;
-            let entries = outcome.unwrap_or_else(|failure| panic!("round {round}: {failure}"));
-            assert!(entries.iter().all(|entry| entry.block.container != closing));
-            assert_eq!(cluster.degrades(), 0);
-        }
+        let entries = cluster.put(Three, &pattern(LONG)).await.0.unwrap();
+        assert!(entries.iter().all(|entry| entry.block.container != closing));
+        assert!(cluster.om.state.lock().avoided.contains(&closing), "it was taken for a failure");
     }
 }

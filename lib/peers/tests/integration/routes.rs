@@ -165,7 +165,6 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
                 block: BLOCK,
                 token: token(BlockOperation::Write),
                 length: 5,
-                is_exact: true,
                 shard: None,
             };
             drop(

@@ -69,7 +69,6 @@ use crate::reconcile::{
     ReconciliationStatus, StartReconciliation,
 };
 use crate::recovery::{GroupReply, GroupRequest};
-use crate::scm::DegradeDecision;
 use crate::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 service_calls! {
@@ -84,7 +83,6 @@ service_calls! {
     once EndSession => (),
     write TakeLoan => Loan,
     write ReleaseBlocks => (),
-    once DegradeBlocks => DegradeDecision,
     read RefreshLocations => Vec<ContainerLocation>,
     once PutUser => (),
     once RetainAccessKeys => (),

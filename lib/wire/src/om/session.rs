@@ -73,7 +73,7 @@ pub struct TakeLoan {
     /// Containers that should not be used, because their datanodes refused a write (full or
     /// closing).
     pub avoid: Vec<ContainerId>,
-    /// Datanodes that failed recently. OM avoids pipelines with them if it can.
+    /// Datanodes that are suspected or full. The answer is `Refused` if no pipeline avoids them.
     #[serde(default)]
     pub avoid_datanodes: Vec<DatanodeId>,
     /// If not empty, the gateway is busy writing to these containers and asks for an extra one. The
@@ -84,6 +84,9 @@ pub struct TakeLoan {
     /// yet, and must not open a container with fewer replicas because of them.
     #[serde(default)]
     pub full_datanodes: Vec<DatanodeId>,
+    /// Whether the answer is `Refused` also if avoiding the datanodes leaves fewer replicas.
+    #[serde(default)]
+    pub keeps_width: bool,
 }
 
 /// Block ids that OM has lent to a session.
@@ -118,23 +121,6 @@ pub struct ReleaseBlocks {
     /// The write id of staged blocks that will not be committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<WriteId>,
-}
-
-/// Reports that some replicas did not acknowledge a gateway's blocks. OM has SCM exclude these
-/// replicas and ends the container's lease. The blocks may be committed only if the answer is
-/// [`DegradeDecision::Accepted`](crate::scm::DegradeDecision::Accepted).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DegradeBlocks {
-    /// The session of the gateway.
-    pub session: SessionId,
-    /// The container.
-    pub container: ContainerId,
-    /// The generation of the container's replicas, from the loan.
-    pub generation: Generation,
-    /// The datanodes that acknowledged the blocks.
-    pub acknowledged: Vec<DatanodeId>,
-    /// The datanodes that did not.
-    pub failed: Vec<DatanodeId>,
 }
 
 /// Asks where containers are now, because a reader did not find them or could not reach their

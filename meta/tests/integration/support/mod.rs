@@ -24,7 +24,7 @@ use wire::om::{
     KeyAttributes, KeyCommitted, Loan, LookupKey, OmCall, OpenSession, StorageClass, TakeLoan,
     UserId, UserInfo, WriteCondition, WriteContext,
 };
-use wire::scm::{CheckBlocks, DegradeDecision, Lease, LeasesSynced, ScmReply, ScmRequest};
+use wire::scm::{CheckBlocks, Lease, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
 /// An SCM that grants what it is asked for.
@@ -49,8 +49,6 @@ pub(crate) struct FakeScmState {
     pub(crate) datanodes: Vec<DatanodeId>,
     /// Containers that OM declared empty.
     pub(crate) retired: BTreeSet<ContainerId>,
-    /// Containers that were degraded.
-    pub(crate) degraded: Vec<ContainerId>,
     /// Whether it grants no leases because there is no space.
     pub(crate) is_full: bool,
     /// Whether it tells OM that space is short.
@@ -139,13 +137,6 @@ impl ScmService for FakeScm {
                 let known =
                     request.containers.iter().filter_map(|id| state.locations.get(id).cloned());
                 Ok(ScmReply::LocateContainers(known.collect()))
-            }
-            ScmRequest::DegradeContainer(request) => {
-                if request.acknowledged.is_empty() {
-                    return Ok(ScmReply::DegradeContainer(DegradeDecision::Refused));
-                }
-                state.degraded.push(request.container);
-                Ok(ScmReply::DegradeContainer(DegradeDecision::Accepted))
             }
             ScmRequest::ListRetirable(request) => {
                 let closed = state.closed.iter().filter(|id| **id > request.after);
@@ -242,6 +233,7 @@ impl OmFixture {
             avoid_datanodes: Vec::new(),
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
         self.call(request).await.unwrap()
     }

@@ -42,7 +42,7 @@ async fn source() -> (TestDatanode, BlocksWithData) {
     }
 
     let data = pattern(99, 300_000);
-    blocks.push((node.stream(CONTAINER, 99, &data, 1 << 20).await.unwrap(), data));
+    blocks.push((node.stream(CONTAINER, 99, &data).await.unwrap(), data));
     delete(&node, Generation(1), 1, &[11]).await;
     blocks.remove(1);
 
@@ -60,7 +60,7 @@ async fn delete(node: &TestDatanode, generation: Generation, transaction: u64, l
     node.until(|node| node.report_of(CONTAINER).unwrap().deletion_done == transaction).await;
 }
 
-async fn target_of(source: &Arc<dyn DatanodeService>) -> TestDatanode {
+pub(crate) async fn target_of(source: &Arc<dyn DatanodeService>) -> TestDatanode {
     target_on(SimulatedDisk::new(1 << 28), source).await
 }
 
@@ -72,7 +72,7 @@ async fn target_on(disk: SimulatedDisk, source: &Arc<dyn DatanodeService>) -> Te
     node
 }
 
-fn service(node: &TestDatanode) -> Arc<dyn DatanodeService> {
+pub(crate) fn service(node: &TestDatanode) -> Arc<dyn DatanodeService> {
     Arc::new(node.datanode.clone())
 }
 
@@ -98,7 +98,7 @@ async fn condition(target: &TestDatanode, wanted: ReplicaCondition) -> ReplicaRe
     target.report_of(CONTAINER).unwrap()
 }
 
-async fn copy(target: &TestDatanode) -> ReplicaReport {
+pub(crate) async fn copy(target: &TestDatanode) -> ReplicaReport {
     target.scm.command(vec![copy_command(target, COPY, 0)]);
     condition(target, ReplicaCondition::CopyVerified).await
 }

@@ -35,7 +35,7 @@ async fn write_all(node: TestDatanode, history: Arc<Mutex<WriterHistory>>, lane:
         let local = lane * 100 + step;
         let data = pattern(local, length_of(local));
         let written = if local % 5 == 4 {
-            node.stream(1 + lane % 2, local, &data, 262_144).await
+            node.stream(1 + lane % 2, local, &data).await
         } else {
             node.write(1 + lane % 2, local, &data).await
         };
@@ -147,7 +147,7 @@ async fn an_index_that_is_lost_or_damaged_is_made_again_from_the_files() {
         entries.push((node.write(1 + local % 3, local, &data).await.unwrap(), data));
     }
     let streamed = pattern(99, 1_500_000);
-    entries.push((node.stream(1, 99, &streamed, 4 << 20).await.unwrap(), streamed));
+    entries.push((node.stream(1, 99, &streamed).await.unwrap(), streamed));
 
     node.datanode.shutdown().await;
     node.disk.kill();

@@ -139,7 +139,7 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
 
             // The disk fails in the middle of a large block.
             node.disk.crash_after(6, seed);
-            assert!(node.stream(1, 7, &pattern(7, 3_000_000), 3_000_000).await.is_err());
+            assert!(node.stream(1, 7, &pattern(7, 3_000_000)).await.is_err());
             if node.disk.cancel_crash() {
                 node.disk.crash(seed);
             }

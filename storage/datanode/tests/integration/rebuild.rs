@@ -34,12 +34,8 @@ fn rules() -> &'static dyn ContainerLayout {
     layout(1).expect("layout 1 is known")
 }
 
-fn block(local: u64) -> BlockId {
-    BlockId { container: ContainerId(7), local: LocalId(local) }
-}
-
 /// Returns the bytes of an extent as a writer makes them.
-fn extent(
+pub(crate) fn extent(
     header: &ContainerHeader,
     local: u64,
     nonce: u64,
@@ -49,16 +45,16 @@ fn extent(
 ) -> Vec<u8> {
     let run = ChunkRun::new(bytes::Bytes::copy_from_slice(data));
     let length = data.len() as u64;
-    let digest = BlockDigest::new(block(local), length, &run.crcs);
+    let block = BlockId { container: header.container, local: LocalId(local) };
+    let digest = BlockDigest::new(block, length, &run.crcs);
     let head = ExtentHeader {
-        block: block(local),
+        block,
         generation: header.generation,
         nonce,
         reserved,
         is_exact: reserved == length,
     };
-    let trailer =
-        ExtentTrailer { block: block(local), generation: header.generation, nonce, length, digest };
+    let trailer = ExtentTrailer { block, generation: header.generation, nonce, length, digest };
 
     let mut bytes = head.encode(offset, &header.salt).to_vec();
     bytes.extend_from_slice(data);

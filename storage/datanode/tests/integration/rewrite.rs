@@ -4,11 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::harness::{TestDatanode, pattern, position_of, simulated};
+use crate::{copy, rebuild, scrub};
 use client::service::DatanodeService;
+use datanode::extent::ContainerHeader;
 use futures_util::StreamExt;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use wire::block::BlockEntry;
+use wire::chunk::{BlockDigest, ChunkRun};
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
 
@@ -29,9 +32,7 @@ fn data_of(entry: &BlockEntry) -> Vec<u8> {
 async fn fill(node: &TestDatanode, dead: usize, live: &[usize]) -> Vec<BlockEntry> {
     let mut entries = Vec::new();
     for (local, length) in (0..).zip([&[dead], live].concat()) {
-        // Every second writer announces more than it sends.
-        let reserved = length as u64 + local % 2 * 20_000;
-        entries.push(node.stream(1, local, &pattern(local, length), reserved).await.unwrap());
+        entries.push(node.stream(1, local, &pattern(local, length)).await.unwrap());
     }
     node.command(1, DatanodeAction::Close).await;
     node.until(|node| node.report_of(1).unwrap().is_sealed).await;
@@ -93,6 +94,43 @@ fn a_reader_finishes_in_the_old_file_and_the_new_one_needs_no_index() {
         node.reopen().await;
         assert_intact(&node, &live).await;
         assert_eq!(node.report_of(1).unwrap().deletion_done, 1);
+    });
+}
+
+/// Version 0.3.0 reserved more than it wrote if the length of a body was unknown.
+#[test]
+fn an_extent_that_is_larger_than_its_block_is_read_scrubbed_copied_and_rewritten() {
+    simulated(1, async {
+        let mut node = datanode().await;
+        let mut live = fill(&node, 8 * MIB, &[3 * MIB]).await;
+        node.datanode.shutdown().await;
+        node.disk.kill();
+
+        let contents = node.disk.contents(FILE).unwrap();
+        let header = ContainerHeader::decode(&contents).unwrap();
+        let offset = position_of(&contents, &data_of(&live[0])[..64]) - 64;
+        let entry = &mut live[0];
+        entry.length = MIB as u64 + 9;
+        entry.block_length = entry.length;
+        let data = data_of(entry);
+        entry.digest =
+            BlockDigest::new(entry.block, entry.length, &ChunkRun::new(data.clone().into()).crcs);
+        let extent = rebuild::extent(&header, 1, 5, &data, 3 * MIB as u64, offset);
+        node.disk.open(FILE, OpenMode::Existing).unwrap().write_at(offset, &[&extent]).unwrap();
+        node.disk.remove("index.redb").unwrap();
+        node.reopen().await;
+
+        let pass = scrub::scrub(&node).await;
+        assert_eq!((pass.checked_bytes, pass.damaged_blocks), (9 * MIB as u64 + 9, 0));
+        let target = copy::target_of(&copy::service(&node)).await;
+        copy::copy(&target).await;
+        for node in [&node, &target] {
+            assert!(node.read(&live[0], 0, live[0].length).await.unwrap() == data);
+        }
+
+        delete(&node, 1, 0).await;
+        node.until(|node| file_bytes(node) < 4 * MIB).await;
+        assert_intact(&node, &live).await;
     });
 }
 

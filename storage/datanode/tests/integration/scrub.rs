@@ -18,7 +18,7 @@ fn report(node: &TestDatanode) -> ScrubReport {
 }
 
 /// Requests a scrub and returns its pass.
-async fn scrub(node: &TestDatanode) -> ScrubPass {
+pub(crate) async fn scrub(node: &TestDatanode) -> ScrubPass {
     let request = node.scm.scrub_request.fetch_add(1, Ordering::SeqCst) + 1;
     node.until(|node| report(node).completed.is_some_and(|pass| pass.request == request)).await;
     report(node).completed.unwrap()
@@ -35,9 +35,9 @@ fn rot(node: &TestDatanode, offset: u64) {
 }
 
 /// Writes a block, and returns where its extent begins and ends.
-async fn write(node: &TestDatanode, local: u64, length: usize, reserved: usize) -> (u64, u64) {
+async fn write(node: &TestDatanode, local: u64, length: usize) -> (u64, u64) {
     let start = node.report_of(1).map_or(8192, |report| report.written_bytes);
-    node.stream(1, local, &pattern(local, length), reserved as u64).await.unwrap();
+    node.stream(1, local, &pattern(local, length)).await.unwrap();
     (start, node.report_of(1).unwrap().written_bytes)
 }
 
@@ -45,12 +45,12 @@ async fn write(node: &TestDatanode, local: u64, length: usize, reserved: usize) 
 fn damage_in_any_part_of_an_extent_is_found_below_the_cache() {
     simulated(1, async {
         let node = TestDatanode::new().await;
-        let shapes = [(1, 1), (70_000, 70_000), (2 * MIB + 5, 2 * MIB + 5), (MIB + 9, 3 * MIB)];
+        let lengths = [1, 70_000, 2 * MIB + 5, MIB + 9];
         let mut to_damage = Vec::new();
-        for (shape, (length, reserved)) in (0..).zip(shapes) {
+        for (shape, length) in (0..).zip(lengths) {
             for part in 0..6 {
                 let local = shape * 10 + part;
-                let (start, end) = write(&node, local, length, reserved).await;
+                let (start, end) = write(&node, local, length).await;
                 // The header, both ends of the data, the chunk list, the trailer, or nothing.
                 let places =
                     [start + 30, start + 64, start + 63 + length as u64, end - 65, end - 1];
@@ -75,7 +75,7 @@ fn a_pass_begins_by_itself_within_the_period() {
     simulated(1, async {
         let node = TestDatanode::with(|config| config.scrub_period_ms = 20_000).await;
         for local in 0..3 {
-            let (start, _) = write(&node, local, 100, 100).await;
+            let (start, _) = write(&node, local, 100).await;
             rot(&node, start + 64);
             let since = tokio::time::Instant::now();
             node.until(|node| damaged(node).contains(&local)).await;
@@ -89,7 +89,7 @@ fn bad_sectors_cost_only_their_blocks_however_often_they_are_met() {
     simulated(1, async {
         let node = TestDatanode::new().await;
         for local in 0..200 {
-            let (start, _) = write(&node, local, 5000, 5000).await;
+            let (start, _) = write(&node, local, 5000).await;
             if local % 2 == 1 {
                 node.disk.make_unreadable(FILE, start + 4096, 1);
             }
@@ -107,7 +107,7 @@ fn bad_sectors_cost_only_their_blocks_however_often_they_are_met() {
 fn the_first_pages_are_restored_and_counted_durably() {
     simulated(1, async {
         let mut node = TestDatanode::new().await;
-        write(&node, 1, 100, 100).await;
+        write(&node, 1, 100).await;
         node.command(1, DatanodeAction::Close).await;
         node.until(|node| node.report_of(1).unwrap().is_sealed).await;
         let intact = node.disk.contents(FILE);
@@ -142,8 +142,8 @@ fn a_pass_continues_after_a_crash_and_keeps_what_it_found() {
 
     simulated_with(1, on_step, async {
         let mut node = TestDatanode::new().await;
-        let (first, _) = write(&node, 0, 100, 100).await;
-        let (second, _) = write(&node, 1, 100, 100).await;
+        let (first, _) = write(&node, 0, 100).await;
+        let (second, _) = write(&node, 1, 100).await;
         let data = pattern(2, MIB);
         for local in 2..70 {
             node.write(1, local, &data).await.unwrap();

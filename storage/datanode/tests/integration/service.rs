@@ -91,19 +91,13 @@ fn reads_of_clients_are_counted_by_block_and_copies_are_not() {
 }
 
 #[tokio::test]
-async fn streamed_blocks_of_known_and_unknown_length_come_back() {
+async fn streamed_blocks_come_back() {
     let node = TestDatanode::new().await;
-    let mut local = 100;
-    for length in [1, 65_535, 65_536, 1 << 20, (1 << 20) + 4095, 5_000_000] {
-        for reserved in [length as u64, length as u64 + 1, 6 << 20] {
-            let data = pattern(local, length);
-            let entry = node.stream(1, local, &data, reserved).await.unwrap();
-            assert!(
-                node.read(&entry, 0, length as u64).await.unwrap() == data,
-                "{length} in {reserved}"
-            );
-            local += 1;
-        }
+    let lengths = [1, 65_535, 65_536, 1 << 20, (1 << 20) + 4095, 5_000_000, (9 << 20) + 1];
+    for (local, length) in (100..).zip(lengths) {
+        let data = pattern(local, length);
+        let entry = node.stream(1, local, &data).await.unwrap();
+        assert!(node.read(&entry, 0, length as u64).await.unwrap() == data, "{length}");
     }
 }
 
@@ -151,9 +145,9 @@ async fn an_id_is_written_once() {
         first,
         "a repeat is answered as before"
     );
-    assert_eq!(node.stream(1, 7, b"the first", 9).await.unwrap(), first);
+    assert_eq!(node.stream(1, 7, b"the first").await.unwrap(), first);
     assert_eq!(node.write(1, 7, b"the other").await.unwrap_err().status, Status::Refused);
-    assert_eq!(node.stream(1, 7, b"the other", 9).await.unwrap_err().status, Status::Refused);
+    assert_eq!(node.stream(1, 7, b"the other").await.unwrap_err().status, Status::Refused);
     assert_eq!(node.read(&first, 0, 9).await.unwrap(), b"the first");
 }
 
@@ -415,7 +409,7 @@ fn slow_body() -> (tokio::sync::mpsc::Sender<Vec<u8>>, client::service::ChunkStr
 }
 
 #[test]
-fn a_block_that_comes_too_slowly_does_not_keep_a_closing_container_from_its_seal() {
+fn a_block_that_stalls_does_not_keep_a_closing_container_from_its_seal() {
     crate::harness::simulated(1, async {
         let node = TestDatanode::new().await;
         let kept = node.write(1, 1, b"kept").await.unwrap();
@@ -429,7 +423,6 @@ fn a_block_that_comes_too_slowly_does_not_keep_a_closing_container_from_its_seal
         stalls.send(vec![1; 65_536]).await.unwrap();
         ends.send(vec![1; 65_536]).await.unwrap();
 
-        let timeout = std::time::Duration::from_millis(node.config.closing_timeout_ms);
         let second = std::time::Duration::from_secs(1);
         node.command(1, DatanodeAction::Close).await;
         let others = std::cell::Cell::new(0);
@@ -440,23 +433,41 @@ fn a_block_that_comes_too_slowly_does_not_keep_a_closing_container_from_its_seal
         })
         .await;
 
-        tokio::time::sleep(timeout - 5 * second).await;
+        tokio::time::sleep(wire::health::PROGRESS_TIMEOUT - 10 * second).await;
         ends.send(vec![2; 65_536]).await.unwrap();
         drop(ends);
         ended.await.unwrap().expect("it came in time");
-        assert!(
-            !stalled.is_finished() && !node.report_of(1).unwrap().is_sealed,
-            "a slow client has minutes"
-        );
+        assert!(!stalled.is_finished() && !node.report_of(1).unwrap().is_sealed);
 
         node.until(|node| node.report_of(1).unwrap().is_sealed).await;
-        assert_eq!(
-            stalled.await.unwrap().unwrap_err().status,
-            Status::Refused,
-            "this datanode is well"
-        );
+        stalled.await.unwrap().unwrap_err();
         assert_eq!(node.report_of(1).unwrap().block_count, 2 + others.get());
         assert_eq!(node.read(&kept, 0, 4).await.unwrap(), b"kept");
+    });
+}
+
+#[test]
+fn senders_that_pause_give_their_memory_to_others() {
+    crate::harness::simulated(1, async {
+        let node = TestDatanode::new().await;
+        let mut paused = Vec::new();
+        for local in 0..8 {
+            let (sender, body) = slow_body();
+            let (node, request) = (node.clone(), node.write_request(1, local, 8 << 20));
+            let writing =
+                tokio::spawn(async move { node.datanode.write_block(request, body).await });
+            sender.send(vec![1; 1 << 20]).await.unwrap();
+            paused.push((sender, writing));
+        }
+
+        node.stream(1, 100, &pattern(100, 8 << 20)).await.unwrap();
+        for (sender, writing) in paused {
+            for _ in 1..8 {
+                sender.send(vec![1; 1 << 20]).await.expect("it was not given up");
+            }
+            drop(sender);
+            assert_eq!(writing.await.unwrap().unwrap().length, 8 << 20);
+        }
     });
 }
 
@@ -500,7 +511,7 @@ async fn deletion_waits_for_readers() {
     use futures_util::StreamExt;
     let node = TestDatanode::new().await;
     let data = pattern(1, 6 << 20);
-    let entry = node.stream(1, 1, &data, 6 << 20).await.unwrap();
+    let entry = node.stream(1, 1, &data).await.unwrap();
     let mut reading =
         node.datanode.read_block(node.read_request(&entry, 0, 6 << 20)).await.unwrap();
     let mut got = reading.next().await.unwrap().unwrap().data.to_vec();

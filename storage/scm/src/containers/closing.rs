@@ -14,9 +14,8 @@ use crate::placement::{cluster_code, with_free_space};
 use crate::schema::OperationalState;
 
 /// Milliseconds after which a container with fewer members than possible is replaced by a wider
-/// one. Until then, one more failure among its members costs the long bodies that are being written
-/// to it. This is less than nodes usually take to fail one after the other, and more than a
-/// restart.
+/// one. Only then are its blocks copied. This is less than nodes usually take to fail one after the
+/// other, and more than a restart.
 const NARROW_MS: u64 = 6_000;
 /// The same if many containers were opened lately. Otherwise a single writer that cannot reach a
 /// datanode, though all others can, would have containers opened and closed all the time.
@@ -56,12 +55,11 @@ pub(crate) fn seal(container: &ContainerView<'_>) -> Option<Command> {
 
     let sealed = container.valid().filter(|it| it.report.is_some_and(|report| report.is_sealed));
     let sealed: Vec<_> = sealed.map(|replica| replica.key()).collect();
-    // The rows allow a coded container to close without some shards. Those must be out of reach.
+    // The rows allow a container to close without some replicas. Those must be out of reach.
     let is_awaited =
         |it: &Replica<'_>| it.is_reachable() && it.stored.is_none_or(|report| !report.is_sealed);
-    let awaits_shard = row.is_coded() && container.valid().any(is_awaited);
 
-    (row.is_sealed_by(&sealed) && !awaits_shard)
+    (row.is_sealed_by(&sealed) && !container.valid().any(is_awaited))
         .then_some(Command::SealContainer(SealContainer { container: container.id, sealed }))
 }
 
@@ -106,7 +104,7 @@ fn has_full_member(container: &ContainerView<'_>) -> bool {
 
 /// Whether members share a failure domain, or all share a wider domain while a new container would
 /// not. In the second case new containers are exempt, because the other domain may have failed the
-/// writer for which it was opened.
+/// writer for which it was opened. That does not hold for a datanode that has started since.
 fn is_placed_badly(container: &ContainerView<'_>) -> bool {
     let ContainerView { cluster, row, .. } = container;
     let members = row.valid().map(|replica| replica.datanode);
@@ -116,6 +114,9 @@ fn is_placed_badly(container: &ContainerView<'_>) -> bool {
 
     better_places(container).is_some_and(|is_better| {
         let others = with_free_space(cluster, &cluster.candidates(), row.replication);
-        is_settled(container) && others.iter().flatten().any(|other| is_better(other.id))
+        let is_newer =
+            |id| cluster.nodes.get(&id).is_some_and(|it| it.registered_ms > row.created_ms);
+        let mut better = others.iter().flatten().filter(|other| is_better(other.id));
+        better.any(|other| is_settled(container) || is_newer(other.id))
     })
 }

@@ -73,16 +73,22 @@ pub(crate) fn grant(
         None => with_any_space,
     };
 
-    // Find the open containers that fit.
+    // Find the open containers that fit. One node must not hold a block alone if a second one can.
     let members: BTreeSet<_> = candidates.iter().map(|candidate| candidate.id).collect();
+    let node_count = |ids: BTreeSet<_>| cluster.topology().spread(ids).of(FailureDomain::Node);
+    let nodes_min = node_count(members.clone()).min(request.replication.width()).min(2);
     let mut fitting: Vec<ContainerId> = open
         .iter()
         .filter(|(id, row)| {
-            // Skip containers whose leases the next comparison would end. Old write failures do
-            // not affect new ones.
+            // Skip containers whose leases the next comparison would end.
             let is_usable =
-                takes_leases(cluster, *id, row, &members) && !has_failing_member(cluster, row);
-            !avoid.contains(id) && !is_held && is_usable && row.valid().count() >= width
+                takes_leases(cluster, *id, row, &members) && !has_silent_member(cluster, row);
+            let is_spread = node_count(row.valid().map(|it| it.datanode).collect()) >= nodes_min;
+            !avoid.contains(id)
+                && !is_held
+                && is_usable
+                && is_spread
+                && row.valid().count() >= width
         })
         .map(|(id, _)| *id)
         .collect();
@@ -94,6 +100,8 @@ pub(crate) fn grant(
     let placed =
         if request.replication.code().is_some_and(|code| cluster_code(cluster) != Some(code)) {
             Err("the cluster has another code".to_owned())
+        } else if request.keeps_width && !has_width(&candidates) {
+            Err("too few datanodes are healthy".to_owned())
         } else if is_full {
             // A new container would take the remaining space and then refuse every block.
             Err("the disks of the datanodes are full".to_owned())
@@ -149,9 +157,9 @@ pub(crate) fn compare_leases(
             Some(lease) => container(rows, lease.container)?,
             None => None,
         };
-        if row.is_none_or(|row| {
-            row.state != ContainerState::Open || has_failing_member(cluster, &row)
-        }) {
+        if row
+            .is_none_or(|row| row.state != ContainerState::Open || has_silent_member(cluster, &row))
+        {
             end.push(*id);
         }
     }
@@ -175,6 +183,10 @@ fn width_if_empty(
     request: &GrantLease,
     writable_nodes: &[PlacementCandidate],
 ) -> usize {
+    if request.keeps_width {
+        return request.replication.width();
+    }
+
     let mut left_out = cluster.responsive_nodes();
     let writable: BTreeSet<_> = writable_nodes.iter().map(|node| node.id).collect();
     left_out.retain(|node| !writable.contains(&node.id));
@@ -201,11 +213,9 @@ fn awaits_datanode(cluster: &ClusterView<'_>, request: &GrantLease) -> bool {
     cluster.fleet.age_ms(cluster.now_ns) < REGISTRATION_MS && cluster.nodes.iter().any(is_awaited)
 }
 
-/// Returns the datanodes that this writer may use. Those that failed it are left out if enough
-/// others remain. Nearly full ones are then accepted, but not full ones. Those that failed
-/// another writer but still send heartbeats are accepted too, before the one that has just
-/// failed this writer. If several disks of a node failed it, the node is probably down, so its
-/// other disks are left out too if that is possible.
+/// Returns the datanodes that this writer may use. Slow ones are among them if there are too few
+/// others. If it avoids several disks of a node, the node is probably down, so its other disks are
+/// left out too if that is possible.
 fn writable_nodes(cluster: &ClusterView<'_>, request: &GrantLease) -> Vec<PlacementCandidate> {
     let min = replicas_min(request.replication);
     let writable = cluster.candidates();
@@ -227,43 +237,32 @@ fn writable_nodes(cluster: &ClusterView<'_>, request: &GrantLease) -> Vec<Placem
         failed.filter(|id| node_of(**id) == node).count() < 2
     });
 
-    let responsive_nodes = cluster.responsive_nodes();
-    for mut others in [on_working_nodes, writable.clone(), responsive_nodes.clone()] {
+    let mut responsive_nodes = cluster.responsive_nodes();
+    for mut others in [on_working_nodes, writable, responsive_nodes.clone()] {
         others.retain(|candidate| !is_avoided(candidate) && candidate.available_bytes > 0);
         if is_enough(&others) {
             return others;
         }
     }
-    if is_enough(&writable) { writable } else { responsive_nodes }
+    responsive_nodes.retain(|candidate| !is_avoided(candidate));
+    responsive_nodes
 }
 
-/// Whether a member of an open container is silent or has failed a writer, while others could
-/// hold a new container. Its leases then end, so that not every gateway finds out for itself.
-/// It stays open, so that bodies being written can still be degraded, and is granted again when
-/// the member is back. A write failure older than the container does not count: nothing better
-/// was available when it was opened (see [`writable_nodes`]).
-fn has_failing_member(cluster: &ClusterView<'_>, row: &ContainerRow) -> bool {
-    let min = replicas_min(row.replication);
-    let age_ms = cluster.now_ms.saturating_sub(row.created_ms);
+/// Whether a member of an open container is silent, while others could hold a new container. Its
+/// leases then end, so that not every gateway finds out for itself. It stays open, and is granted
+/// again when the member is back.
+fn has_silent_member(cluster: &ClusterView<'_>, row: &ContainerRow) -> bool {
     let is_silent = |replica: &ReplicaRow| {
         // A new leader may not have heard from the member yet. It will report, or be given up.
         cluster.fleet.node(replica.datanode).is_some()
             && !cluster.fleet.is_responsive(cluster.config, replica.datanode, cluster.now_ns)
     };
-    let has_failed = |replica: &ReplicaRow| {
-        let write_failure_age_ms =
-            cluster.fleet.write_failure_age_ms(cluster.config, replica.datanode, cluster.now_ns);
-        write_failure_age_ms.is_some_and(|write_failure_age_ms| write_failure_age_ms < age_ms)
+    let has_others = || {
+        cluster.width_on(&cluster.responsive_nodes(), row.replication)
+            >= replicas_min(row.replication)
     };
-
-    if row.is_coded() {
-        // Every block needs every shard, and writers can use replicas meanwhile.
-        return row.valid().any(is_silent);
-    }
-    (row.valid().any(is_silent)
-        && cluster.width_on(&cluster.responsive_nodes(), row.replication) >= min)
-        || (row.valid().any(has_failed)
-            && cluster.width_on(&cluster.candidates(), row.replication) >= min)
+    // Writers can use replicas instead of a coded container.
+    row.valid().any(is_silent) && (row.is_coded() || has_others())
 }
 
 fn open_containers(

@@ -48,8 +48,6 @@ pub(crate) struct RegisteredDatanode {
     reporting_since_ns: u64,
     /// The number of the newest report received.
     sequence: u64,
-    /// When a writer last failed there.
-    failed_ns: Option<u64>,
     /// Number of reports in a row that showed a wall clock far from ours.
     clock_off: u32,
     pub(crate) disks: Vec<DiskReport>,
@@ -183,14 +181,12 @@ impl Fleet {
             return;
         }
 
-        let failed_ns = same_incarnation.and_then(|node| node.failed_ns);
         let mut node = RegisteredDatanode {
             incarnation: node_report.incarnation,
             address,
             last_report_ns: now_ns,
             reporting_since_ns: now_ns,
             sequence: node_report.sequence,
-            failed_ns,
             clock_off: u32::from(node_report.is_clock_off),
             disks: node_report.disks,
             replicas: ReportedReplicas::with_capacity(node_report.replicas.len()),
@@ -233,14 +229,6 @@ impl Fleet {
             node.record(report);
         }
         true
-    }
-
-    /// Records that a writer failed there. The datanode gets no new writes for a while, unless too
-    /// few others are left.
-    pub(crate) fn record_write_failure(&mut self, id: DatanodeId, now_ns: u64) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.failed_ns = Some(now_ns);
-        }
     }
 
     /// Returns the node, if it has registered in this term.
@@ -405,28 +393,13 @@ impl Fleet {
         }
     }
 
-    /// Whether new writes may go there: it has just reported, its clock is right, its disk is not
-    /// slow, and no writer has just failed there.
+    /// Whether new writes may go there: it has just reported, its clock is right, and its disk is not
+    /// slow.
     pub(crate) fn is_writable(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
-        self.is_responsive(config, id, now_ns)
-            && self.write_failure_age_ms(config, id, now_ns).is_none()
-            && !self.is_slow(id)
+        self.is_responsive(config, id, now_ns) && !self.is_slow(id)
     }
 
-    /// Returns how many milliseconds ago a writer failed there. None if never, or too long ago
-    /// to count.
-    pub(crate) fn write_failure_age_ms(
-        &self,
-        config: &ScmConfig,
-        id: DatanodeId,
-        now_ns: u64,
-    ) -> Option<u64> {
-        let failed_ns = self.nodes.get(&id)?.failed_ns?;
-        Some(now_ns.saturating_sub(failed_ns) / 1_000_000)
-            .filter(|ago_ms| *ago_ms < config.failed_writer_ms)
-    }
-
-    /// Like `is_writable`, but it may be slow, and a writer may just have failed there.
+    /// Like `is_writable`, but it may be slow.
     pub(crate) fn is_responsive(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
         let Some(node) = self.nodes.get(&id) else { return false };
         self.liveness(config, id, now_ns) == Liveness::Live && node.clock_off < CLOCK_OFF_MIN

@@ -165,8 +165,7 @@ impl<'a> ClusterView<'a> {
         [self.candidates(), self.slow.get_or_init(|| self.in_service(is_slow)).clone()].concat()
     }
 
-    /// Returns the candidates, and datanodes that still send heartbeats although a writer has just
-    /// failed there.
+    /// Returns the candidates, and the datanodes that are only slow.
     pub(crate) fn responsive_nodes(&self) -> Vec<PlacementCandidate> {
         self.in_service(|id| self.fleet.is_responsive(self.config, id, self.now_ns))
     }

@@ -12,9 +12,8 @@
 //! * A sealed replica that can be read is invalidated or dropped only if those that stay have read
 //!   back every live chunk that it can read (`ReadBacks::may_give_up`). A copy that is given up
 //!   deletes only itself.
-//! * A dead node's sealed replicas stay VALID until others replace them, because nodes come back.
-//! * A shard is never invalidated because its datanode is away. It cannot have missed a committed
-//!   block, so it serves again as soon as the datanode is back.
+//! * No replica is invalidated because its datanode is away. It cannot have missed a committed block,
+//!   so it serves again as soon as the datanode is back, unless another has replaced it by then.
 //!
 //! Not here: when a task begins (`manager`), on which datanodes (`copies`, `conversion`).
 
@@ -57,7 +56,7 @@ pub(super) fn plan(
     let mut commands = Vec::new();
     match container.row.state {
         ContainerState::Open | ContainerState::Closing => {
-            commands.extend(invalidate_dead(container))
+            commands.extend(invalidate_lost(container))
         }
         ContainerState::Closed => {
             commands = end_copies(container, activity);
@@ -145,25 +144,20 @@ pub(super) fn awaits_read_back(container: &ContainerView<'_>, activity: &Activit
             || !broken_in_the_way(container).is_empty())
 }
 
-/// Invalidates plain replicas of a container that is written to or being sealed, if their nodes are
-/// dead or have lost them. A replica on a node that still reports must remain.
-fn invalidate_dead(container: &ContainerView<'_>) -> Option<Command> {
+/// Invalidates plain replicas of a container that is written to or being sealed, if their nodes have
+/// lost them. A replica on a node that still reports must remain.
+fn invalidate_lost(container: &ContainerView<'_>) -> Option<Command> {
     if container.row.is_coded() {
         return None;
     }
 
-    let cluster = container.cluster;
-    let still_reports = |replica: &Replica<'_>| {
-        replica.health == ReplicaHealth::Dead
-            && cluster.fleet.unheard_ms(replica.datanode, cluster.now_ns)
-                < cluster.config.dead_silence_ms
-    };
-    let out: Vec<_> =
-        container.valid().filter(|it| !it.is_reachable() && !still_reports(it)).collect();
+    let is_planted = wire::planted::last_valid_marked_invalid();
+    let is_lost =
+        |it: &&Replica<'_>| it.health == ReplicaHealth::Gone || (is_planted && !it.is_reachable());
+    let lost: Vec<_> = container.valid().filter(is_lost).collect();
     let is_one_left =
         container.valid().any(|it| it.is_reachable() && it.liveness != Liveness::Unknown);
-    invalidate(container, &out)
-        .filter(|_| is_one_left || wire::planted::last_valid_marked_invalid())
+    invalidate(container, &lost).filter(|_| is_one_left || is_planted)
 }
 
 /// Invalidates lost and broken plain replicas of a sealed container, so that their nodes can take

@@ -18,9 +18,9 @@ use wire::ids::{ContainerId, DatanodeId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::operator::PAGE_MAX;
 use wire::scm::{
-    DatanodeCommand, DegradeContainer, DegradeDecision, GrantLease, Heartbeat, HeartbeatReply,
-    Lease, LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode,
-    RegistrationReply, RetireContainer, ScmReply, ScmRequest, SyncLeases,
+    DatanodeCommand, GrantLease, Heartbeat, HeartbeatReply, Lease, LeasesSynced, ListRetirable,
+    LocateContainers, LogDeletions, RegisterDatanode, RegistrationReply, RetireContainer, ScmReply,
+    ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
 use wire::upgrade::ReportProcess;
@@ -64,8 +64,10 @@ impl Scm {
 
             // Busy gateways ask for extra containers again and again, which should cost no entry.
             let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
-            if has_nothing && (!request.held.is_empty() || request.replication.code().is_some()) {
-                return Err(Failure::new(Status::Refused, grant.awaited));
+            let is_extra = !request.held.is_empty() || !request.avoid_datanodes.is_empty();
+            if has_nothing && (is_extra || request.replication.code().is_some()) {
+                let status = if grant.is_full { Status::DiskFull } else { Status::Refused };
+                return Err(Failure::new(status, grant.awaited));
             }
 
             let reply =
@@ -153,38 +155,6 @@ impl Scm {
             locations.extend(locate(&*view, id).map_err(store_failure)?);
         }
         Ok(locations)
-    }
-
-    async fn degrade_container(
-        &self,
-        leader: &ScmLeader,
-        request: DegradeContainer,
-    ) -> Result<DegradeDecision, Failure> {
-        let DegradeContainer { container, generation, acknowledged, failed } = request;
-        let now_ns = self.clock.steady_ns();
-        {
-            let mut fleet = leader.fleet.lock();
-            for datanode in failed.iter().filter(|datanode| !acknowledged.contains(datanode)) {
-                fleet.record_write_failure(*datanode, now_ns);
-            }
-        }
-
-        let now_ms = self.clock.now_ms();
-        let command = command::DegradeContainer { container, generation, acknowledged, now_ms };
-        let degraded =
-            match self.propose(Command::DegradeContainer(command), Priority::Freeing).await? {
-                Reply::Degraded(degraded) => degraded,
-                _ => DegradeDecision::Refused,
-            };
-
-        metrics::degraded(degraded == DegradeDecision::Accepted);
-        tracing::info!(
-            container = container.0,
-            ?failed,
-            ?degraded,
-            "a writer leaves out datanodes"
-        );
-        Ok(degraded)
     }
 
     async fn retire_container(&self, request: RetireContainer) -> Result<(), Failure> {
@@ -507,9 +477,6 @@ impl ScmService for Scm {
             }
             Q::LocateContainers(request) => {
                 self.locate_containers(request).await.map(A::LocateContainers)
-            }
-            Q::DegradeContainer(request) => {
-                self.degrade_container(leader, request).await.map(A::DegradeContainer)
             }
             Q::RetireContainer(request) => {
                 self.retire_container(request).await.map(A::RetireContainer)

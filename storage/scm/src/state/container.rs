@@ -3,7 +3,7 @@
 //! ```text
 //!     | open()
 //!   OPEN        leases are granted
-//!     | close(), degrade()
+//!     | close()
 //!   CLOSING     no new leases; every VALID replica is told to seal
 //!     | seal()
 //!   CLOSED      never written again; may be copied whole
@@ -15,11 +15,10 @@
 //!
 //! Invariants:
 //! * Ids are given once, in ascending order, also across restarts.
-//! * Every VALID replica holds every acknowledged block. So `degrade` answers `Accepted` only if
-//!   every replica that is VALID afterwards has acknowledged, and if these are in enough failure
-//!   domains.
-//! * CLOSED means that every VALID replica has durably sealed, and that there is at least one. Of a
-//!   coded container, enough shards to read it have. No block is committed without them.
+//! * Every VALID replica has received every committed block, because writers need the acknowledgement
+//!   of all members.
+//! * CLOSED means that enough VALID replicas to read the container have durably sealed. No further
+//!   block can be committed without them. The others are sealed when they are back.
 //! * A container is in `ACTIVE` exactly while it is OPEN or CLOSING. It is in `REPLICATING` exactly
 //!   while one of its replicas is COPYING or DELETING.
 //! * Only OM makes a container DELETING, unless another one serves its blocks (`coding`).
@@ -32,10 +31,13 @@ use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replicati
 use wire::clock::UnixMs;
 use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
-use wire::scm::{ContainerState, DegradeDecision};
+use wire::scm::ContainerState;
 use wire::upgrade::FeatureLevel;
 
-use super::{Reply, advance_clock, coding, datanode, last_number, lease, next_number, pipeline};
+use super::{
+    DegradeDecision, Reply, advance_clock, coding, datanode, last_number, lease, next_number,
+    pipeline,
+};
 use crate::command::{
     CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
 };
@@ -140,20 +142,24 @@ pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<()
     Ok(())
 }
 
-/// CLOSING -> CLOSED if `sealed` names every VALID replica.
+/// CLOSING -> CLOSED if `sealed` names enough replicas.
 pub(super) fn seal(
     batch: &mut WriteBatch<'_>,
+    level: FeatureLevel,
     command: &SealContainer,
 ) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
-    if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) {
+    let needs_all = level < FeatureLevel::FIRST_RELEASE && !row.is_coded();
+    let awaits_replica = needs_all && row.valid().any(|it| !command.sealed.contains(&it.key()));
+    if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) && !awaits_replica
+    {
         row.state = ContainerState::Closed;
         save_container(batch, command.container, &row)?;
     }
     Ok(Reply::Done)
 }
 
-/// Decides on a writer whose blocks are only on `acknowledged`. If the container is OPEN, the other
+/// Decides on a writer of 0.3.0 whose blocks are only on `acknowledged`. If the container is OPEN, the other
 /// replicas become INVALID and it takes no more writes. Later no replica is invalidated, because
 /// another writer may rely on it. The writer is then accepted only if no VALID replica lacks its
 /// blocks.
@@ -177,11 +183,9 @@ pub(super) fn degrade(
     match row.state {
         ContainerState::Open => {
             let now_ms = advance_clock(batch, command.now_ms)?;
-            if !wire::planted::degraded_stays_valid() {
-                for replica in &mut row.replicas {
-                    if replica.state == ReplicaState::Valid && !has_it(replica) {
-                        replica.state = ReplicaState::Invalid;
-                    }
+            for replica in &mut row.replicas {
+                if replica.state == ReplicaState::Valid && !has_it(replica) {
+                    replica.state = ReplicaState::Invalid;
                 }
             }
             row.close(now_ms);
@@ -344,11 +348,10 @@ impl ContainerRow {
         self.last_generation.max(self.generation).max(of_replicas.unwrap_or_default())
     }
 
-    /// Whether every VALID replica is in the list, or enough shards to read the container.
+    /// Whether enough VALID replicas to read the container are in the list.
     pub(crate) fn is_sealed_by(&self, sealed: &[(DatanodeId, Generation)]) -> bool {
         let is_sealed = |replica: &&ReplicaRow| sealed.contains(&replica.key());
-        let count = self.distinct(self.valid().filter(is_sealed));
-        count >= self.replication.needed() && (self.is_coded() || count == self.valid().count())
+        self.distinct(self.valid().filter(is_sealed)) >= self.replication.needed()
     }
 }
 

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use consensus::{Entry, Restoration, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
-use wire::scm::{DegradeDecision, Lease};
+use wire::scm::Lease;
 use wire::upgrade::FeatureLevel;
 use wire::worker::PauseWorker;
 
@@ -37,6 +37,14 @@ pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
 use crate::schema::{META, TABLES, load, meta, save};
+
+/// The answer to a writer of 0.3.0 whose blocks were on some replicas only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DegradeDecision {
+    /// All VALID replicas have the blocks now.
+    Accepted,
+    Refused,
+}
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +102,7 @@ pub(crate) fn apply(
         Command::GrantLease(command) => lease::grant(batch, level, command),
         Command::ReturnLeases(command) => lease::give_back(batch, &command.leases),
         Command::CloseContainers(command) => container::close(batch, &command),
-        Command::SealContainer(command) => container::seal(batch, &command),
+        Command::SealContainer(command) => container::seal(batch, level, &command),
         Command::LogDeletions(command) => deletion::log(batch, command),
         Command::PassDeletions(command) => deletion::pass(batch, &[command]),
         Command::PassManyDeletions(commands) => deletion::pass(batch, &commands),

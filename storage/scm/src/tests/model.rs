@@ -19,8 +19,8 @@ use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
-    DegradeDecision, DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder,
-    RepairReport, ReplicaCondition, ReplicaReport,
+    DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder, RepairReport,
+    ReplicaCondition, ReplicaReport,
 };
 use wire::upgrade::FeatureLevel;
 
@@ -702,6 +702,7 @@ impl ClusterModel {
             avoid_datanodes: Vec::new(),
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
         let seed = self.seed;
         let grant = self.decide(|_, cluster, rows| grant(cluster, rows, &request, seed));
@@ -750,22 +751,7 @@ impl ClusterModel {
 
         let pending = self.pending.swap_remove(which % self.pending.len());
         let container = pending.block.container;
-        let is_safe = pending.acknowledged == pending.members || {
-            let command = command::DegradeContainer {
-                container,
-                generation: Generation(1),
-                acknowledged: pending.acknowledged.iter().copied().collect(),
-                now_ms: self.now_ns / 1_000_000,
-            };
-            self.apply(Command::DegradeContainer(command))
-                == Reply::Degraded(DegradeDecision::Accepted)
-        };
-
-        if is_safe {
-            let is_degraded = pending.acknowledged != pending.members;
-            if is_degraded && self.domain() == FailureDomain::Node {
-                assert!(host_count(pending.acknowledged.iter().copied()) > 1, "{pending:?}");
-            }
+        if pending.acknowledged == pending.members {
             self.acknowledged.entry(container).or_default().insert(pending.block.local.0);
             self.check("a commit");
         }
@@ -1128,12 +1114,7 @@ mod slow {
         use proptest::strategy::ValueTree;
 
         const CASES_MAX: usize = 200;
-        let bugs = [
-            "degraded_stays_valid",
-            "copy_from_unsealed",
-            "copy_without_verify",
-            "last_valid_marked_invalid",
-        ];
+        let bugs = ["copy_from_unsealed", "copy_without_verify", "last_valid_marked_invalid"];
 
         let missed: Vec<&str> = bugs
             .into_iter()

@@ -8,11 +8,11 @@ use client::service::call_scm;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::domain::{FailureDomain, SetFailureDomain};
-use wire::ids::{ContainerId, DatanodeId, Generation};
+use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview, RepairInfo,
 };
-use wire::scm::{ContainerState, DegradeContainer, DegradeDecision, GrantLease, Lease};
+use wire::scm::{ContainerState, GrantLease, Lease};
 use wire::status::Failure;
 
 use crate::harness::{CLUSTER, TestFleet, TestScm, members_of, registration, valid_on};
@@ -87,6 +87,7 @@ async fn all_leases(cluster: &TestScm, first_request: u64, avoided: &[u128]) -> 
             avoid_datanodes: ids(avoided),
             full_datanodes: Vec::new(),
             held: leases.iter().map(|lease| lease.container).collect(),
+            keeps_width: false,
         };
         match call_scm(&*cluster.scm, request).await {
             Ok(lease) => leases.push(lease),
@@ -133,35 +134,6 @@ async fn replicas_move_apart_as_nodes_join_and_then_nothing_moves() {
     let repair = repair(&fleet).await;
     assert_eq!((fleet.copies, repair.misplaced, repair.redundancy.sharing_node), (8, 0, 0));
     fleet.cluster.scm.shutdown().await;
-}
-
-#[tokio::test]
-async fn two_disks_of_one_node_cannot_commit_a_block() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::open(dir.path()).await;
-    for number in [1, 2, 5] {
-        register(&cluster, number, "").await;
-    }
-    let degrade = async |container, acknowledged: &[u128]| {
-        let (generation, acknowledged) = (Generation(1), ids(acknowledged));
-        let request = DegradeContainer { container, generation, acknowledged, failed: Vec::new() };
-        call_scm(&*cluster.scm, request).await.unwrap()
-    };
-
-    // While disks are the failure domain, two of them are enough.
-    let first = cluster.grant(Replication::Three, 1, &[]).await.unwrap().container;
-    assert_eq!(degrade(first, &[1, 2]).await, DegradeDecision::Accepted);
-    register(&cluster, 9, "").await;
-    assert_eq!(degrade(first, &[1, 2]).await, DegradeDecision::Refused);
-
-    // Only the next round closes misplaced containers, so this one is still open after the choice.
-    choose(&cluster, FailureDomain::Disk).await.unwrap();
-    let lease = cluster.grant_around(2, 9).await;
-    assert_eq!(members_of(&lease), [1, 2, 5]);
-    choose(&cluster, FailureDomain::Node).await.unwrap();
-    assert_eq!(degrade(lease.container, &[1, 2]).await, DegradeDecision::Refused);
-    assert_eq!(degrade(lease.container, &[2, 5]).await, DegradeDecision::Accepted);
-    cluster.scm.shutdown().await;
 }
 
 #[tokio::test]
@@ -321,6 +293,7 @@ async fn a_node_with_two_full_disks_is_not_taken_for_down() {
         avoid_datanodes: ids(&[9, 10]),
         full_datanodes: ids(&[9, 10]),
         held: Vec::new(),
+        keeps_width: false,
     };
     let lease = call_scm(&*fleet.cluster.scm, request).await.unwrap();
     assert_eq!(nodes_of(&sorted_members(&[lease])), [0, 1, 2]);

@@ -16,10 +16,9 @@ use wire::operator::{
     ScmOverview, SetDatanode,
 };
 use wire::scm::{
-    BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction,
-    DegradeContainer, DegradeDecision, DiskReport, GrantLease, Heartbeat, HeartbeatReply, Lease,
-    LiveBlockList, RegisterDatanode, RegistrationReply, ReplicaCondition, ReplicaReport,
-    SyncLeases,
+    BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DiskReport,
+    GrantLease, Heartbeat, HeartbeatReply, Lease, LiveBlockList, RegisterDatanode,
+    RegistrationReply, ReplicaCondition, ReplicaReport, SyncLeases,
 };
 use wire::status::Failure;
 
@@ -120,6 +119,7 @@ impl TestScm {
                 avoid_datanodes: Vec::new(),
                 full_datanodes: Vec::new(),
                 held: Vec::new(),
+                keeps_width: false,
             },
         )
         .await
@@ -138,6 +138,7 @@ impl TestScm {
                 avoid_datanodes,
                 full_datanodes: Vec::new(),
                 held: Vec::new(),
+                keeps_width: false,
             },
         )
         .await
@@ -153,22 +154,11 @@ impl TestScm {
     pub(crate) async fn overview(&self) -> ScmOverview {
         call_scm(&*self.scm, GetScmOverview {}).await.unwrap()
     }
-
-    /// Leaves this datanode out of the lease's container, as a writer does.
-    pub(crate) async fn complain(&self, lease: &Lease, failed: u128) {
-        let members = members_of(lease).into_iter().filter(|number| *number != failed);
-        let request = DegradeContainer {
-            container: lease.container,
-            generation: Generation(1),
-            acknowledged: members.map(|number| DatanodeId(Uuid::from_u128(number))).collect(),
-            failed: vec![DatanodeId(Uuid::from_u128(failed))],
-        };
-        assert_eq!(call_scm(&*self.scm, request).await.unwrap(), DegradeDecision::Accepted);
-    }
 }
 
 pub(crate) fn config(dir: &Path) -> ScmConfig {
     let mut config = ScmConfig::new(dir.to_owned(), CLUSTER);
+    config.replica.first_level = wire::upgrade::FeatureLevel::NEWEST;
     config.log_segment_bytes = 1 << 20;
     config.container_bytes_max = 16 << 20;
     // The worker must not interfere, because the test decides what happens when.

@@ -244,6 +244,7 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
             avoid_datanodes,
             full_datanodes: Vec::new(),
             held: Vec::new(),
+            keeps_width: false,
         };
         let lease = call_scm(&*cluster.scm, grant).await.unwrap();
         opened.push(lease.container);
@@ -316,57 +317,17 @@ async fn what_is_nearly_full_or_has_failed_others_takes_writes_rather_than_what_
         assert_eq!(cluster.ends(&[&beside_full]).await, expected, "{after_ms} ms later");
     }
 
-    // 1 has space again, 3 has failed one writer, and the next writer finds that 2 is gone.
+    // Writers that avoid different datanodes each keep their container.
     cluster.register(1, 2).await;
     cluster.register(2, 2).await;
-    let wide = cluster.grant(Replication::Three, 3, &[]).await.unwrap();
-    assert_eq!(members_of(&wide), [1, 2, 3]);
-    cluster.complain(&wide, 3).await;
-    assert_eq!(members_of(&cluster.grant(Replication::Three, 4, &[]).await.unwrap()), [1, 2]);
-    let last_resort = cluster.grant_around(5, 2).await;
-    assert_eq!(members_of(&last_resort), [1, 3]);
-    // The complaint about 3 is older than this container. It ends no lease, and no other container
-    // is opened.
+    let leases = [cluster.grant_around(3, 3).await, cluster.grant_around(4, 2).await];
+    assert_eq!(leases.each_ref().map(members_of), [[1, 2], [1, 3]]);
     cluster.clock.advance_ms(1000);
     for number in 1..=3 {
         cluster.heartbeat(number, if number == 3 { 1 } else { 2 }, vec![]).await;
     }
-    assert_eq!(cluster.ends(&[&last_resort]).await, []);
-    assert_eq!(cluster.grant_around(6, 2).await.container, last_resort.container);
-    cluster.scm.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_writer_between_two_failures_gets_a_lease_that_lasts() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::of_three(dir.path()).await;
-
-    let old = cluster.grant_around(1, 1).await;
-    assert_eq!(members_of(&old), [2, 3]);
-    cluster.clock.advance_ms(1000);
-    let wide = cluster.grant(Replication::Three, 2, &[old.container.0]).await.unwrap();
-    assert_eq!(members_of(&wide), [1, 2, 3]);
-    let beat = async || {
-        cluster.clock.advance_ms(1000);
-        for number in 1..=3 {
-            cluster.heartbeat(number, 1, vec![]).await;
-        }
-    };
-    beat().await;
-
-    // Another writer has failed at 3. Most writers can use 1 and 2, so leases with 3 end.
-    cluster.complain(&wide, 3).await;
-    beat().await;
-    assert_eq!(cluster.ends(&[&old]).await, [old.id]);
-
-    // A writer that failed at 1 has only 2 and 3 left, and keeps its lease on them.
-    let lease = cluster.grant_around(3, 1).await;
-    assert_eq!(members_of(&lease), [2, 3]);
-    for request in 4..=8 {
-        beat().await;
-        assert_eq!(cluster.ends(&[&lease]).await, []);
-        assert_eq!(cluster.grant_around(request, 1).await.container, lease.container);
-    }
+    assert_eq!(cluster.ends(&leases.each_ref()).await, []);
+    assert_eq!(cluster.grant_around(5, 2).await.container, leases[1].container);
     cluster.scm.shutdown().await;
 }
 
@@ -383,6 +344,7 @@ async fn lack_of_space_never_gives_a_narrow_container() {
             avoid_datanodes: avoid_datanodes.to_vec(),
             held: Vec::new(),
             full_datanodes: full_datanodes.to_vec(),
+            keeps_width: false,
         };
         let lease = call_scm(&*cluster.scm, request).await;
         lease.map(|lease| members_of(&lease)).map_err(|failure| failure.status)
@@ -430,28 +392,6 @@ async fn full_disks_are_told_as_such() {
         (refused.status, refused.message.as_str()),
         (Status::DiskFull, "the disks of the datanodes are full")
     );
-    cluster.scm.shutdown().await;
-}
-
-#[tokio::test]
-async fn leases_on_a_silent_datanode_end_though_the_third_was_complained_of() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = TestScm::of_three(dir.path()).await;
-    let lease = cluster.grant(Replication::Three, 1, &[]).await.unwrap();
-    let other = cluster.grant(Replication::Three, 2, &[lease.container.0]).await.unwrap();
-
-    cluster.complain(&other, 3).await;
-    cluster.clock.advance_ms(5000);
-    for number in [1, 3] {
-        cluster.heartbeat(number, 1, vec![]).await;
-    }
-
-    assert_eq!(
-        cluster.ends(&[&lease]).await,
-        [lease.id],
-        "2 is silent, and 1 and 3 could hold a new container"
-    );
-    assert_eq!(members_of(&cluster.grant(Replication::Three, 3, &[]).await.unwrap()), [1, 3]);
     cluster.scm.shutdown().await;
 }
 
@@ -631,6 +571,7 @@ async fn spread(cluster: &TestScm, replication: Replication, count: u128) -> Vec
             avoid_datanodes,
             full_datanodes: Vec::new(),
             held,
+            keeps_width: false,
         };
         match call_scm(&*cluster.scm, extra).await {
             Ok(lease) => leases.push(lease),

@@ -12,9 +12,8 @@ use wire::operator::{
     RaiseReplication, SetDatanode,
 };
 use wire::scm::{
-    CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, DegradeDecision,
-    GENERATION_UNKNOWN, ListRetirable, LogDeletions, RegisterDatanode, ReplicaCondition,
-    ReplicaReport, RetireContainer, SyncLeases,
+    CheckBlocks, ContainerState, DatanodeAction, GENERATION_UNKNOWN, ListRetirable, LogDeletions,
+    RegisterDatanode, ReplicaCondition, ReplicaReport, RetireContainer, SyncLeases,
 };
 use wire::status::Status;
 
@@ -56,7 +55,7 @@ async fn dead_node_is_replaced_after_the_delay_and_its_return_drops_the_excess()
 }
 
 #[tokio::test(start_paused = true)]
-async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
+async fn a_container_is_sealed_without_a_dead_member_which_serves_again_without_a_copy() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = TestFleet::open(dir.path(), 3).await;
     let lease = fleet.cluster.grant(Replication::Three, 1, &[]).await.unwrap();
@@ -64,42 +63,20 @@ async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
     for number in 1..=3 {
         fleet.held.insert((number, container.0), replica(container));
     }
-    let ids = |numbers: &[u128]| {
-        numbers.iter().map(|number| DatanodeId(Uuid::from_u128(*number))).collect()
-    };
-    let degrade = |generation, acknowledged: &[u128]| DegradeContainer {
-        container,
-        generation: Generation(generation),
-        acknowledged: ids(acknowledged),
-        failed: ids(&[3]),
-    };
+    call_scm(&*fleet.cluster.scm, SyncLeases { held: vec![], ended: vec![lease.id] })
+        .await
+        .unwrap();
 
-    let scm = fleet.cluster.scm.clone();
-    for (generation, acknowledged, expected) in [
-        (2, &[1, 2][..], DegradeDecision::Refused),
-        (1, &[1], DegradeDecision::Refused),
-        (1, &[1, 2], DegradeDecision::Accepted),
-        (1, &[1, 2], DegradeDecision::Accepted),
-        (1, &[1, 3], DegradeDecision::Refused),
-    ] {
-        assert_eq!(call_scm(&*scm, degrade(generation, acknowledged)).await.unwrap(), expected);
-    }
+    fleet.silent = vec![3];
+    fleet.until(container, |details| details.state == ContainerState::Closed).await;
+    assert_eq!(valid_on(&fleet.details(container).await), [1, 2, 3]);
+    assert!(!fleet.held[&(3, container.0)].is_sealed);
 
-    // Writers can go on at once, without the datanode that failed.
-    let next = fleet.cluster.grant(Replication::Three, 2, &[]).await.unwrap();
-    let members: Vec<u128> =
-        next.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
-    assert_eq!(members, [1, 2]);
-
+    fleet.silent.clear();
     fleet.until(container, |details| is_whole_on(details, &[1, 2, 3])).await;
-    let details = fleet.details(container).await;
-    let copied = details.replicas.iter().find(|replica| replica.datanode.0.as_u128() == 3).unwrap();
-    assert_eq!(
-        copied.generation,
-        Generation(2),
-        "the one that missed blocks was replaced, not taken back"
-    );
-    scm.shutdown().await;
+    assert!(fleet.held[&(3, container.0)].is_sealed);
+    assert_eq!(fleet.copies, 0);
+    fleet.cluster.scm.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

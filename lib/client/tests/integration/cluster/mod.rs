@@ -1,5 +1,5 @@
 //! An in-memory cluster for tests of writers and readers. Its datanodes can hang, refuse, die and
-//! answer late. Its OM lends blocks and follows SCM's rules for degraded containers. With tokio's
+//! answer late. Its OM lends blocks by SCM's rules. With tokio's
 //! paused clock it takes no real time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::http::{DatanodeStub, Transport, Verifier, datanode_router, serve};
 use client::key_reader::KeyReader;
-use client::key_writer::{KeyWriter, WrittenBlocks};
+use client::key_writer::{Block, BodyTarget, KeySink, KeyWriter, WriterConfig, WrittenBlocks};
 use client::service::{CallError, ChunkStream, DatanodeService, Datanodes, OmService};
 use client::session::Session;
 use futures_util::{StreamExt, stream};
@@ -20,16 +20,18 @@ use wire::block::*;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::cluster_key::ClusterKey;
 use wire::datanode::{BlockReceipt, ReadBlock, WriteBlock};
+use wire::erasure::{ErasureCode, WriteCoding};
 use wire::health::{DiskFigures, ProbedDisks};
 use wire::host::HostPort;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
 use wire::om::{BucketRef, LayoutPage, Loan, OmReply, OmRequest, TakeLoan};
-use wire::scm::DegradeDecision;
 use wire::status::{Failure, Status};
 
 /// Maximum size of a block in bytes.
 pub(crate) const BLOCK_MAX: u64 = 3 << 20;
+/// Size of the blocks into which a gateway cuts a body, in bytes.
+pub(crate) const BLOCK_BYTES: usize = 4 << 20;
 /// Number of ids in a loan.
 pub(crate) const LOAN_IDS: u16 = 64;
 
@@ -45,11 +47,6 @@ pub(crate) enum Mode {
     Dead,
     /// Takes this many runs, then breaks off.
     DiesAfter(usize),
-    /// Takes this many runs, then refuses the block, because its container has been closing for too
-    /// long.
-    RefusesAfter(usize),
-    /// Gives up a body that makes no progress, as a datanode over HTTP does.
-    TimesOut,
     /// Acknowledges a block this long after its last byte.
     AcksAfter(Duration),
     /// Takes this long for each run.
@@ -142,25 +139,11 @@ impl DatanodeService for MemoryDatanode {
                 Mode::DiesAfter(count) if runs >= count => {
                     return Err(Failure::new(Status::Unknown, "the connection broke"));
                 }
-                Mode::RefusesAfter(count) if runs >= count => {
-                    return Err(Failure::new(
-                        Status::Refused,
-                        "it is closing, and the block came too slowly",
-                    ));
-                }
                 Mode::Slow(pause) => self.pause()(pause).await,
                 _ => {}
             }
 
-            let run = match self.mode() {
-                Mode::TimesOut => {
-                    tokio::time::timeout(client::http::BODY_IDLE_DEADLINE, body.next())
-                        .await
-                        .map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?
-                }
-                _ => body.next().await,
-            };
-            let Some(run) = run else { break };
+            let Some(run) = body.next().await else { break };
 
             let run = run?;
             assert!(run.is_intact());
@@ -174,7 +157,7 @@ impl DatanodeService for MemoryDatanode {
         }
 
         let length = data.len() as u64;
-        assert!(length == request.length || (!request.is_exact && length < request.length));
+        assert_eq!(length, request.length);
         match self.mode() {
             Mode::AcksAfter(pause) => self.pause()(pause).await,
             Mode::Dead => return Err(dead()),
@@ -275,7 +258,6 @@ impl DatanodeService for MemoryDatanode {
 pub(crate) struct Container {
     pub replication: Replication,
     pub members: Vec<DatanodeId>,
-    pub valid: BTreeSet<DatanodeId>,
     pub is_open: bool,
     used: u64,
 }
@@ -285,10 +267,10 @@ pub(crate) struct FakeOmState {
     pub containers: BTreeMap<ContainerId, Container>,
     pub loans: u64,
     pub released: BTreeSet<BlockId>,
-    pub degrades: Vec<(ContainerId, BTreeSet<DatanodeId>, DegradeDecision)>,
-    /// Whether SCM refuses every `degrade`, whatever the state.
-    pub refuses_degrade: bool,
-    /// Nodes on which SCM opens no container, because they are dead or were just excluded.
+    /// The blocks that are staged for each write.
+    pub staged: BTreeMap<WriteId, Vec<BlockEntry>>,
+    pub code: Option<ErasureCode>,
+    /// Nodes on which SCM opens no container, because they are dead.
     pub out: BTreeSet<DatanodeId>,
     pub refreshes: u32,
     /// How many tokens each renewal call asked for. The calls are refused if `is_deleted`.
@@ -305,23 +287,17 @@ pub(crate) struct FakeOm {
     /// The addresses of the datanodes. Empty if they run in the gateway's process.
     pub addresses: BTreeMap<DatanodeId, HostPort>,
     pub state: Mutex<FakeOmState>,
-    /// How long OM looks for a loan that avoids some datanodes before it lends another.
-    pub avoid_timeout: Duration,
-    /// Whether SCM opens a THREE container on two nodes if a gateway wants to avoid the others.
-    pub opens_pairs: Mutex<bool>,
 }
 
 impl FakeOm {
-    fn choose(
-        &self,
-        replication: Replication,
-        avoid: &[ContainerId],
-        without: &[DatanodeId],
-    ) -> Option<ContainerId> {
+    fn choose(&self, request: &TakeLoan, without: &[DatanodeId]) -> Option<ContainerId> {
+        let TakeLoan { replication, ref avoid, .. } = *request;
+        let keeps_width = request.keeps_width || !request.full_datanodes.is_empty();
         let mut state = self.state.lock();
         let found = state.containers.iter().find(|(id, container)| {
             container.is_open
                 && container.replication == replication
+                && (container.members.len() == replication.width() || !keeps_width)
                 && !avoid.contains(id)
                 && !container.members.iter().any(|member| without.contains(member))
         });
@@ -338,8 +314,7 @@ impl FakeOm {
         let (wanted, least) = match replication {
             Replication::One => (1, 1),
             Replication::Coded(code) => (code.shards().into(), code.shards().into()),
-            Replication::Three if without.is_empty() || *self.opens_pairs.lock() => (3, 2),
-            Replication::Three => (3, 3.min(self.nodes.len() - state.out.len())),
+            Replication::Three => (3, if keeps_width { 3 } else { 2 }),
         };
         if live.len() < least.max(1) {
             return None;
@@ -350,10 +325,7 @@ impl FakeOm {
         let mut members: Vec<DatanodeId> =
             live.iter().cycle().skip(first).take(wanted.min(live.len())).copied().collect();
         members.sort();
-        let valid = members.iter().copied().collect();
-        state
-            .containers
-            .insert(id, Container { replication, members, valid, is_open: true, used: 0 });
+        state.containers.insert(id, Container { replication, members, is_open: true, used: 0 });
         Some(id)
     }
 
@@ -364,42 +336,8 @@ impl FakeOm {
             without.extend(&self.state.lock().containers[id].members);
         }
         let idle = self.nodes.iter().filter(|node| !without.contains(node)).count();
-        let chosen =
-            (idle >= 3).then(|| self.choose(request.replication, &request.avoid, &without));
+        let chosen = (idle >= 3).then(|| self.choose(request, &without));
         chosen.flatten().ok_or_else(|| Failure::new(Status::Refused, "all disks are in use"))
-    }
-
-    fn degrade(
-        &self,
-        container: ContainerId,
-        acknowledged: BTreeSet<DatanodeId>,
-    ) -> DegradeDecision {
-        let mut state = self.state.lock();
-        let refuses = state.refuses_degrade;
-        let row =
-            state.containers.get_mut(&container).expect("degrade names a container that was lent");
-        assert!(
-            row.replication == Replication::Three && acknowledged.len() >= 2,
-            "nothing to degrade"
-        );
-
-        let response = if refuses {
-            DegradeDecision::Refused
-        } else if row.is_open {
-            row.is_open = false;
-            row.valid.retain(|member| acknowledged.contains(member));
-            DegradeDecision::Accepted
-        } else if row.valid.is_subset(&acknowledged) {
-            DegradeDecision::Accepted
-        } else {
-            DegradeDecision::Refused
-        };
-
-        let left_out: Vec<DatanodeId> =
-            row.members.iter().copied().filter(|member| !acknowledged.contains(member)).collect();
-        state.out.extend(left_out);
-        state.degrades.push((container, acknowledged, response));
-        response
     }
 }
 
@@ -412,17 +350,16 @@ impl OmService for FakeOm {
             OmRequest::TakeLoan(request) => {
                 sleep(Duration::from_millis(1)).await;
                 self.state.lock().avoided.extend(&request.avoid);
-                let mut chosen = match request.held.is_empty() {
-                    true => {
-                        self.choose(request.replication, &request.avoid, &request.avoid_datanodes)
-                    }
+                let id = match request.held.is_empty() {
+                    true => self.choose(&request, &request.avoid_datanodes),
                     false => Some(self.choose_extra(&request)?),
                 };
-                if chosen.is_none() && !request.avoid_datanodes.is_empty() {
-                    sleep(self.avoid_timeout).await;
-                    chosen = self.choose(request.replication, &request.avoid, &[]);
-                }
-                let id = chosen.ok_or_else(|| Failure::new(Status::Retry, "a lease is awaited"))?;
+                let status = if request.full_datanodes.is_empty() {
+                    Status::Refused
+                } else {
+                    Status::DiskFull
+                };
+                let id = id.ok_or_else(|| Failure::new(status, "no lease fits"))?;
 
                 let mut state = self.state.lock();
                 state.loans += 1;
@@ -461,13 +398,20 @@ impl OmService for FakeOm {
                 }))
             }
             OmRequest::ReleaseBlocks(request) => {
-                self.state.lock().released.extend(request.blocks);
+                let mut state = self.state.lock();
+                let staged = request.staged.and_then(|write_id| state.staged.remove(&write_id));
+                state.released.extend(staged.iter().flatten().map(|entry| entry.block));
+                state.released.extend(request.blocks);
                 Ok(OmReply::ReleaseBlocks(()))
             }
-            OmRequest::DegradeBlocks(request) => {
-                sleep(Duration::from_millis(5)).await;
-                let acknowledged = request.acknowledged.into_iter().collect();
-                Ok(OmReply::DegradeBlocks(self.degrade(request.container, acknowledged)))
+            OmRequest::StageBlocks(request) => {
+                let write_id = request.staged.unwrap_or(request.context.write_id());
+                self.state.lock().staged.entry(write_id).or_default().extend(request.blocks);
+                Ok(OmReply::StageBlocks(()))
+            }
+            OmRequest::GetWriteCoding(_) => {
+                let coding = |code| WriteCoding { code, is_freeing_space: false };
+                Ok(OmReply::GetWriteCoding(self.state.lock().code.map(coding)))
             }
             OmRequest::RefreshLocations(request) => {
                 let mut state = self.state.lock();
@@ -556,7 +500,7 @@ pub(crate) struct Cluster {
     pub nodes: Vec<Arc<MemoryDatanode>>,
     pub datanodes: Arc<Datanodes>,
     pub session: Arc<Session>,
-    pub writer: KeyWriter,
+    pub writer: Arc<KeyWriter>,
 }
 
 impl Cluster {
@@ -612,63 +556,62 @@ impl Cluster {
             nodes: nodes.iter().map(|node| node.id).collect(),
             addresses,
             state: Mutex::default(),
-            avoid_timeout: Duration::from_secs(2),
-            opens_pairs: Mutex::new(false),
         });
 
         let session = Session::open(om.clone()).await.expect("the fake OM opens sessions");
-        let writer = KeyWriter::new(session.clone(), datanodes.clone());
+        let config = WriterConfig { coded_bytes_min: 1 << 20, commit_blocks_max: 4 };
+        let writer = KeyWriter::new(config, session.clone(), datanodes.clone());
         Self { om, nodes, datanodes, session, writer }
     }
 
-    /// Writes a body as a gateway does. Also returns how long that took.
+    /// Writes and commits a body as a gateway does. Also returns how long that took.
     pub(crate) async fn put(
         &self,
         replication: Replication,
         data: &Bytes,
-        is_known: bool,
     ) -> (Result<Vec<BlockEntry>, Failure>, Duration) {
         let started = Instant::now();
-        let outcome = self.write(replication, data, is_known).await;
-        let outcome = outcome.map(|written| {
-            let entries = written.entries().to_vec();
-            written.committed();
-            entries
-        });
-
-        if let Ok(entries) = &outcome {
-            self.check(entries);
-        }
-        (outcome, started.elapsed())
+        let written = match data.len() <= CHUNK_BYTES {
+            true => self.writer.write_small(replication, ChunkRun::new(data.clone())).await,
+            false => async { self.begin(replication, data).await?.finish().await }.await,
+        };
+        (written.map(|written| self.commit(written)), started.elapsed())
     }
 
-    async fn write(
+    /// Begins a body with these bytes.
+    pub(crate) async fn begin(
         &self,
         replication: Replication,
         data: &Bytes,
-        is_known: bool,
-    ) -> Result<WrittenBlocks, Failure> {
-        if is_known && data.len() <= CHUNK_BYTES {
-            return self.writer.write_small(replication, data.clone()).await;
+    ) -> Result<KeySink, Failure> {
+        let key = wire::names::KeyName::new("key").expect("a legal name");
+        let mut sink =
+            self.writer.begin(replication, BodyTarget { bucket: BucketId(1), key, upload: None });
+        for block in data.chunks(BLOCK_BYTES) {
+            let runs = block.chunks(4 * CHUNK_BYTES).map(|run| ChunkRun::new(data.slice_ref(run)));
+            let code = self.writer.code_for(replication, block.len() as u64).await;
+            sink.ready().await?;
+            sink.push(Block { runs: runs.collect(), code }, ());
         }
-        self.stream(replication, data, is_known.then_some(data.len() as u64), 200_000).await
+        Ok(sink)
     }
 
-    /// Writes a body in pieces, with this declared length.
-    pub(crate) async fn stream(
-        &self,
-        replication: Replication,
-        data: &Bytes,
-        declared: Option<u64>,
-        piece: usize,
-    ) -> Result<WrittenBlocks, Failure> {
-        let mut sink = self.writer.begin(replication, declared);
-        let mut rest = data.clone();
-        while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(piece));
-            sink.push(piece).await?;
+    /// Returns all blocks of a body, after it has checked that every member has each.
+    fn commit(&self, written: WrittenBlocks) -> Vec<BlockEntry> {
+        let mut state = self.om.state.lock();
+        let staged = written.staged().map(|write_id| state.staged.remove(&write_id).unwrap());
+        let entries = [staged.unwrap_or_default(), written.entries().to_vec()].concat();
+        written.committed();
+
+        for entry in &entries {
+            let container = &state.containers[&entry.block.container];
+            for node in self.nodes.iter().filter(|node| container.members.contains(&node.id)) {
+                let has_piece = node.blocks.lock().contains_key(&entry.block);
+                let is_coded = container.replication.code().is_some();
+                assert!(node.has(entry) || (is_coded && has_piece), "{} lacks {entry:?}", node.id);
+            }
         }
-        sink.finish().await
+        entries
     }
 
     /// Reads a range of the key that a page describes.
@@ -690,33 +633,6 @@ impl Cluster {
     /// The ids of all datanodes.
     pub(crate) fn ids(&self) -> Vec<DatanodeId> {
         self.nodes.iter().map(|node| node.id).collect()
-    }
-
-    /// Checks that every committed block is whole on every replica that SCM counts as VALID. With
-    /// replication THREE, there must be at least two of those.
-    pub(crate) fn check(&self, entries: &[BlockEntry]) {
-        let state = self.om.state.lock();
-        for entry in entries {
-            let container = &state.containers[&entry.block.container];
-            assert!(!container.valid.is_empty());
-            for node in &self.nodes {
-                if container.valid.contains(&node.id) {
-                    assert!(
-                        node.has(entry),
-                        "{} is VALID and lacks {}: {container:?}",
-                        node.id,
-                        entry.block
-                    );
-                }
-            }
-
-            let least = if container.replication == Replication::Three { 2 } else { 1 };
-            assert!(self.nodes.iter().filter(|node| node.has(entry)).count() >= least);
-        }
-    }
-
-    pub(crate) fn degrades(&self) -> usize {
-        self.om.state.lock().degrades.len()
     }
 }
 

@@ -253,7 +253,6 @@ impl TestDatanode {
             block: BlockId { container: ContainerId(container), local: LocalId(local) },
             token: self.token(BlockOperation::Write, container),
             length,
-            is_exact: true,
             shard: None,
         }
     }
@@ -281,23 +280,20 @@ impl TestDatanode {
         let block = request.block;
         let run = ChunkRun::new(Bytes::copy_from_slice(data));
         if data.len() > wire::limits::CHUNK_RUN_BYTES_MAX {
-            return self.stream(container, local, data, data.len() as u64).await;
+            return self.stream(container, local, data).await;
         }
         let receipt = self.datanode.write_small_block(request, run).await?;
         Ok(entry(block, receipt))
     }
 
-    /// Writes a block as a stream of runs. Its length counts as unknown if `reserved` is larger
-    /// than the data.
+    /// Writes a block as a stream of runs.
     pub(crate) async fn stream(
         &self,
         container: u64,
         local: u64,
         data: &[u8],
-        reserved: u64,
     ) -> Result<BlockEntry, Failure> {
-        let mut request = self.write_request(container, local, reserved);
-        request.is_exact = reserved == data.len() as u64;
+        let request = self.write_request(container, local, data.len() as u64);
         let block = request.block;
         let runs: Vec<_> = data
             .chunks(1 << 20)

@@ -3,12 +3,12 @@
 use wire::block::Replication;
 use wire::erasure::{CodeChoice, ErasureCode, Shard};
 use wire::ids::{ContainerId, Generation};
-use wire::scm::{ContainerState, DegradeDecision};
+use wire::scm::ContainerState;
 
 use super::*;
 use crate::command::{AdoptReplicas, BeginCoding, EndCoding, FoundReplica, RebuildShard};
 use crate::schema::{CodingPolicy, ReplicaState};
-use crate::state::locate;
+use crate::state::{DegradeDecision, locate};
 
 const ORIGIN: ContainerId = ContainerId(1);
 const CODED: ContainerId = ContainerId(2);

@@ -1,0 +1,283 @@
+//! Gathers the bytes of a body into blocks, and has each written when it is full.
+//!
+//! ```text
+//!   push --> run of 4 chunks --> MD5 --> (Encryptor) --> block of 8 MiB --> KeySink
+//! ```
+//!
+//! A block gets its memory before it is read. If it has waited 100 ms for its client, it gives that
+//! back and is *parked*: it pays only for what has arrived, until it is full. If its payer may park
+//! no more, it is written early.
+//!
+//! Invariants:
+//! * Only the first block can fail for lack of memory, and it does so before the body is read.
+//! * Every block but the last has whole chunks, so none ends inside an encrypted segment.
+//!
+//! Not here: the budgets (`limits::upload_memory`), other digests than MD5 (`store`).
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use client::key_writer::{Block, BodyTarget, KeySink, WrittenBlocks};
+use tokio::time::{Instant, timeout};
+use wire::block::Replication;
+use wire::chunk::ChunkRun;
+use wire::erasure::ErasureCode;
+use wire::limits::CHUNK_BYTES;
+use wire::om::DataKey;
+use wire::segments::PLAIN_BYTES;
+
+use crate::access::gateway::Gateway;
+use crate::body::encryption::Encryptor;
+use crate::limits::budget::BudgetGrant;
+use crate::limits::payer::Payer;
+use crate::limits::shared_md5::BodyMd5;
+use crate::limits::upload_memory::BlockMemory;
+use crate::protocol::error::S3Error;
+
+/// Number of chunks in a run. Longer runs save little, and a stalled upload holds one.
+const RUN_CHUNKS: usize = 4;
+/// How long an upload waits for its first block before it gets SlowDown. Most clients wait 30
+/// seconds or more for an answer.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a block may wait for its client in all before it is parked. Others wait meanwhile.
+const CLIENT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// How a body is stored.
+pub(crate) struct SinkOptions<'a> {
+    pub(crate) replication: Replication,
+    /// The key by which it is encrypted, if it is.
+    pub(crate) data_key: Option<&'a DataKey>,
+    pub(crate) target: BodyTarget,
+    /// Its length in bytes, if that is known.
+    pub(crate) length: Option<u64>,
+    /// The memory in bytes that its source needs.
+    pub(crate) source_bytes: usize,
+}
+
+/// A body that is being stored.
+pub(crate) struct BodySink<'a> {
+    gateway: &'a Gateway,
+    payer: Payer,
+    replication: Replication,
+    blocks: KeySink,
+    md5: BodyMd5,
+    encryptor: Option<Encryptor>,
+    /// The number of the body's bytes in a chunk.
+    chunk_bytes: usize,
+    /// The bytes of the body that are in no run yet, if that is known.
+    rest: Option<u64>,
+    /// The beginning of the next run.
+    run: BytesMut,
+    /// The memory of `run` and of the source. With it, a block can always be parked when it is empty.
+    _own_memory: BudgetGrant,
+    block: Option<OpenBlock>,
+}
+
+/// A block that is being gathered.
+struct OpenBlock {
+    runs: Vec<ChunkRun>,
+    code: Option<ErasureCode>,
+    /// The number of the body's bytes that it lacks.
+    left: usize,
+    memory: OpenMemory,
+}
+
+enum OpenMemory {
+    Reserved {
+        memory: BlockMemory,
+        waited: Duration,
+    },
+    /// The grant covers the runs.
+    Parked(BudgetGrant),
+}
+
+impl OpenBlock {
+    fn length(&self) -> usize {
+        self.runs.iter().map(|run| run.data.len()).sum()
+    }
+}
+
+/// Returns the memory of a block of `bytes` with its parity.
+fn with_parity(bytes: usize, code: Option<ErasureCode>) -> usize {
+    code.map_or(bytes, |code| bytes.div_ceil(code.data().into()) * usize::from(code.shards()))
+}
+
+impl<'a> BodySink<'a> {
+    /// Waits for the memory of the first block.
+    ///
+    /// # Errors
+    /// SlowDown if there is none in time.
+    pub(crate) async fn begin(
+        gateway: &'a Gateway,
+        payer: Payer,
+        options: SinkOptions<'_>,
+    ) -> Result<Self, S3Error> {
+        let SinkOptions { replication, data_key, target, length, source_bytes } = options;
+        let chunk_bytes = data_key.map_or(CHUNK_BYTES, |_| PLAIN_BYTES as usize);
+        let run_bytes = RUN_CHUNKS * chunk_bytes;
+        let own_bytes = source_bytes + length.unwrap_or(u64::MAX).min(run_bytes as u64) as usize;
+
+        let admitted = async {
+            let own_memory =
+                gateway.upload_memory.slow.wait_for(&payer, own_bytes, own_bytes).await;
+            let mut sink = Self {
+                gateway,
+                payer,
+                replication,
+                blocks: gateway.writer.begin(replication, target),
+                md5: gateway.md5.begin(run_bytes),
+                encryptor: data_key.map(Encryptor::new),
+                chunk_bytes,
+                rest: length,
+                run: BytesMut::new(),
+                _own_memory: own_memory,
+                block: None,
+            };
+            // A body of unknown length is often short, and should not wait among the long ones.
+            sink.block = Some(sink.open_block(length.is_none()).await?);
+            Ok(sink)
+        };
+        let busy = |_| S3Error::slow_down("the memory for uploads is used up by others under way");
+        timeout(ADMISSION_TIMEOUT, admitted).await.map_err(busy)?
+    }
+
+    /// Waits for `next`, which receives the next bytes of the body.
+    pub(crate) async fn receive<T>(&mut self, next: impl Future<Output = T>) -> T {
+        let mut next = pin!(next);
+        if let Some(OpenBlock { memory: OpenMemory::Reserved { waited, .. }, .. }) = &mut self.block
+        {
+            let begun = Instant::now();
+            let received = timeout(CLIENT_WAIT_MAX.saturating_sub(*waited), &mut next).await;
+            *waited += begun.elapsed();
+            match received {
+                Ok(received) => return received,
+                Err(_) => self.park(),
+            }
+        }
+        next.await
+    }
+
+    /// Takes the next bytes of the body. Waits while the disks are behind.
+    pub(crate) async fn push(&mut self, mut data: Bytes) -> Result<(), S3Error> {
+        while !data.is_empty() {
+            if self.rest == Some(0) {
+                return Err(S3Error::incomplete_body());
+            }
+            let left = match &self.block {
+                Some(block) => block.left,
+                None => {
+                    let block = Box::pin(self.open_block(false)).await?;
+                    self.block.insert(block).left
+                }
+            };
+
+            let run_bytes = left.min(RUN_CHUNKS * self.chunk_bytes);
+            if self.run.is_empty() && data.len() >= run_bytes {
+                self.add_run(data.split_to(run_bytes)).await?;
+                continue;
+            }
+            self.run.reserve(run_bytes - self.run.len());
+            self.run.extend_from_slice(&data.split_to(data.len().min(run_bytes - self.run.len())));
+            if self.run.len() == run_bytes {
+                let run = std::mem::take(&mut self.run).freeze();
+                self.add_run(run).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the body. `verify` gets its MD5. If that accepts it, waits until all of it is durable.
+    pub(crate) async fn finish<T>(
+        mut self,
+        verify: impl FnOnce([u8; 16]) -> Result<T, S3Error>,
+    ) -> Result<(WrittenBlocks, T), S3Error> {
+        if !self.run.is_empty() {
+            let run = std::mem::take(&mut self.run).freeze();
+            self.add_run(run).await?;
+        }
+        if self.rest.is_some_and(|rest| rest > 0) {
+            return Err(S3Error::incomplete_body());
+        }
+
+        let verified = verify(self.md5.finish().await?)?;
+        self.write_block().await?;
+        Ok((self.blocks.finish().await?, verified))
+    }
+
+    /// Waits for the memory of the next block, unless that begins parked.
+    async fn open_block(&mut self, is_parked: bool) -> Result<OpenBlock, S3Error> {
+        self.blocks.ready().await?;
+        let (gateway, rest) = (self.gateway, self.rest.unwrap_or(u64::MAX));
+        let code = gateway.writer.code_for(self.replication, rest).await;
+
+        // The pieces of a coded block have whole chunks. A body's last block may be a little longer.
+        let data_pieces = code.map_or(1, |code| code.data().into());
+        let usual = gateway.config.block_chunks().next_multiple_of(data_pieces) * self.chunk_bytes;
+        let left = if rest <= (usual + usual / 8) as u64 { rest as usize } else { usual };
+
+        let memory = if is_parked {
+            OpenMemory::Parked(gateway.upload_memory.slow.empty_grant(&self.payer))
+        } else {
+            let memory = gateway.upload_memory.reserve(&self.payer, with_parity(left, code)).await;
+            OpenMemory::Reserved { memory, waited: Duration::ZERO }
+        };
+        Ok(OpenBlock { runs: Vec::new(), code, left, memory })
+    }
+
+    /// Adds a whole run to the open block, and writes that if it cannot take another.
+    async fn add_run(&mut self, run: Bytes) -> Result<(), S3Error> {
+        let block = self.block.as_mut().expect("bytes are taken only for an open block");
+        block.left -= run.len();
+        self.rest = self.rest.map(|rest| rest - run.len() as u64);
+        self.md5.add(run.clone()).await?;
+
+        let stored = self.encryptor.as_mut().map(|it| it.encrypt(&run)).unwrap_or(run);
+        let is_paid = match &mut block.memory {
+            OpenMemory::Reserved { .. } => true,
+            OpenMemory::Parked(grant) => {
+                grant.try_grow(stored.len(), self.gateway.config.block_bytes / 2)
+            }
+        };
+        block.runs.push(ChunkRun::new(stored));
+
+        // The last block waits until the body is verified.
+        if (block.left == 0 || !is_paid) && self.rest != Some(0) {
+            Box::pin(self.write_block()).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the memory of the open block back. Writes its runs now if they cannot be parked.
+    fn park(&mut self) {
+        let Some(block) = &mut self.block else { return };
+        let mut grant = self.gateway.upload_memory.slow.empty_grant(&self.payer);
+        let small = self.gateway.config.block_bytes / 2;
+        let is_parked = block.runs.is_empty() || grant.try_grow(block.length(), small);
+
+        let reserved = std::mem::replace(&mut block.memory, OpenMemory::Parked(grant));
+        if !is_parked && let OpenMemory::Reserved { mut memory, .. } = reserved {
+            memory.begin_write(with_parity(block.length(), block.code));
+            let runs = std::mem::take(&mut block.runs);
+            self.blocks.push(Block { runs, code: block.code }, memory);
+        }
+    }
+
+    /// Begins to write the open block. A parked one first waits for its turn.
+    async fn write_block(&mut self) -> Result<(), S3Error> {
+        let Some(block) = self.block.take().filter(|block| !block.runs.is_empty()) else {
+            return Ok(());
+        };
+        let bytes = with_parity(block.length(), block.code);
+        let mut memory = match block.memory {
+            OpenMemory::Reserved { memory, .. } => memory,
+            OpenMemory::Parked(_grant) => {
+                self.blocks.ready().await?;
+                self.gateway.upload_memory.reserve(&self.payer, bytes).await
+            }
+        };
+        memory.begin_write(bytes);
+        self.blocks.push(Block { runs: block.runs, code: block.code }, memory);
+        Ok(())
+    }
+}

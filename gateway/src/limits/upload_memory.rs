@@ -1,0 +1,234 @@
+//! The memory of uploads, which is also their admission to the disks.
+//!
+//! A block is gathered in memory and stays there until it is durable. So the memory bounds the work
+//! that waits for the disks, and an upload that gets none is not read.
+//!
+//! * *Long* blocks share `s3.body_memory`. They hold it only while their client is fast and while
+//!   they are written, so all can wait in one queue, in which accounts and their groups take
+//!   turns. It shrinks to ten seconds of work if the disks or links are slow.
+//! * *Short* blocks have a budget of their own, so that they do not wait behind long ones.
+//! * A block whose client is slow is charged to a third budget, for the bytes that have arrived.
+//!
+//! Not here: when a block moves between them (`body::sink`).
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::limits::budget::{Budget, BudgetGrant};
+use crate::limits::payer::Payer;
+
+/// A block is short if it has at most this many bytes.
+const SHORT_BYTES_MAX: usize = 1 << 20;
+/// How long the disks and links may need for all long blocks under way. Clients wait for about
+/// three times as long.
+const WORK_MAX: Duration = Duration::from_secs(10);
+
+/// The memory for the blocks of a gateway's uploads.
+pub(crate) struct UploadMemory {
+    /// For short blocks.
+    pub(crate) short: Arc<Budget>,
+    /// For the bytes that slow clients have sent.
+    pub(crate) slow: Arc<Budget>,
+    long: Arc<LongBlocks>,
+}
+
+/// An account, and 0 for its own queue or a number for that of one of its groups.
+type QueueName = (String, u16);
+
+struct LongBlocks {
+    bytes_max: usize,
+    usage: Mutex<LongUsage>,
+    /// Each is locked by the first block that waits in its queue.
+    turns: Mutex<BTreeMap<QueueName, Weak<tokio::sync::Mutex<()>>>>,
+    /// Locked by the block that gets memory next.
+    next: tokio::sync::Mutex<()>,
+    freed: Notify,
+}
+
+struct LongUsage {
+    /// The bytes that may be granted now.
+    limit: usize,
+    granted: usize,
+    /// Those of them whose blocks are being written.
+    writing: usize,
+}
+
+/// The memory of a block. It is given back when this is dropped.
+pub(crate) enum BlockMemory {
+    Short { _grant: BudgetGrant },
+    Long(LongGrant),
+}
+
+/// See [`BlockMemory::Long`].
+pub(crate) struct LongGrant {
+    blocks: Arc<LongBlocks>,
+    bytes: usize,
+    writing_since: Option<Instant>,
+}
+
+impl UploadMemory {
+    /// Creates the budgets from the bytes for long blocks and for slow clients.
+    pub(crate) fn new(long_bytes: usize, slow_bytes: usize) -> Self {
+        let long = LongBlocks {
+            bytes_max: long_bytes,
+            usage: Mutex::new(LongUsage { limit: long_bytes, granted: 0, writing: 0 }),
+            turns: Mutex::default(),
+            next: tokio::sync::Mutex::default(),
+            freed: Notify::new(),
+        };
+        Self {
+            short: Budget::new(long_bytes / 2),
+            slow: Budget::new(slow_bytes),
+            long: long.into(),
+        }
+    }
+
+    /// Waits for the memory of a block with its parity.
+    pub(crate) async fn reserve(&self, payer: &Payer, bytes: usize) -> BlockMemory {
+        if bytes <= SHORT_BYTES_MAX {
+            return BlockMemory::Short { _grant: self.short.wait_for(payer, bytes, bytes).await };
+        }
+
+        let (blocks, account) = (&self.long, payer.account());
+        let of_group = blocks.turn_of((account.clone(), payer.group.map_or(0, u16::from) + 1));
+        let of_account = blocks.turn_of((account, 0));
+        let _turns = (of_group.lock().await, of_account.lock().await);
+        let _next = blocks.next.lock().await;
+        loop {
+            let mut freed = pin!(blocks.freed.notified());
+            freed.as_mut().enable();
+            if blocks.try_take(bytes) {
+                return BlockMemory::Long(LongGrant {
+                    blocks: blocks.clone(),
+                    bytes,
+                    writing_since: None,
+                });
+            }
+            freed.await;
+        }
+    }
+}
+
+impl LongBlocks {
+    fn turn_of(&self, name: QueueName) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        if let Some(turn) = turns.get(&name).and_then(Weak::upgrade) {
+            return turn;
+        }
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = Arc::default();
+        turns.insert(name, Arc::downgrade(&turn));
+        turn
+    }
+
+    fn try_take(&self, bytes: usize) -> bool {
+        let mut usage = self.usage.lock();
+        let fits = usage.granted == 0 || usage.granted + bytes <= usage.limit;
+        usage.granted += if fits { bytes } else { 0 };
+        fits
+    }
+}
+
+impl BlockMemory {
+    /// Records that a block of `bytes` is written from now on, until this is dropped.
+    pub(crate) fn begin_write(&mut self, bytes: usize) {
+        if let Self::Long(grant) = self {
+            let (unused, mut usage) =
+                (grant.bytes.saturating_sub(bytes), grant.blocks.usage.lock());
+            grant.bytes -= unused;
+            usage.granted -= unused;
+            usage.writing += grant.bytes;
+            if unused > 0 {
+                grant.blocks.freed.notify_waiters();
+            }
+            grant.writing_since = Some(Instant::now());
+        }
+    }
+}
+
+impl Drop for LongGrant {
+    fn drop(&mut self) {
+        let mut usage = self.blocks.usage.lock();
+        if let Some(since) = self.writing_since {
+            // By Little's law, the rate is the work under way divided by the time that it takes.
+            let rate = usage.writing as u128 * 1000 / since.elapsed().as_millis().max(1);
+            let limit = (rate * u128::from(WORK_MAX.as_secs())).min(self.blocks.bytes_max as u128);
+            // It rises slowly, because a write may also have ended early.
+            usage.limit = (limit as usize).min(usage.limit + self.bytes);
+            usage.writing -= self.bytes;
+        }
+        usage.granted -= self.bytes;
+        drop(usage);
+        self.blocks.freed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const BLOCK: usize = 8 << 20;
+
+    /// Writes a block for each user, all at once. Each takes `seconds` once it has memory. Returns
+    /// the seconds after which each got it.
+    async fn granted_after(memory: &UploadMemory, users: &[&str], seconds: u64) -> Vec<u64> {
+        let start = Instant::now();
+        let write = async |user: &&str| {
+            let mut grant = memory.reserve(&Payer::user(user), BLOCK).await;
+            let after = start.elapsed().as_secs();
+            grant.begin_write(BLOCK);
+            sleep(Duration::from_secs(seconds)).await;
+            after
+        };
+        join_all(users.iter().map(write)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_account_does_not_wait_behind_a_long_queue() {
+        let memory = UploadMemory::new(2 * BLOCK, 0);
+        let users = [["greedy"; 20].as_slice(), &["other"; 2]].concat();
+        let seconds = granted_after(&memory, &users, 1).await;
+        assert_eq!(seconds[19..], [10, 1, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_memory_shrinks_for_slow_disks_and_grows_again() {
+        let memory = UploadMemory::new(8 * BLOCK, 0);
+        let at_once = |seconds: Vec<u64>| seconds.iter().filter(|after| **after == 0).count();
+        assert_eq!(at_once(granted_after(&memory, &["a"; 8], 40).await), 8);
+        assert_eq!(at_once(granted_after(&memory, &["a"; 8], 1).await), 1);
+        assert_eq!(at_once(granted_after(&memory, &["a"; 8], 1).await), 8);
+    }
+
+    #[tokio::test]
+    async fn one_link_does_not_keep_the_other_links_waiting() {
+        let memory = UploadMemory::new(BLOCK, 0);
+        let link = |group| Payer { user: "a".to_owned(), group: Some(group) };
+        let order = Mutex::new(Vec::new());
+        let write = async |group| {
+            let _grant = memory.reserve(&link(group), BLOCK).await;
+            order.lock().push(group);
+            tokio::task::yield_now().await;
+        };
+        join_all([0, 0, 0, 0, 0, 1].map(write)).await;
+        assert_eq!(*order.lock(), [0, 0, 1, 0, 0, 0]);
+    }
+
+    #[tokio::test]
+    async fn short_blocks_do_not_wait_behind_long_ones() {
+        let (memory, payer) = (UploadMemory::new(BLOCK, 0), Payer::user("a"));
+        let _held = memory.reserve(&payer, BLOCK).await;
+        assert!(memory.reserve(&payer, BLOCK).now_or_never().is_none());
+        assert!(memory.reserve(&payer, SHORT_BYTES_MAX).now_or_never().is_some());
+    }
+}

@@ -11,10 +11,6 @@
 //! is in `recent` until the index has it. Readers pin a block, so that deletion punches only what
 //! no reader uses.
 //!
-//! The extent of a long block begins as a hole and gets disk space as its bytes arrive
-//! ([`ExtentReservation::allocate_range`]). So a client cannot fill the disk by announcing bytes
-//! that it never sends.
-//!
 //! Lock order: `growth` and `file` before `state`, and the disk's index writer before `state`.
 //!
 //! Invariants:
@@ -28,7 +24,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -45,17 +41,12 @@ use crate::extent::{
 use crate::index::{ContainerRow, Extent, IndexBatch, IndexError, RowHeader};
 use crate::layout::ContainerLayout;
 use crate::metrics;
+use crate::space::SpaceUse;
 use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
 
 /// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no
 /// longer than that.
 const PREPARE_SLICE_BYTES: u64 = 256 << 10;
-/// Maximum number of bytes of disk space that a block gets before any of it has arrived.
-const UPFRONT_BYTES_MAX: u64 = 1 << 20;
-/// A longer block gets space for this many more bytes for each byte that has arrived, up to one
-/// growth step. The pieces grow quickly, so a block needs few of them and stays nearly contiguous
-/// on the disk.
-const AHEAD_FACTOR: u64 = 3;
 
 /// One replica on one disk.
 pub(crate) struct Container {
@@ -455,12 +446,9 @@ impl Container {
         }
 
         let size = self.layout.extent_bytes(reserved);
-        let is_sparse = reserved > UPFRONT_BYTES_MAX;
-        let allocated = match is_sparse {
-            true => may_block.then(|| self.allocate_sparse(local, size)).transpose()?,
-            false => self.allocate(local, size, may_block)?.map(|offset| (offset, offset + size)),
+        let Some(offset) = self.allocate(local, size, may_block)? else {
+            return Ok(WriteAdmission::MustWait);
         };
-        let Some((offset, backed_end)) = allocated else { return Ok(WriteAdmission::MustWait) };
 
         let header = ExtentHeader {
             block: self.block(local),
@@ -469,17 +457,8 @@ impl Container {
             reserved,
             is_exact: true,
         };
-        let mut reservation = ExtentReservation {
-            container: self.clone(),
-            header,
-            offset,
-            size,
-            backed_end,
-            is_settled: false,
-        };
-        if is_sparse {
-            reservation.release_surplus()?;
-        }
+        let reservation =
+            ExtentReservation { container: self.clone(), header, offset, size, is_settled: false };
         Ok(WriteAdmission::Reserved(reservation))
     }
 
@@ -492,9 +471,7 @@ impl Container {
     ) -> Result<ExtentReservation, BlockError> {
         let (file, size) = (self.file()?, self.layout.extent_bytes(length));
         let _growth = self.growth.lock();
-        if !self.disk.has_space_for_repair(size)? {
-            return Err(BlockError::DiskFull);
-        }
+        let _claim = self.disk.claim(SpaceUse::Replacement, size)?;
 
         // After a crash, the start must look at what the repair has appended.
         if !std::mem::replace(&mut self.state.lock().needs_recovery, true) {
@@ -517,56 +494,12 @@ impl Container {
             reserved: length,
             is_exact: true,
         };
-        let reservation = ExtentReservation {
-            container: self.clone(),
-            header,
-            offset,
-            size,
-            backed_end: offset + size,
-            is_settled: false,
-        };
+        let reservation =
+            ExtentReservation { container: self.clone(), header, offset, size, is_settled: false };
 
         file.allocate(offset, size)
             .map_err(|error| self.disk.io_failed("grow a container", error))?;
         Ok(reservation)
-    }
-
-    /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns
-    /// up to where the extent has space already. It blocks.
-    fn allocate_sparse(
-        self: &Arc<Self>,
-        local: LocalId,
-        size: u64,
-    ) -> Result<(u64, u64), BlockError> {
-        let file = self.file()?;
-        let _growth = self.growth.lock();
-        let (backed_end, lacking) = {
-            let mut state = self.state.lock();
-            self.check_fit(&mut state, size)?;
-            (state.allocated_end, (state.next_offset + size).saturating_sub(state.allocated_end))
-        };
-
-        // Refuse a block that cannot fit now, while its writer can still choose another datanode.
-        if !self.disk.has_space(lacking)? {
-            return Err(BlockError::DiskFull);
-        }
-
-        // Recovery recognises only extents that end within the file. This repeats if small blocks
-        // took space meanwhile, which they can do only below `zeroed_end`.
-        loop {
-            let mut state = self.state.lock();
-            self.check_fit(&mut state, size)?;
-            let end = state.next_offset + size;
-            if end <= state.allocated_end {
-                let offset = take(&mut state, local, size);
-                return Ok((offset, backed_end.clamp(offset, end)));
-            }
-            drop(state);
-
-            file.set_length(end).map_err(|error| self.disk.io_failed("grow a container", error))?;
-            wire::failpoint::hit("datanode_container_grown");
-            self.state.lock().allocated_end = end;
-        }
     }
 
     /// Returns the offset of `size` bytes that belong to this write forever, or None if that would
@@ -655,25 +588,11 @@ impl Container {
             return Ok(());
         }
 
-        let step = self.disk.growth_step();
-        let file = self.file()?;
-        // Grow by a whole step if there is room. Else by just what is needed, so that a few last
-        // blocks still fit.
-        for target in [end.next_multiple_of(step), end] {
-            if !self.disk.has_space(target - from)? {
-                continue;
-            }
-            match file.allocate(from, target - from) {
-                Ok(()) => {
-                    wire::failpoint::hit("datanode_container_grown");
-                    self.state.lock().allocated_end = target;
-                    return Ok(());
-                }
-                Err(error) if crate::error::is_full(&error) => {}
-                Err(error) => return Err(self.disk.io_failed("grow a container", error)),
-            }
-        }
-        Err(BlockError::DiskFull)
+        let stepped = end.next_multiple_of(self.disk.growth_step());
+        let allocated_end = self.disk.grow_file(&*self.file()?, from, [stepped, end])?;
+        wire::failpoint::hit("datanode_container_grown");
+        self.state.lock().allocated_end = allocated_end;
+        Ok(())
     }
 
     /// Writes zeros ahead of the next block, slice by slice, so that syncs of small blocks change
@@ -1010,54 +929,12 @@ pub(crate) struct ExtentReservation {
     pub(crate) header: ExtentHeader,
     pub(crate) offset: u64,
     pub(crate) size: u64,
-    /// The offset in the file from which the extent has no disk space yet.
-    backed_end: u64,
     is_settled: bool,
 }
 
 impl ExtentReservation {
     pub(crate) fn local(&self) -> LocalId {
         self.header.block.local
-    }
-
-    /// Frees the space beyond [`UPFRONT_BYTES_MAX`] that the file had reserved for small blocks.
-    /// They will reserve as much again, so each stalled block would otherwise hold a whole growth
-    /// step.
-    fn release_surplus(&mut self) -> Result<(), BlockError> {
-        let kept_end = self.offset + UPFRONT_BYTES_MAX;
-        if self.backed_end > kept_end && self.container.disk.can_punch {
-            let punched = self.container.file()?.punch(kept_end, self.backed_end - kept_end);
-            punched.map_err(|error| {
-                self.container.disk.io_failed("free space ahead of a block", error)
-            })?;
-            self.backed_end = kept_end;
-        }
-        Ok(())
-    }
-
-    /// Takes disk space for a range of the file that is about to be written, and for some bytes
-    /// after it. Ranges must come in ascending order. The disk's reserve stays free.
-    pub(crate) fn allocate_range(&mut self, range: Range<u64>) -> Result<(), BlockError> {
-        if range.end <= self.backed_end {
-            return Ok(());
-        }
-
-        let disk = &self.container.disk;
-        let ahead = ((range.end - self.offset) * AHEAD_FACTOR).min(disk.growth_step());
-        let from = range.start.max(self.backed_end);
-        let to = (range.end + ahead).min(self.offset + self.size);
-
-        // Without the lock, many blocks could count on the same free space and together use up the
-        // reserve.
-        let file = self.container.file()?;
-        let _growth = self.container.growth.lock();
-        if !disk.has_space(to - from)? {
-            return Err(BlockError::DiskFull);
-        }
-        let reserved = file.reserve(from, to - from);
-        reserved.map_err(|error| disk.io_failed("reserve space for a block", error))?;
-        self.backed_end = to;
-        Ok(())
     }
 
     /// Makes `extent` the one that readers of a repaired block get. Call only after its bytes were

@@ -54,6 +54,7 @@ use crate::layout::{ContainerLayout, LAYOUT_CURRENT, layout};
 use crate::metrics;
 use crate::node::DatanodeInner;
 use crate::source::{SourceSummary, next, open_source};
+use crate::space::SpaceUse;
 use crate::stored_block::{ExtentReader, StoredBlock};
 use crate::write::check_run;
 
@@ -466,16 +467,11 @@ impl CopyFile {
             .and_then(|bytes| bytes.checked_add(layout.first_extent()))
             .ok_or(BlockError::Invalid("a replica is not as large as that"))?;
         let disk = node.working_disk()?;
-        let has_space = match &order.source {
-            // Coding frees more than it takes, so it may use the space that is kept for it.
-            CopySource::Shard(_, sources) if sources.coded.is_none() => {
-                disk.has_space_for_conversion(needed_bytes)?
-            }
-            _ => disk.has_space(needed_bytes)?,
+        let space_use = match &order.source {
+            CopySource::Shard(_, sources) if sources.coded.is_none() => SpaceUse::Conversion,
+            _ => SpaceUse::Data,
         };
-        if !has_space {
-            return Err(BlockError::DiskFull);
-        }
+        let _claim = disk.claim(space_use, needed_bytes)?;
 
         node.copies.change(order.container, |copy| {
             copy.report.disk = disk.io.name();

@@ -48,6 +48,7 @@ use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
+use crate::space::{INDEX_FREE_BYTES_MIN, SpaceLedger, SpaceUse};
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 
@@ -59,10 +60,7 @@ pub(crate) const CLEAN_NAME: &str = "clean";
 /// record deletions.
 pub(crate) const BALLAST_NAME: &str = "ballast";
 /// Name of a file that exists only while the speed of a slow disk is tested.
-const TEST_NAME: &str = "speed-test";
-/// The index is not written with less free space than this: an error inside redb would take the
-/// disk out of service.
-const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const TEST_NAME: &str = "speed-test";
 /// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
 /// written at once.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
@@ -99,7 +97,7 @@ pub(crate) struct Disk {
     pub(crate) convertible_bytes_max: u64,
     config: DatanodeConfig,
     growth_step: u64,
-    reserve: u64,
+    pub(crate) ledger: SpaceLedger,
     failed: AtomicBool,
     is_gone: AtomicBool,
     /// Held during a sync. See [`Disk::sync`].
@@ -165,11 +163,12 @@ impl Disk {
         let largest = config.container_bytes_max.min(space.capacity / CONTAINERS_PER_DISK_MIN);
         let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
 
-        // It must also hold shards (see `has_space_for_conversion`).
+        // It must also hold shards (see `SpaceUse::Conversion`).
         let (shard_reserve, convertible_bytes_max) = match config.keeps_room_for_shard {
             true => (largest + largest / 4, container_share_bytes(space.capacity)),
             false => (0, u64::MAX),
         };
+        let reserve = config.reserve_bytes.max(rewrite_reserve).max(shard_reserve);
         let page = crate::extent::PAGE_BYTES;
         let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
@@ -186,11 +185,7 @@ impl Disk {
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,
-            reserve: config
-                .reserve_bytes
-                .max(rewrite_reserve)
-                .max(shard_reserve)
-                .min(space.capacity / 16),
+            ledger: SpaceLedger::new(reserve.min(space.capacity / 16)),
             syncing: Mutex::new(()),
             failed: AtomicBool::new(false),
             is_gone: AtomicBool::new(false),
@@ -358,9 +353,8 @@ impl Disk {
 
     /// Writes `bytes` to a file of their own, to find out whether a slow disk has recovered.
     pub(crate) fn test_speed(&self, bytes: u64) -> Result<(), BlockError> {
-        if self.is_failed() || !self.has_space(bytes)? {
-            return Ok(());
-        }
+        let claim = self.claim(SpaceUse::Data, bytes).ok();
+        let Some(_claim) = claim.filter(|_| !self.is_failed()) else { return Ok(()) };
         let failed = |error| self.io_failed("test the speed", error);
         // Some file systems do not store zeros.
         let data = wire::random::array::<4096>().repeat(bytes as usize / 4096);
@@ -402,30 +396,6 @@ impl Disk {
         self.io.space().map_err(|error| self.io_failed("ask for free space", error))
     }
 
-    /// Returns whether the reserve stays free if `bytes` more are used.
-    pub(crate) fn has_space(&self, bytes: u64) -> Result<bool, BlockError> {
-        Ok(self.space()?.available >= bytes + self.reserve)
-    }
-
-    /// Returns whether half of the reserve stays free if `bytes` more are used. A full disk must
-    /// still be repaired, and a repair soon frees as much as it takes.
-    pub(crate) fn has_space_for_repair(&self, bytes: u64) -> Result<bool, BlockError> {
-        Ok(self.space()?.available >= bytes + (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN))
-    }
-
-    /// Like [`Self::has_space_for_repair`], with an eighth of the reserve. A conversion frees space
-    /// on some disks only, so the others must hold several shards until it is their turn. With
-    /// two parity shards, these add up to at most one container.
-    pub(crate) fn has_space_for_conversion(&self, bytes: u64) -> Result<bool, BlockError> {
-        Ok(self.space()?.available >= bytes + (self.reserve / 8).max(2 * INDEX_FREE_BYTES_MIN))
-    }
-
-    /// Returns how many bytes may be used in order to free space. That includes half of the
-    /// reserve, because a full disk needs it most.
-    pub(crate) fn available_for_rewrite(&self) -> Result<u64, BlockError> {
-        Ok(self.space()?.available.saturating_sub(self.reserve / 2 + INDEX_FREE_BYTES_MIN))
-    }
-
     /// Returns an error if there may be too little space for the index. Removes the ballast first
     /// if that is needed.
     pub(crate) fn check_index_space(&self) -> Result<(), BlockError> {
@@ -449,7 +419,7 @@ impl Disk {
     pub(crate) fn restore_ballast(&self) {
         let Ok(space) = self.space() else { return };
         let bytes = self.config.ballast_bytes.min(space.capacity / 64);
-        let is_scarce = space.available < self.reserve + 2 * bytes;
+        let is_scarce = self.available_for_blocks() < 2 * bytes;
         let is_wanted = bytes > 0 && !self.is_failed() && !is_scarce;
         if !is_wanted || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
             return;
@@ -463,8 +433,7 @@ impl Disk {
 
     /// Returns the free space that blocks may still take. SCM places containers by this number.
     pub(crate) fn available_for_blocks(&self) -> u64 {
-        let space = if self.is_failed() { None } else { self.space().ok() };
-        space.map_or(0, |space| space.available.saturating_sub(self.reserve))
+        if self.is_failed() { 0 } else { self.available_for(SpaceUse::Data).unwrap_or(0) }
     }
 
     /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do

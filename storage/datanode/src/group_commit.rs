@@ -9,7 +9,7 @@
 //! needs *permits*, and only a sync frees them. All permits together stand for what the disk writes
 //! in half a second, so a page costs more of them on a slow disk. Using half of them triggers a
 //! sync. This slows writers to the disk's speed. Short blocks have their own permits, so that they
-//! do not wait behind long ones.
+//! do not wait behind long ones. While there are short blocks, a sync covers only 100 ms of long ones.
 //!
 //! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed,
 //! because the kernel has dropped the error along with the dirty pages. So the disk leaves service
@@ -18,12 +18,13 @@
 //! Invariant: no write is answered or indexed before the sync that covers it has succeeded.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use platform::disk::BlockFile;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use wire::health::STALL_TIMEOUT;
 use wire::ids::ContainerId;
 
 use crate::container::ExtentReservation;
@@ -86,6 +87,8 @@ pub(crate) struct CommitQueue {
     permits: Arc<Semaphore>,
     /// Free permits for short blocks.
     short_permits: Arc<Semaphore>,
+    /// Until when short blocks count as present, on the steady clock.
+    has_short_until_ns: AtomicU64,
     unsynced: Mutex<UnsyncedRuns>,
     /// Whether the next step must sync everything that is unsynced.
     is_sync_due: AtomicBool,
@@ -100,6 +103,7 @@ impl Default for CommitQueue {
         Self {
             permits: Arc::new(Semaphore::new(PERMITS as usize)),
             short_permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            has_short_until_ns: AtomicU64::new(0),
             unsynced: Mutex::default(),
             is_sync_due: AtomicBool::new(false),
             sender,
@@ -205,7 +209,7 @@ impl Disk {
     /// [`CommitQueue::written`] or to a commit.
     pub(crate) async fn permit_run(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
         let _wait = self.load.begin_wait();
-        self.permit(&self.commits.permits, bytes).await
+        self.permit(&self.commits.permits, self.long_unsynced_limit(), bytes).await
     }
 
     /// Like [`Self::permit_run`] for a copy. All copies together take one place in the clients'
@@ -217,20 +221,36 @@ impl Disk {
 
     /// Waits for the permits to write a short block.
     pub(crate) async fn permit_short(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
-        self.permit(&self.commits.short_permits, bytes).await
+        let until_ns = wire::clock::steady_ns() + STALL_TIMEOUT.as_nanos() as u64;
+        self.commits.has_short_until_ns.store(until_ns, Ordering::Relaxed);
+        self.permit(&self.commits.short_permits, self.unsynced_limit(2), bytes).await
     }
 
-    /// Returns the number of bytes that all permits of a kind stand for.
-    fn unsynced_limit(&self) -> u64 {
-        (self.load.write_rate() / 2).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
+    /// Returns the maximum number of bytes of a long block that are written at once.
+    pub(crate) fn long_write_bytes_max(&self) -> u64 {
+        if self.has_short_writes() { self.long_unsynced_limit() / 2 } else { u64::MAX }
+    }
+
+    fn has_short_writes(&self) -> bool {
+        wire::clock::steady_ns() < self.commits.has_short_until_ns.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of bytes that all permits for long blocks stand for.
+    fn long_unsynced_limit(&self) -> u64 {
+        self.unsynced_limit(if self.has_short_writes() { 5 } else { 2 })
+    }
+
+    /// Returns the number of bytes that the disk writes in a second, divided by `parts`.
+    fn unsynced_limit(&self, parts: u64) -> u64 {
+        (self.load.write_rate() / parts).clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
     }
 
     async fn permit(
         &self,
         free: &Arc<Semaphore>,
+        limit: u64,
         bytes: u64,
     ) -> Result<UnsyncedPermit, BlockError> {
-        let limit = self.unsynced_limit();
         let cost = (bytes.next_multiple_of(PAGE_BYTES) * u64::from(PERMITS)).div_ceil(limit);
         let permits = free.clone().acquire_many_owned(cost.min(PERMITS_DUE.into()) as u32).await;
         Ok(UnsyncedPermit { permits: permits.map_err(|_| BlockError::Stopping)?, bytes })
@@ -442,15 +462,21 @@ mod tests {
     fn unsynced_bytes_follow_the_rate_and_short_blocks_have_their_own() {
         let (disk, _) = disk_and_container(&SimulatedDisk::new(1 << 30));
         let mut now_ns = 0;
-        for (mib_per_second, mib_unsynced) in [(1, 4), (16, 8), (1000, 64), (32, 16)] {
+        let cases = [(1, 4, 2), (16, 8, 2), (1000, 64, 32), (32, 16, 3)];
+        for (mib_per_second, mib_unsynced, mib_beside_short) in cases {
             disk.load.record_sync(mib_per_second << 20, now_ns..now_ns + 1_000_000_000, true);
             now_ns += 1_000_000_000;
 
             let take = || disk.permit_run(1 << 20).now_or_never();
+            disk.commits.has_short_until_ns.store(0, Ordering::Relaxed);
             let taken: Vec<_> = std::iter::from_fn(take).collect();
             assert_eq!(taken.len(), mib_unsynced);
             assert!(disk.commits.is_saturated());
             assert!(disk.permit_short(4096).now_or_never().is_some());
+
+            drop(taken);
+            disk.commits.has_short_until_ns.store(u64::MAX, Ordering::Relaxed);
+            assert_eq!(disk.long_write_bytes_max() >> 20, mib_beside_short);
         }
         assert!(!disk.commits.is_saturated());
     }

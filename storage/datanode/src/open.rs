@@ -28,7 +28,7 @@ use crate::config::DatanodeConfig;
 use crate::container::{Container, ContainerInner, container_of, file_name};
 use crate::copy::COPY_SUFFIX;
 use crate::deletion;
-use crate::disk::{BALLAST_NAME, CLEAN_NAME, ChangedContainers, Disk, INDEX_NAME};
+use crate::disk::{BALLAST_NAME, CLEAN_NAME, ChangedContainers, Disk, INDEX_NAME, TEST_NAME};
 use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
 use crate::file_cache::FileCache;
@@ -177,7 +177,7 @@ fn recover_disk(
     let mut rows: BTreeMap<_, _> =
         disk.index.containers().map_err(index_failed)?.into_iter().collect();
     for name in &names {
-        if name.ends_with(".new") || name.ends_with(COPY_SUFFIX) {
+        if name.ends_with(".new") || name.ends_with(COPY_SUFFIX) || name == TEST_NAME {
             // A `.new` file holds nothing that was acknowledged, and an unfinished copy nothing
             // that was verified.
             io.remove(name).map_err(failed)?;
@@ -625,29 +625,14 @@ pub(crate) fn create_container(
     let rules = layout(header.layout).expect("new containers have the current layout");
     let first = rules.first_extent();
     let step = disk.growth_step().max(first.next_multiple_of(PAGE_BYTES));
-    let allocated = [step, first + PAGE_BYTES];
 
     let new_name = format!("{:016x}.new", header.container.0);
     let file = disk.io.open(&new_name, OpenMode::Fresh).map_err(failed)?;
-    let mut allocated_end = None;
-    for end in allocated {
-        if !disk.has_space(end)? {
-            continue;
-        }
-        match file.allocate(0, end) {
-            Ok(()) => {
-                allocated_end = Some(end);
-                break;
-            }
-            Err(error) if crate::error::is_full(&error) => {}
-            Err(error) => return Err(failed(error)),
-        }
-    }
-    let Some(allocated_end) = allocated_end else {
-        // If this fails, the next start removes the file.
-        let _ = disk.io.remove(&new_name);
-        return Err(crate::error::BlockError::DiskFull);
-    };
+    let allocated_end =
+        disk.grow_file(&*file, 0, [step, first + PAGE_BYTES]).inspect_err(|_| {
+            // If this fails, the next start removes the file.
+            let _ = disk.io.remove(&new_name);
+        })?;
 
     file.write_at(0, &[&header.encode()]).and_then(|()| file.sync_all()).map_err(failed)?;
     disk.io.rename(&new_name, &file_name(header.container)).map_err(failed)?;

@@ -44,6 +44,7 @@ use crate::metrics;
 use crate::node::DatanodeInner;
 use crate::read::{RUN_CHUNKS, StoredBlockReader};
 use crate::rewrite_recovery::{no_rewrite, rewrite_name};
+use crate::space::{SpaceClaim, SpaceUse};
 
 /// The rest between two searches for a replica to rewrite.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -142,7 +143,9 @@ fn find_removed(node: &DatanodeInner) -> Option<Arc<Container>> {
         drop(state);
 
         let disk = &container.disk;
-        is_due && !disk.is_failed() && disk.available_for_rewrite().is_ok_and(|room| needed <= room)
+        is_due
+            && !disk.is_failed()
+            && disk.available_for(SpaceUse::Replacement).is_ok_and(|room| needed <= room)
     })
 }
 
@@ -153,7 +156,7 @@ fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
     if disk.can_punch || disk.is_failed() {
         return None;
     }
-    let (space, room) = (disk.space().ok()?, disk.available_for_rewrite().ok()?);
+    let (space, room) = (disk.space().ok()?, disk.available_for(SpaceUse::Replacement).ok()?);
 
     let (mut best, mut best_bytes) = (None, 0);
     for container in node.all_containers() {
@@ -190,6 +193,7 @@ struct Rewrite {
     old_end: u64,
     /// The last deletion transaction whose blocks are certainly not in the new file.
     deletion_done: u64,
+    space: SpaceClaim,
     file: Arc<dyn BlockFile>,
     /// Where the next extent of the new file begins.
     end: u64,
@@ -206,10 +210,11 @@ impl Rewrite {
     /// Lists the blocks and creates the new file.
     fn begin(old: Arc<Container>) -> Result<Self, BlockError> {
         let (id, disk) = (old.id(), old.disk.clone());
-        let (old_end, deletion_done) = {
+        let (old_end, deletion_done, needed_bytes) = {
             let state = old.state.lock();
-            (state.next_offset, state.deletion_done)
+            (state.next_offset, state.deletion_done, room_needed(&state))
         };
+        let space = disk.claim(SpaceUse::Replacement, needed_bytes)?;
         let mut blocks: Vec<_> = indexed_blocks(&old)?.into_iter().collect();
         blocks.sort_unstable_by_key(|(_, extent)| std::cmp::Reverse(extent.offset));
 
@@ -223,6 +228,7 @@ impl Rewrite {
         let rewrite = Self {
             old_end,
             deletion_done,
+            space,
             file: disk.io.open(&rewrite_name(id), OpenMode::Fresh).map_err(failed)?,
             end: old.layout.first_extent(),
             to_copy: blocks.into_iter().map(|(local, _)| local).collect(),
@@ -268,9 +274,8 @@ impl Rewrite {
         let pinned = self.old.pin(local)?;
         let from = pinned.extent;
         let to = Extent { offset: self.end, size: layout.extent_bytes(from.length), ..from };
-        if self.old.disk.available_for_rewrite()? < to.size {
-            return Err(BlockError::DiskFull);
-        }
+        // Other programs respect no claim.
+        self.old.disk.check_index_space()?;
 
         let (block, generation) = (self.old.block(local), self.old.header.generation);
         let (nonce, length) = (wire::random::u64(), from.length);
@@ -292,6 +297,7 @@ impl Rewrite {
         self.write(position, &[&padding, &tail])?;
 
         self.end += to.size;
+        self.space.spend(to.size);
         self.copied.push(CopiedBlock { local, from, to });
         Ok(())
     }

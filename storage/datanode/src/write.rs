@@ -2,7 +2,8 @@
 //!
 //! A small block is one buffer and one pwrite on the caller's task. Long blocks wait in line for
 //! memory, are received into it, and are written at once on a blocking thread. So a sync covers whole
-//! blocks in the order of the file, and a hard disk hardly seeks. A block whose sender is slow gives
+//! blocks in the order of the file, and a hard disk hardly seeks. Beside short blocks they are written
+//! in smaller parts. A block whose sender is slow gives
 //! the memory back, and is written run by run.
 //!
 //! The pwrites cover whole pages, because the kernel must read a page to write part of it; the rest
@@ -88,6 +89,7 @@ pub(crate) async fn write_stream(
     mut body: ChunkStream,
 ) -> Result<BlockReceipt, BlockError> {
     check_lengths(&request)?;
+    let _big = container.disk.big_write();
     let reservation = match begin(&container, &request).await? {
         WriteTarget::Reserved(reservation) => reservation,
         WriteTarget::Exists(extent) => {
@@ -97,24 +99,31 @@ pub(crate) async fn write_stream(
     };
 
     let disk = &container.disk;
-    let _big = disk.big_write();
     let mut writer = StreamWriter::new(reservation, container.file()?);
-    let mut is_slow = false;
+    let (mut received, mut memory, mut is_slow) = (Vec::new(), None, false);
     loop {
-        // Receive as much as is written at once.
-        let wanted = (request.length - writer.length).min(WRITE_BYTES_MAX);
-        let (mut runs, mut memory) = (Vec::new(), None);
-        if !is_slow {
+        if received.is_empty() && !is_slow {
+            let wanted = (request.length - writer.length).min(WRITE_BYTES_MAX);
             let permits = disk.receive_memory.clone().acquire_many_owned(wanted as u32).await;
-            memory = Some(permits.map_err(|_| BlockError::Stopping)?);
-            let received = timeout(PROBE_INTERVAL, receive(&mut body, &mut runs, wanted)).await;
-            is_slow = received.is_err();
-            received.unwrap_or(Ok(()))?;
+            memory = Some(Arc::new(permits.map_err(|_| BlockError::Stopping)?));
+            let outcome = timeout(PROBE_INTERVAL, receive(&mut body, &mut received, wanted)).await;
+            is_slow = outcome.is_err();
+            outcome.unwrap_or(Ok(()))?;
         }
-        if runs.is_empty() {
+        if received.is_empty() {
             memory = None;
-            receive(&mut body, &mut runs, 1).await?;
+            receive(&mut body, &mut received, 1).await?;
         }
+
+        // Take as many runs as one sync should cover.
+        let (mut total, limit) = (0, disk.long_write_bytes_max());
+        let count = received.iter().take_while(|run| {
+            total += run.data.len() as u64;
+            total <= limit
+        });
+        let count = count.count().max(1);
+        let runs: Vec<_> = received.drain(..count).collect();
+        let memory = if received.is_empty() { memory.take() } else { memory.clone() };
 
         let bytes = length_of(&runs);
         let permits = disk.permit_run(bytes).await?;
@@ -134,6 +143,10 @@ pub(crate) async fn write_stream(
             disk.commits.written(container.id(), &writer.file, permits);
             continue;
         };
+        if !received.is_empty() {
+            disk.commits.written(container.id(), &writer.file, permits);
+            return Err(BlockError::Invalid("more bytes came than were announced"));
+        }
         let permits = match body.next().now_or_never() {
             Some(None) => Some(permits),
             next => {
@@ -365,7 +378,6 @@ impl StreamWriter {
         }
 
         let from_data = whole - self.carry.len();
-        self.reservation.allocate_range(self.position..self.position + whole as u64)?;
         self.write_at(self.position, &[&self.carry, &data[..from_data]])?;
         self.position += whole as u64;
         self.carry.clear();
@@ -389,7 +401,6 @@ impl StreamWriter {
         let digest = BlockDigest::new(self.reservation.header.block, self.length, &self.crcs);
         let tail = encode_tail(&self.reservation, self.length, &self.crcs, digest);
         let end = self.reservation.offset + self.reservation.size;
-        self.reservation.allocate_range(self.position..end)?;
 
         self.carry.resize((end - self.position) as usize - tail.len(), 0);
         self.write_at(self.position, &[&self.carry, &tail])?;

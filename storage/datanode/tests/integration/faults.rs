@@ -49,7 +49,7 @@ async fn wait_for_report(node: &TestDatanode, container: u64, condition: Replica
 }
 
 #[test]
-fn a_block_takes_space_as_its_bytes_arrive() {
+fn a_block_has_its_space_from_its_beginning_until_it_is_abandoned() {
     const MIB: u64 = 1 << 20;
     simulated(1, async {
         let mut node = TestDatanode::on(SimulatedDisk::new(32 * MIB), |_| {}).await;
@@ -57,28 +57,18 @@ fn a_block_takes_space_as_its_bytes_arrive() {
         let free = || node.disk.space().unwrap().available;
         let before = free();
 
-        // A block announces 20 MiB and stalls after the first.
-        let run = ChunkRun::new(Bytes::from(pattern(1, MIB as usize)));
-        let runs = |count| futures_util::stream::iter(vec![Ok(run.clone()); count]);
-        let (resume, resumed) = tokio::sync::oneshot::channel();
-        let body = runs(1).chain(futures_util::stream::once(resumed).flat_map(Result::unwrap));
-        let mut stalled =
-            node.datanode.write_block(node.write_request(1, 1, 20 * MIB), Box::pin(body));
+        let write = |container, length| {
+            let silent = Box::pin(futures_util::stream::pending());
+            node.datanode.write_block(node.write_request(container, 1, length), silent)
+        };
+        let mut stalled = write(1, 20 * MIB);
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut stalled).await.is_err());
-        assert!(free() > before - 4 * MIB);
+        assert_eq!(write(2, 16 * MIB).await.unwrap_err().status, Status::DiskFull);
 
-        // Another block gets the space. The first one then finds the disk full, and leaves nothing
-        // behind.
+        stalled.await.unwrap_err();
+        assert!(free() > before - 2 * MIB);
         let data = pattern(2, 16 * MIB as usize);
-        let long = node.write(1, 2, &data).await.unwrap();
-        resume.send(runs(19)).unwrap();
-        assert_eq!(stalled.await.unwrap_err().status, Status::DiskFull);
-        assert!(free() > before - 18 * MIB);
-
-        // A block that cannot fit is refused before its first byte.
-        let silent = Box::pin(futures_util::stream::pending());
-        let refused = node.datanode.write_block(node.write_request(1, 3, 20 * MIB), silent).await;
-        assert_eq!(refused.unwrap_err().status, Status::DiskFull);
+        let long = node.write(2, 2, &data).await.unwrap();
 
         node.restart(false).await;
         assert_eq!(node.read(&small, 0, 5).await.unwrap(), b"small");

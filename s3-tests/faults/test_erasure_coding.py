@@ -588,15 +588,11 @@ def test_slow_clients_do_not_keep_others_from_coding(make_disk_server):
     slow.endheaders(body[: 2 * MIB])
     code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
 
-    # Others get replicas at first, and the memory once the client has proved slow.
-    bodies = put(server, [8 * MIB], "first")
-    time.sleep(2)
-    is_coded = lambda: bodies.update(put(server, [8 * MIB], "next")) or code_of("next0")
-    wait_until("a coded upload", is_coded, DEADLINE_S)
+    bodies = put(server, [8 * MIB], "next")
     slow.send(body[2 * MIB :])
     assert slow.getresponse().status == 200
     check(server, bodies | {"slow": body})
-    assert code_of("slow") is None
+    assert code_of("slow") == code_of("next0") == "rs-4-2"
 
 
 @pytest.mark.slow
@@ -614,6 +610,7 @@ def test_the_ratio_is_measured(make_disk_server):
 
     [row] = ask(server, "coding", "status")["stored"]
     ratio = row["raw_bytes"] / row["data_bytes"]
-    assert abs(ratio - stored_bytes(server) / sum(sizes)) < 0.03 and ratio > 1.7, row
+    assert abs(ratio - stored_bytes(server) / sum(sizes)) < 0.03, row
+    assert stored_bytes(server) / sum(sizes) < 1.57
     assert f" {ratio:.2f} " in admin(server, "coding", "status")
     assert f"the measured {ratio:.2f} bytes for each byte" in server.status()["summary"]

@@ -49,7 +49,7 @@ async fn errors_carry_the_request_id_of_their_header() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn state_that_passes_is_never_an_internal_error() {
     let (gateway, om) = gateway().await;
     assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");

@@ -6,6 +6,7 @@
 //!     `- it fails, stalls or is slow --> also another replica, or the same rows of k other pieces
 //!          `- too few are healthy --> also the suspects
 //!               `- too few are left --> one chunk at a time, also where damage was reported
+//!   a chunk has another CRC than the block had --> again, without each shard that it came from
 //! ```
 //!
 //! Invariant: every byte that is returned has the CRC that the gateway computed when it wrote the
@@ -15,6 +16,7 @@
 //! Not here: the layout of pieces (`stripe`), reading ahead and asking OM for new locations
 //! (`key_reader`), who is suspected (`health`).
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
@@ -38,10 +40,12 @@ use wire::status::{Failure, Status};
 use crate::load::LoadGuard;
 use crate::metrics;
 use crate::service::Datanodes;
-use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, slice_runs};
+use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, combine, slice_runs};
 
 /// Size of a chunk in bytes.
 const CHUNK: u64 = CHUNK_BYTES as u64;
+/// Maximum number of reads in the search for the shards that have sent wrong bytes.
+const SEARCH_READS_MAX: usize = 64;
 
 /// Where the blocks of a container are read from.
 #[derive(Clone)]
@@ -265,7 +269,7 @@ impl BlockReader {
         let (mut parts, mut start, mut step, mut retries_damaged) = (Vec::new(), first, end, false);
         while start < end {
             let chunks = start..end.min(start + step);
-            match RangeRead::new(self, chunks.clone(), options, retries_damaged).run().await {
+            match self.read_chunks(&chunks, options, retries_damaged).await {
                 Ok(read) => {
                     parts.extend(read);
                     start = chunks.end;
@@ -288,6 +292,42 @@ impl BlockReader {
         }
         parts.retain(|part| !part.is_empty());
         Ok(parts)
+    }
+
+    /// Reads whole chunks. If one is wrong, searches for the fewest shards that must be left out.
+    async fn read_chunks(
+        &self,
+        chunks: &Range<u64>,
+        options: ReadOptions,
+        retries_damaged: bool,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let (mut left_out, mut untried) = (Vec::new(), VecDeque::new());
+        for _ in 0..SEARCH_READS_MAX {
+            let mut read = RangeRead::new(self, chunks.clone(), options, retries_damaged);
+            read.candidates.retain(|(replica, _)| !left_out.contains(replica));
+            match read.run().await {
+                Ok(Ok(parts)) => {
+                    for replica in left_out {
+                        self.note_failure(replica, self.sources.wrong_bytes(self.local));
+                    }
+                    return Ok(parts);
+                }
+                Ok(Err(suspects)) => {
+                    untried.extend(suspects.iter().map(|it| [&left_out[..], &[*it]].concat()));
+                }
+                Err(ReadError::Failed(_)) if !left_out.is_empty() => {}
+                Err(error) => return Err(error),
+            }
+            let Some(next) = untried.pop_front() else { break };
+            left_out = next;
+        }
+        let hopeful = self.best_failure().filter(|failure| !is_permanent(failure));
+        Err(ReadError::Failed(hopeful.unwrap_or_else(|| self.sources.wrong_bytes(self.local))))
+    }
+
+    /// Returns the failure of a replica that gives most hope.
+    fn best_failure(&self) -> Option<Failure> {
+        self.failures.lock().iter().map(|(_, it)| it).max_by_key(|it| recoverability(it)).cloned()
     }
 
     /// Returns whole chunks of a parity piece from a shard that holds it, if a healthy one does.
@@ -409,14 +449,17 @@ struct FetchedRows {
     replica: usize,
     part: PieceRows,
     runs: Vec<ChunkRun>,
-    is_checked: bool,
 }
+
+/// The chunks that were read, or the replicas from which the first wrong one has come.
+type CheckedChunks = Result<Vec<Bytes>, Vec<usize>>;
 
 /// One try to read some chunks.
 struct RangeRead<'a> {
     reader: &'a BlockReader,
     options: ReadOptions,
-    /// What the chunks consist of, in order.
+    chunks: Range<u64>,
+    /// The rows that hold them, in order.
     wanted: Vec<PieceRows>,
     /// The replicas that may be asked, with their health.
     candidates: Vec<(usize, Health)>,
@@ -435,7 +478,8 @@ impl<'a> RangeRead<'a> {
     ) -> Self {
         let part = |piece| {
             let Range { start, end } = reader.data_range(piece);
-            PieceRows { piece, rows: chunks.start.max(start) - start..chunks.end.min(end) - start }
+            let last = (chunks.end - start).next_multiple_of(CHUNK).min(end - start);
+            PieceRows { piece, rows: chunk_start(chunks.start.saturating_sub(start))..last }
         };
         let wanted = (reader.piece_at(chunks.start)..=reader.piece_at(chunks.end - 1)).map(part);
 
@@ -450,10 +494,10 @@ impl<'a> RangeRead<'a> {
         let candidates = reader.order.iter().filter(may_ask).map(with_health).collect();
 
         let (wanted, pending, fetched) = (wanted.collect(), Vec::new(), Vec::new());
-        Self { reader, options, wanted, candidates, pending, fetched, has_repeated: false }
+        Self { reader, options, chunks, wanted, candidates, pending, fetched, has_repeated: false }
     }
 
-    async fn run(mut self) -> Result<Vec<Bytes>, ReadError> {
+    async fn run(mut self) -> Result<CheckedChunks, ReadError> {
         let mut tick = pin!(sleep(PROBE_INTERVAL));
         loop {
             self.plan()?;
@@ -492,11 +536,10 @@ impl<'a> RangeRead<'a> {
 
     /// Returns why the block cannot be read.
     fn failure(&self) -> ReadError {
-        let failures = self.reader.failures.lock();
-        let best = failures.iter().map(|(_, it)| it).max_by_key(|failure| recoverability(failure));
+        let best = self.reader.best_failure();
         let block = self.reader.sources.block(self.reader.local);
         let too_few = || format!("too few replicas or shards of block {block} are known");
-        ReadError::Failed(best.cloned().unwrap_or_else(|| Failure::new(Status::Retry, too_few())))
+        ReadError::Failed(best.unwrap_or_else(|| Failure::new(Status::Retry, too_few())))
     }
 
     /// Learns the health of all candidates. Ends the requests that have had their time.
@@ -615,7 +658,7 @@ impl<'a> RangeRead<'a> {
             return Ok(false);
         }
         let rows_max = chunk_start(self.options.decode_bytes / needed as u64).max(CHUNK);
-        if part.rows.end - part.rows.start > rows_max {
+        if (part.rows.end - part.rows.start).min(self.chunks.end - self.chunks.start) > rows_max {
             return Err(ReadError::TooWide(rows_max));
         }
 
@@ -642,7 +685,7 @@ impl<'a> RangeRead<'a> {
     fn accept(&mut self, fetch: PendingFetch<'_>, mut runs: Vec<ChunkRun>) -> Result<(), Failure> {
         let (reader, PendingFetch { replica, part, .. }) = (self.reader, fetch);
         if reader.stripe().is_none() {
-            self.fetched.push(FetchedRows { replica, part, runs, is_checked: true });
+            self.fetched.push(FetchedRows { replica, part, runs });
             return Ok(());
         }
 
@@ -665,80 +708,78 @@ impl<'a> RangeRead<'a> {
             reader.descriptor.get_or_init(|| descriptor);
         }
 
-        // Parity is checked by what is decoded from it.
-        let is_checked = part.piece >= reader.data_pieces();
-        self.fetched.push(FetchedRows { replica, part, runs, is_checked });
+        self.fetched.push(FetchedRows { replica, part, runs });
         Ok(())
     }
 
-    /// Checks the data pieces that have arrived against the descriptor, and drops the wrong ones.
-    fn check_fetched(&mut self, descriptor: &Descriptor) {
-        let reader = self.reader;
-        let is_wrong = |rows: &mut FetchedRows| {
-            !std::mem::replace(&mut rows.is_checked, true) && {
-                let crcs: Vec<u32> = rows.runs.iter().flat_map(|run| &run.crcs).copied().collect();
-                let start = reader.data_range(rows.part.piece).start + rows.part.rows.start;
-                !crcs.is_empty() && !descriptor.has_crcs(start, &crcs)
-            }
-        };
-        for wrong in self.fetched.extract_if(.., is_wrong).collect::<Vec<_>>() {
-            self.exclude(wrong.replica, reader.sources.wrong_bytes(reader.local));
-        }
+    /// Returns the response that has some rows.
+    fn fetched_of(&self, part: &PieceRows) -> Option<&FetchedRows> {
+        self.fetched.iter().find(|rows| rows.part.covers(part))
     }
 
-    /// Returns rows that have arrived. A piece that ends before them is known to be zero there.
-    fn runs_of(&self, part: &PieceRows) -> Option<Vec<ChunkRun>> {
-        if part.rows.is_empty() {
-            return Some(Vec::new());
+    /// Returns the rows that `part` is made of, if they have arrived: itself, or those to decode it
+    /// from. A piece that ends before the rows is known to be zero there.
+    fn inputs_of(&self, part: &PieceRows) -> Option<Vec<PieceRows>> {
+        if self.fetched_of(part).is_some() {
+            return Some(vec![part.clone()]);
         }
-        let found = self.fetched.iter().find(|rows| rows.part.covers(part))?;
-        let start = found.part.rows.start;
-        Some(slice_runs(&found.runs, part.rows.start - start..part.rows.end - start))
+        let (mut inputs, needed) = (self.other_pieces(part), self.reader.data_pieces().into());
+        inputs.retain(|other| other.rows.is_empty() || self.fetched_of(other).is_some());
+        inputs.truncate(needed);
+        (inputs.len() == needed).then_some(inputs)
+    }
+
+    /// Makes rows of their inputs.
+    fn runs_of(&self, part: &PieceRows, inputs: &[PieceRows]) -> Vec<ChunkRun> {
+        let runs_of = |input: &PieceRows| match self.fetched_of(input) {
+            Some(found) if !input.rows.is_empty() => {
+                let start = found.part.rows.start;
+                slice_runs(&found.runs, input.rows.start - start..input.rows.end - start)
+            }
+            _ => Vec::new(),
+        };
+        if let [input] = inputs {
+            return runs_of(input);
+        }
+
+        let (known, inputs): (Vec<_>, Vec<_>) =
+            inputs.iter().map(|it| (it.piece, runs_of(it))).unzip();
+        let length = part.rows.end - part.rows.start;
+        metrics::bytes_decoded(length);
+        combine(&reed_solomon::decoding_factors(&known, part.piece), &inputs, length)
     }
 
     /// Returns the wanted chunks, if enough has arrived.
-    fn assemble(&mut self) -> Option<Vec<Bytes>> {
-        let reader = self.reader;
-        if reader.stripe().is_none() {
-            return Some(self.fetched.pop()?.runs.into_iter().map(|run| run.data).collect());
-        }
-        let descriptor = reader.descriptor.get()?;
-        self.check_fetched(descriptor);
+    fn assemble(&mut self) -> Option<CheckedChunks> {
+        let Some(stripe) = self.reader.stripe() else {
+            return Some(Ok(self.fetched.pop()?.runs.into_iter().map(|run| run.data).collect()));
+        };
+        let descriptor = self.reader.descriptor.get()?;
+        let inputs: Vec<_> =
+            self.wanted.iter().map(|it| self.inputs_of(it)).collect::<Option<_>>()?;
+        let parts = self.wanted.iter().zip(&inputs);
 
-        let mut parts = Vec::new();
-        for at in 0..self.wanted.len() {
-            let part = self.wanted[at].clone();
-            let runs = self.runs_of(&part).or_else(|| self.decode(&part, descriptor))?;
-            parts.extend(runs.into_iter().map(|run| run.data));
-        }
-        Some(parts)
-    }
+        let rows: Vec<_> = parts.clone().flat_map(|(part, of)| self.runs_of(part, of)).collect();
+        let start = stripe.data_range(self.wanted[0].piece).start + self.wanted[0].rows.start;
+        let runs = stripe.cut(&rows, self.chunks.start - start..self.chunks.end - start);
 
-    /// Computes rows from those of other pieces, if enough of them have arrived.
-    fn decode(&mut self, part: &PieceRows, descriptor: &Descriptor) -> Option<Vec<ChunkRun>> {
-        let (reader, needed) = (self.reader, usize::from(self.reader.data_pieces()));
-        let with_runs = |other: &PieceRows| Some((other.piece, self.runs_of(other)?));
-        let (known, inputs): (Vec<u8>, Vec<_>) =
-            self.other_pieces(part).iter().filter_map(with_runs).take(needed).unzip();
-        if known.len() < needed {
-            return None;
-        }
+        let mut chunks = runs.iter().flat_map(|run| &run.crcs).zip(self.chunks.start / CHUNK..);
+        let is_wrong =
+            |(crc, number): &(&u32, u64)| descriptor.crcs.get(*number as usize) != Some(crc);
+        let Some((_, wrong)) = chunks.find(is_wrong) else {
+            return Some(Ok(runs.into_iter().map(|run| run.data).collect()));
+        };
 
-        let factors = reed_solomon::decoding_factors(&known, part.piece);
-        let runs = crate::stripe::combine(&factors, &inputs, part.rows.end - part.rows.start);
-        let crcs: Vec<u32> = runs.iter().flat_map(|run| &run.crcs).copied().collect();
-        if !descriptor.has_crcs(reader.data_range(part.piece).start + part.rows.start, &crcs) {
-            // The data pieces were right, so the parity is not. Another may be.
-            let parity = *known.last()?;
-            let wrong = self.fetched.iter().position(|rows| rows.part.piece == parity)?;
-            let wrong = self.fetched.remove(wrong);
-            self.exclude(wrong.replica, reader.sources.wrong_bytes(reader.local));
-            return self.decode(part, descriptor);
+        // Parity comes first, because it is read least often.
+        let end = ((wrong + 1) * CHUNK).min(stripe.length);
+        let pieces = stripe.piece_at(wrong * CHUNK)..=stripe.piece_at(end - 1);
+        let used = parts.filter(|(part, _)| pieces.contains(&part.piece)).flat_map(|(_, of)| of);
+        let mut suspects = Vec::new();
+        for found in
+            used.rev().filter(|it| !it.rows.is_empty()).filter_map(|it| self.fetched_of(it))
+        {
+            suspects.extend(Some(found.replica).filter(|replica| !suspects.contains(replica)));
         }
-
-        metrics::bytes_decoded(part.rows.end - part.rows.start);
-        let (part, kept) = (part.clone(), runs.clone());
-        self.fetched.push(FetchedRows { replica: usize::MAX, part, runs: kept, is_checked: true });
-        Some(runs)
+        Some(Err(suspects))
     }
 }

@@ -166,7 +166,7 @@ impl BlockWrite<'_> {
     async fn begin(
         &self,
         lent: LentBlock,
-        pieces: &mut Option<(u64, Vec<Vec<ChunkRun>>)>,
+        pieces: &mut Option<([u64; 2], Vec<Vec<ChunkRun>>)>,
     ) -> Result<Attempt, Failure> {
         // Use whole chunks, so that only the last chunk of a body can be short.
         let longest = lent.token.claim.length_max / CHUNK_BYTES as u64 * CHUNK_BYTES as u64;
@@ -186,13 +186,14 @@ impl BlockWrite<'_> {
             None => members.map(|member| self.send(&lent, member, None, runs.clone())).collect(),
             Some(code) => {
                 let stripe = Stripe { code, local: block.local, length };
-                let coded = match pieces.take().filter(|(of_length, _)| *of_length == length) {
+                let shape = [length, stripe.span()];
+                let coded = match pieces.take().filter(|(theirs, _)| *theirs == shape) {
                     Some((_, coded)) => coded,
                     None => platform::task::spawn_blocking(move || stripe.pieces(&runs))
                         .await
                         .map_err(|_| Failure::new(Status::Retry, "the gateway is shutting down"))?,
                 };
-                let shards = stripe.shards(&pieces.insert((length, coded)).1, &descriptor);
+                let shards = stripe.shards(&pieces.insert((shape, coded)).1, &descriptor);
 
                 let send = |((index, member), runs)| {
                     let shard = Shard { code, index, origin: block.container };

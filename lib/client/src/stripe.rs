@@ -1,12 +1,15 @@
 //! Cuts a block into the pieces of an erasure code (docs/formats/container.md).
 //!
 //! ```text
-//!   block of c chunks:  | piece 0 | piece 1 | .. | piece k-1 |    ceil(c / k) chunks each
+//!   block:              | piece 0 | piece 1 | .. | piece k-1 |    a k-th each, rounded up
 //!   parity:             | piece k | .. | piece k+m-1 |            as long as piece 0
 //!
 //!   what a shard stores:  | its piece | the block's chunk CRCs, 4 each | length 8 | digest 8 |
 //!                                     `------------------- descriptor ----------------------'
 //! ```
+//!
+//! Pieces are rounded up to whole chunks, so that they have the block's own CRCs. That would waste too
+//! much for a short block, so its pieces are rounded up to 64 bytes, unless 0.3.0 has written it.
 //!
 //! The last data pieces may be short or empty, and count as padded with zeros. A shard stores the
 //! descriptor even for an empty piece. So every shard lists every block, and any one of them is
@@ -18,7 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
+use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
 use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
@@ -27,6 +30,10 @@ use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 const DESCRIPTOR_END_BYTES: u64 = 16;
 /// Size of the longest block's descriptor in bytes.
 pub const DESCRIPTOR_BYTES_MAX: u64 = descriptor_bytes(BLOCK_BYTES_MAX);
+/// Length in bytes from which a block has pieces of whole chunks. They waste about 1% there.
+const LONG_BLOCK_BYTES_MIN: u64 = 4 << 20;
+/// The pieces of shorter blocks are rounded up to this number of bytes.
+const PIECE_STEP_BYTES: u64 = 64;
 /// Size in bytes of the runs in which parity is computed and data is decoded.
 const COMPUTED_RUN_BYTES: usize = 4 * CHUNK_BYTES;
 
@@ -48,8 +55,10 @@ pub struct Stripe {
 
 impl Stripe {
     /// Returns the distance between the starts of two data pieces, in bytes.
-    fn span(&self) -> u64 {
-        chunk_count(self.length).div_ceil(u64::from(self.code.data())) * CHUNK_BYTES as u64
+    pub fn span(&self) -> u64 {
+        let is_short = self.length < LONG_BLOCK_BYTES_MIN && self.local > LocalId::LEVEL_5_BASE;
+        let step = if is_short { PIECE_STEP_BYTES } else { CHUNK_BYTES as u64 };
+        self.length.div_ceil(self.code.data().into()).next_multiple_of(step)
     }
 
     /// Returns which bytes of the block a data piece holds.
@@ -81,12 +90,12 @@ impl Stripe {
         ((u64::from(shard) + shards - self.local.0 % shards) % shards) as u8
     }
 
-    /// Returns the data and parity pieces of a block, which do not depend on its id. Only the last of
-    /// the block's `runs` may end in a short chunk. Their data is not copied.
+    /// Returns the data and parity pieces of a block. Only the last of the block's `runs` may end
+    /// in a short chunk.
     pub fn pieces(&self, runs: &[ChunkRun]) -> Vec<Vec<ChunkRun>> {
         let data_pieces = self.code.data();
         let data: Vec<_> =
-            (0..data_pieces).map(|piece| slice_runs(runs, self.data_range(piece))).collect();
+            (0..data_pieces).map(|piece| self.cut(runs, self.data_range(piece))).collect();
         let parity = (data_pieces..self.code.shards()).map(|piece| self.parity(&data, piece));
         let parity: Vec<_> = parity.collect();
         data.into_iter().chain(parity).collect()
@@ -97,6 +106,34 @@ impl Stripe {
         let descriptor = descriptor.encode();
         let piece_in = |shard| pieces[usize::from(self.piece_in(shard))].clone();
         (0..self.code.shards()).map(|shard| with_descriptor(piece_in(shard), &descriptor)).collect()
+    }
+
+    /// Returns the bytes `range` of some runs as runs of whole chunks. It turns a part of the block
+    /// into a piece, and consecutive pieces into chunks of the block.
+    pub(crate) fn cut(&self, runs: &[ChunkRun], range: Range<u64>) -> Vec<ChunkRun> {
+        if self.span().is_multiple_of(CHUNK_BYTES as u64) {
+            return slice_runs(runs, range);
+        }
+
+        // Only the chunks that span two runs are copied.
+        let (mut cut, mut spanning, mut start) = (Vec::new(), Vec::new(), 0);
+        for run in runs {
+            let within = |offset: u64| (offset.saturating_sub(start) as usize).min(run.data.len());
+            let mut data = run.data.slice(within(range.start)..within(range.end));
+            start += run.data.len() as u64;
+
+            if !spanning.is_empty() {
+                let lacking = data.len().min(CHUNK_BYTES - spanning.len());
+                spanning.extend_from_slice(&data.split_to(lacking));
+            }
+            if spanning.len() == CHUNK_BYTES {
+                cut.push(Bytes::from(std::mem::take(&mut spanning)));
+            }
+            cut.push(data.split_to(data.len() / CHUNK_BYTES * CHUNK_BYTES));
+            spanning.extend_from_slice(&data);
+        }
+        cut.push(spanning.into());
+        cut.into_iter().filter(|data| !data.is_empty()).map(ChunkRun::new).collect()
     }
 
     fn parity(&self, data: &[Vec<ChunkRun>], piece: u8) -> Vec<ChunkRun> {
@@ -191,17 +228,6 @@ impl Descriptor {
         let crcs = crcs.as_chunks().0.iter().map(|crc| u32::from_le_bytes(*crc)).collect();
         Some(Self::new(block, length, crcs)).filter(|it| it.digest.0.to_le_bytes() == *digest)
     }
-
-    /// Returns whether `data` is the whole chunks of the block from the byte `offset` on.
-    pub fn matches(&self, offset: u64, data: &[u8]) -> bool {
-        let crcs: Vec<u32> = data.chunks(CHUNK_BYTES).map(chunk_crc).collect();
-        self.has_crcs(offset, &crcs)
-    }
-
-    /// Returns whether the chunks from the byte `offset` on have these CRCs.
-    pub(crate) fn has_crcs(&self, offset: u64, crcs: &[u32]) -> bool {
-        self.crcs.get(offset as usize / CHUNK_BYTES..).is_some_and(|ours| ours.starts_with(crcs))
-    }
 }
 
 #[cfg(test)]
@@ -211,9 +237,15 @@ mod tests {
 
     use super::*;
 
-    const BLOCK: BlockId = BlockId { container: ContainerId(3), local: LocalId(7) };
+    const OLD_BLOCK: BlockId = BlockId { container: ContainerId(3), local: LocalId(7) };
+    const BLOCK: BlockId = BlockId { local: LocalId(LocalId::LEVEL_5_BASE.0 + 7), ..OLD_BLOCK };
 
-    fn stored(code: &str, data: &[u8], run_chunks: usize) -> (Stripe, Vec<Vec<u8>>) {
+    fn stored(
+        block: BlockId,
+        code: &str,
+        data: &[u8],
+        run_chunks: usize,
+    ) -> (Stripe, Vec<Vec<u8>>) {
         let runs: Vec<ChunkRun> = data
             .chunks(run_chunks * CHUNK_BYTES)
             .map(|run| ChunkRun::new(Bytes::copy_from_slice(run)))
@@ -221,8 +253,8 @@ mod tests {
         let length = data.len() as u64;
         let crcs = runs.iter().flat_map(|run| run.crcs.clone()).collect();
 
-        let stripe = Stripe { code: code.parse().unwrap(), local: BLOCK.local, length };
-        let shards = stripe.shards(&stripe.pieces(&runs), &Descriptor::new(BLOCK, length, crcs));
+        let stripe = Stripe { code: code.parse().unwrap(), local: block.local, length };
+        let shards = stripe.shards(&stripe.pieces(&runs), &Descriptor::new(block, length, crcs));
         for runs in &shards {
             assert!(runs.iter().all(ChunkRun::is_intact));
             assert!(runs.iter().rev().skip(1).all(|run| run.data.len() % CHUNK_BYTES == 0));
@@ -234,11 +266,23 @@ mod tests {
     /// These bytes are on people's disks, so they must never change.
     #[test]
     fn a_short_block_is_stored_like_this() {
-        let (_, shards) = stored("rs-2-2", b"ferrozone", 1);
+        let (_, shards) = stored(OLD_BLOCK, "rs-2-2", b"ferrozone", 1);
         let shards: Vec<String> = shards.iter().map(hex::encode).collect();
         let descriptor = "c0b4528009000000000000008efb56435a01825d";
         let pieces = ["", "33bc3939b93db937bc", "22232e2e25dd25d123", "666572726f7a6f6e65"];
         assert_eq!(shards, pieces.map(|piece| format!("{piece}{descriptor}")));
+    }
+
+    /// Neither must these lengths.
+    #[test]
+    fn only_short_blocks_of_new_containers_have_pieces_of_partial_chunks() {
+        let code = "rs-4-2".parse().unwrap();
+        let span = |block: BlockId, length| Stripe { code, local: block.local, length }.span();
+        assert_eq!([span(OLD_BLOCK, 100_000), span(BLOCK, 100_000)], [65_536, 25_024]);
+        assert_eq!(
+            [span(BLOCK, (4 << 20) - 256), span(BLOCK, (4 << 20) + 1)],
+            [(1 << 20) - 64, 17 << 16]
+        );
     }
 
     proptest! {
@@ -246,13 +290,14 @@ mod tests {
 
         #[test]
         fn every_shard_has_its_piece_and_the_descriptor(
+            block in prop::sample::select(vec![OLD_BLOCK, BLOCK]),
             code in prop::sample::select(vec!["rs-2-2", "rs-4-2", "rs-5-4"]),
             chunks in 0..14usize,
             rest in prop::sample::select(vec![1, 4000, CHUNK_BYTES - 20, CHUNK_BYTES]),
             run_chunks in 1..5usize,
         ) {
             let data: Vec<u8> = (0..chunks * CHUNK_BYTES + rest).map(|at| (at % 251) as u8).collect();
-            let (stripe, shards) = stored(code, &data, run_chunks);
+            let (stripe, shards) = stored(block, code, &data, run_chunks);
             let part = |range: Range<u64>| &data[range.start as usize..range.end as usize];
             let pieces: Vec<&[u8]> =
                 (0..stripe.code.data()).map(|piece| part(stripe.data_range(piece))).collect();
@@ -266,7 +311,7 @@ mod tests {
                 prop_assert_eq!(bytes.len() as u64, stripe.stored_bytes(piece));
                 prop_assert!(bytes.starts_with(&expected));
 
-                prop_assert!(Descriptor::decode(BLOCK, bytes).unwrap().matches(0, &data));
+                prop_assert_eq!(&*Descriptor::decode(block, bytes).unwrap().crcs, &ChunkRun::new(data.clone().into()).crcs[..]);
                 let other = BlockId { local: LocalId(8), ..BLOCK };
                 prop_assert_eq!(Descriptor::decode(other, bytes), None);
             }

@@ -45,6 +45,13 @@ number_id!(
     /// A block's number in its container. It is written only once and never reused.
     LocalId
 );
+
+impl LocalId {
+    /// The ids of a container that was opened at feature level 5 or later follow this one. Those of
+    /// older containers are below 2^32. The two kinds are cut into different pieces.
+    pub const LEVEL_5_BASE: Self = Self(10_000_000_000);
+}
+
 number_id!(
     /// A pipeline: the datanodes to which an open container is written.
     PipelineId

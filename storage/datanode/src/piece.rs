@@ -139,7 +139,7 @@ impl PieceBuilder {
         }
 
         let run = ChunkRun::new(data);
-        if !inputs.is_empty() && !self.decodes(inputs, &run, &rows) {
+        if !inputs.is_empty() && !self.decodes(inputs, &run) {
             return Err(Failure::new(Status::Internal, "parity was computed wrongly"));
         }
         Ok(run)
@@ -162,12 +162,11 @@ impl PieceBuilder {
 
     /// Returns whether the first data piece can be decoded from the parity in `run` and the other
     /// data pieces.
-    fn decodes(&self, mut inputs: Vec<Bytes>, run: &ChunkRun, rows: &Range<u64>) -> bool {
-        let length = std::mem::replace(&mut inputs[0], run.data.clone()).len();
+    fn decodes(&self, mut inputs: Vec<Bytes>, run: &ChunkRun) -> bool {
+        let first = std::mem::replace(&mut inputs[0], run.data.clone());
         let known: Vec<u8> = [self.piece].into_iter().chain(1..self.stripe.code.data()).collect();
-        let first =
-            reed_solomon::combine(&reed_solomon::decoding_factors(&known, 0), &inputs, length);
-        self.descriptor.matches(rows.start, &first)
+        let factors = reed_solomon::decoding_factors(&known, 0);
+        reed_solomon::combine(&factors, &inputs, first.len()) == first
     }
 }
 

@@ -85,7 +85,7 @@ pub(crate) mod meta {
     pub(crate) const CODING: &[u8] = b"coding";
 }
 
-/// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container
+/// Maximum number of a container's local ids. 2^32 blocks of one chunk are far beyond any container
 /// size.
 pub(crate) const LOCAL_IDS_MAX: u64 = 1 << 32;
 

@@ -7,6 +7,7 @@ mod cluster;
 mod http;
 mod key_io;
 mod read_replicas;
+mod read_shards;
 mod replicas;
 mod replicas_http;
 mod tls;

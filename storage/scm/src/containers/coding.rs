@@ -135,17 +135,15 @@ pub(super) fn must_close_for_conversion(container: &ContainerView<'_>) -> bool {
 }
 
 /// Returns about how many bytes the live blocks of a replica take. The last page of an extent is
-/// half empty on average. Most pieces of a shard are whole chunks, so theirs is nearly empty.
+/// half empty on average.
 pub(crate) fn bytes_on_disk(report: &ReportedReplica) -> u64 {
-    let extra = match report.replication {
-        Replication::Coded(_) => EXTENT_OVERHEAD_BYTES,
-        _ => EXTENT_FRAME_BYTES + PAGE_BYTES / 2,
-    };
+    let extra = EXTENT_FRAME_BYTES + PAGE_BYTES / 2;
     (report.used_bytes + report.block_count * extra).max(report.block_count * PAGE_BYTES)
 }
 
 /// Whether shards would take at most four fifths of the space of three replicas. Each block takes an
-/// extent in every shard, and its parity is rounded up to whole chunks.
+/// extent in every shard, and its parity counts as rounded up to whole chunks. That is too much for
+/// newer blocks, but it keeps small objects from needing a seek on every disk.
 fn saves_a_fifth(code: ErasureCode, Contents { bytes, blocks }: Contents) -> bool {
     let [data, parity, shards] = [code.data(), code.parity(), code.shards()].map(u64::from);
     let rounding = bytes.min(blocks * CHUNK_BYTES as u64) * (data - 1) / data;

@@ -93,13 +93,14 @@ pub(super) fn new_row(
             source: None,
         })
         .collect();
+    let base = if level < FeatureLevel::FIRST_RELEASE { LocalId(0) } else { LocalId::LEVEL_5_BASE };
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
         pipeline: pipeline::create(batch, level, replication, members)?,
         generation,
         created_ms: now_ms,
-        next_local: LocalId(1),
+        next_local: LocalId(base.0 + 1),
         last_deletion: 0,
         purged_deletion: 0,
         replicas,

@@ -102,7 +102,8 @@ pub(super) fn give_back(
 impl ContainerRow {
     /// Whether a lease of `count` ids can be granted.
     pub(crate) fn can_grant(&self, count: u64) -> bool {
-        self.state == ContainerState::Open && self.next_local.0 + count <= LOCAL_IDS_MAX
+        let granted = self.next_local.0 % LocalId::LEVEL_5_BASE.0;
+        self.state == ContainerState::Open && granted + count <= LOCAL_IDS_MAX
     }
 }
 

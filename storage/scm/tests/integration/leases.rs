@@ -30,10 +30,10 @@ async fn lease_needs_a_datanode_and_repeats_are_one() {
     assert_eq!(registered.token_keys.len(), 1);
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     assert_eq!(lease, cluster.grant(Replication::One, 1, &[]).await.unwrap());
-    assert_eq!((lease.first, lease.count), (LocalId(1), LEASE_IDS));
+    assert_eq!((lease.first, lease.count), (LocalId(LocalId::LEVEL_5_BASE.0 + 1), LEASE_IDS));
     let second = cluster.grant(Replication::One, 2, &[]).await.unwrap();
     assert_eq!(second.container, lease.container);
-    assert_eq!(second.first, LocalId(1 + LEASE_IDS));
+    assert_eq!(second.first, LocalId(lease.first.0 + LEASE_IDS));
     let avoiding = cluster.grant(Replication::One, 3, &[lease.container.0]).await.unwrap();
     assert_ne!(avoiding.container, lease.container);
 
@@ -490,7 +490,10 @@ async fn restart_keeps_grants_and_keys_and_asks_for_registration() {
     assert!(cluster.heartbeat(1, 10, Vec::new()).await.register_again);
     assert_eq!(cluster.register(1, 11).await.token_keys, keys);
     let second = cluster.grant(Replication::One, 2, &[]).await.unwrap();
-    assert_eq!((second.container, second.first), (lease.container, LocalId(1 + LEASE_IDS)));
+    assert_eq!(
+        (second.container, second.first),
+        (lease.container, LocalId(lease.first.0 + LEASE_IDS))
+    );
     assert_eq!(cluster.grant(Replication::One, 1, &[]).await.unwrap(), lease);
     cluster.scm.shutdown().await;
 }

@@ -1,0 +1,99 @@
+//! Reading coded blocks whose shards are missing, or have wrong bytes with right checksums.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat};
+use client::stripe::{Descriptor, Stripe};
+use wire::chunk::ChunkRun;
+use wire::erasure::CodedContainer;
+use wire::ids::{BlockId, ContainerId, LocalId};
+use wire::status::{Failure, Status};
+
+use crate::cluster::{Cluster, Mode, location_of, read_token};
+
+/// A block on seven datanodes, of which three have parity.
+struct CodedBlock {
+    cluster: Cluster,
+    block: BlockId,
+    stripe: Stripe,
+    descriptor: Descriptor,
+    data: Vec<u8>,
+}
+
+impl CodedBlock {
+    async fn new(local: LocalId, length: u64) -> Self {
+        let (cluster, block) = (Cluster::of(7).await, BlockId { container: ContainerId(1), local });
+        let data: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+        let run = ChunkRun::new(data.clone().into());
+        let descriptor = Descriptor::new(block, length, run.crcs.clone());
+
+        let stripe = Stripe { code: "rs-4-3".parse().unwrap(), local, length };
+        let shards = stripe.shards(&stripe.pieces(&[run]), &descriptor);
+        for (node, runs) in cluster.nodes.iter().zip(shards) {
+            let stored = runs.into_iter().flat_map(|run| run.data).collect();
+            node.blocks.lock().insert(block, (stored, descriptor.digest));
+        }
+        Self { cluster, block, stripe, descriptor, data }
+    }
+
+    fn shard_of(&self, piece: u8) -> usize {
+        (0..7).position(|shard| self.stripe.piece_in(shard) == piece).unwrap()
+    }
+
+    fn falsify(&self, piece: u8) {
+        let mut blocks = self.cluster.nodes[self.shard_of(piece)].blocks.lock();
+        blocks.get_mut(&self.block).unwrap().0[9] ^= piece + 1;
+    }
+
+    /// Reads a range, and checks its bytes.
+    async fn read(&self, range: Range<u64>, decode_bytes: u64) -> Result<(), Failure> {
+        let BlockId { container, local } = self.block;
+        let mut location = location_of(container, self.cluster.ids());
+        location.coded = Some(CodedContainer { container, code: self.stripe.code });
+        location.replicas.iter_mut().zip(0..).for_each(|(replica, index)| replica.index = index);
+        let sources = BlockSources {
+            datanodes: self.cluster.datanodes.clone(),
+            location: Arc::new(location),
+            token: read_token(self.block, self.stripe.length, u64::MAX),
+        };
+
+        let reader = BlockReader::new(sources, local, self.stripe.length, self.descriptor.digest);
+        let options = ReadOptions { ahead_bytes: 0, decode_bytes, is_patient: false };
+        let read = concat(reader.read(range.clone(), options).await?);
+        assert!(read == self.data[range.start as usize..range.end as usize], "{range:?}");
+        Ok(())
+    }
+}
+
+/// Ids of both kinds of containers.
+const LOCALS: [LocalId; 2] = [LocalId(3), LocalId(LocalId::LEVEL_5_BASE.0 + 3)];
+
+#[tokio::test(start_paused = true)]
+async fn any_range_is_read_with_up_to_three_shards_away() {
+    for (local, length) in LOCALS.iter().flat_map(|it| [1, 130, 100_000, 900_001].map(|n| (*it, n)))
+    {
+        let block = CodedBlock::new(local, length).await;
+        for piece in [None, Some(1), Some(3), Some(0)] {
+            piece.inspect(|piece| block.cluster.nodes[block.shard_of(*piece)].set(Mode::Dead));
+            let span = block.stripe.span().min(length - 1);
+            for range in [0..length, length - 1..length, span / 2..span + 1, length / 3..length] {
+                block.read(range.clone(), 1).await.unwrap();
+                block.read(range, 8 << 20).await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_pieces_are_left_out_and_never_returned() {
+    for (local, wrong) in LOCALS.iter().flat_map(|it| [[0, 4, 2], [1, 5, 4]].map(|n| (*it, n))) {
+        let block = CodedBlock::new(local, 600_000).await;
+        for piece in wrong {
+            block.falsify(piece);
+            block.read(0..600_000, 8 << 20).await.unwrap();
+        }
+        block.falsify(3);
+        assert_eq!(block.read(0..600_000, 8 << 20).await.unwrap_err().status, Status::Corrupt);
+    }
+}

@@ -86,26 +86,25 @@ def test_declared_bytes_take_no_space(make_server, tmp_path, uploads):
         alt.create_bucket(Bucket="other")
         alt.put_object(Bucket="other", Key="small", Body=b"x")
         client_of(server).create_bucket(Bucket="box")
-        (container,) = server.data.rglob("*.container")
+        containers = lambda: server.data.rglob("*.container")
 
         for number in range(uploads):
             declared = [("Content-Length", str(256 * MIB))]
             headers = Raw(server.address).signed(
                 "PUT", f"/box/{number}", declared, payload_hash="UNSIGNED-PAYLOAD", length=False
             )
-            body = os.urandom(1_000_000)
+            # The first block is written, and the next one has begun.
+            body = os.urandom(9_000_000)
             connections.enter_context(Connection(server.address)).send(
                 head_bytes("PUT", f"/box/{number}", headers) + body
             )
-            wait_until("the first bytes on the disk", lambda: holds(container, body[:64]))
+            wait_until("the block", lambda: any(holds(it, body[:64]) for it in containers()))
             alt.put_object(Bucket="other", Key="small", Body=b"x")
-            assert container.stat().st_blocks * 512 < (16 + 4 * number) * MIB
+            taken = sum(container.stat().st_blocks * 512 for container in containers())
+            assert taken < (24 + 10 * number) * MIB
 
         body = os.urandom(22 * MIB)
         alt.put_object(Bucket="other", Key="long", Body=body)
-        assert list(server.data.rglob("*.container")) == [container], (
-            "the declared bytes filled a container"
-        )
         server.kill()
         assert (
             body_of(client_of(server.start(), ALT_ACCESS_KEY, ALT_SECRET_KEY), "other", "long")

@@ -14,7 +14,6 @@ import random
 import shutil
 import signal
 import struct
-import time
 import types
 import urllib.parse
 
@@ -225,7 +224,8 @@ def test_parity_on_the_disks_is_that_of_isa_l(make_disk_server):
         code_all(server, f"rs-{data}-{parity}")
         for key, body in bodies.items():
             chunks = -(-len(body) // CHUNK)
-            span = -(-chunks // data) * CHUNK
+            step = 64 if len(body) < 4 * MIB else CHUNK
+            span = -(-len(body) // (data * step)) * step
             pieces = [body[at * span : (at + 1) * span] for at in range(data)]
             local, files = shard_files(server, key)
 
@@ -577,7 +577,8 @@ def test_slow_clients_do_not_keep_others_from_coding(make_disk_server):
     # This memory holds one block with its parity.
     config = merged(QUICK_REPAIR, {"s3": {"body_memory": "16MiB"}})
     server = make_disk_server(6, config=config).start()
-    put(server, [MIB])
+    code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
+    wait_until("the code", lambda: put(server, [MIB], "first") and code_of("first0"), DEADLINE_S)
     s3, body = client_of(server), noise(8 * MIB, 1)
     url = urllib.parse.urlsplit(
         s3.generate_presigned_url("put_object", {"Bucket": "box", "Key": "slow"})
@@ -586,7 +587,6 @@ def test_slow_clients_do_not_keep_others_from_coding(make_disk_server):
     slow.putrequest("PUT", f"{url.path}?{url.query}")
     slow.putheader("Content-Length", len(body))
     slow.endheaders(body[: 2 * MIB])
-    code_of = lambda key: ask(server, "where", f"s3://box/{key}")["blocks"][0].get("code")
 
     bodies = put(server, [8 * MIB], "next")
     slow.send(body[2 * MIB :])

@@ -278,8 +278,9 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
-    body, filler = pattern(1 << 20, seed=7), pattern(64 << 20, seed=8)
-    bodies = {"damaged": body, **BODIES, **{f"filler-{number}": filler for number in range(16)}}
+    body, filler = pattern(1 << 20, seed=7), pattern(8 << 20, seed=8)
+    # The blocks of a longer filler would be spread over several containers.
+    bodies = {"damaged": body, **BODIES, **{f"filler-{number}": filler for number in range(128)}}
     config = merged(SMALL_SIZES, {"scm": {"container_size": "2GiB"}})
     cluster, nodes = make_cluster(4, bodies, config)
     name = f"{block_of(cluster)['container']:016x}.container"

@@ -5,8 +5,6 @@ their defaults.
 import contextlib
 import hashlib
 import json
-import pathlib
-import re
 import statistics
 import time
 import urllib.request
@@ -23,7 +21,7 @@ from harness.server import (
     ALT_SECRET_KEY,
     ROOT_ACCESS_KEY,
     ROOT_SECRET_KEY,
-    is_cluster,
+    peak_mib,
 )
 from harness.sigv4 import Signer, sha256
 from harness.waiting import wait_until
@@ -53,13 +51,6 @@ def attacked(make_server):
     client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="other")
     yield server
     assert server.is_alive() and "panicked" not in server.log()
-
-
-def peak_mib(server):
-    """Returns the most resident memory that any process of the server has had."""
-    processes = [node.process for node in server.nodes] if is_cluster() else [server.process]
-    statuses = [pathlib.Path(f"/proc/{process.pid}/status").read_text() for process in processes]
-    return max(int(re.search(r"VmHWM:\s+(\d+) kB", status)[1]) for status in statuses) >> 10
 
 
 def use_as_another_user(server, connection=None):

@@ -60,10 +60,10 @@ class SlowCluster(Cluster):
     def used_percent(self):
         return [100 * usage.used / usage.total for usage in map(shutil.disk_usage, self.disks)]
 
-    def replicas_given_up(self):
+    def count(self, metric):
         with urllib.request.urlopen(f"{self.admin}/metrics") as response:
             lines = response.read().decode().splitlines()
-        counted = (line for line in lines if "_replica_failures_total" in line and line[0] != "#")
+        counted = (line for line in lines if metric in line and line[0] != "#")
         return sum(float(line.split()[-1]) for line in counted)
 
 
@@ -137,6 +137,12 @@ class Uploads:
         wanted = len(self.keys) + count
         wait_until(f"{count} more uploads", lambda: len(self.keys) >= wanted, DEADLINE_S)
 
+    def rate(self, count):
+        """Returns the MiB per second of the next uploads."""
+        began, before = time.monotonic(), len(self.keys)
+        self.wait_for_more(count)
+        return (len(self.keys) - before) * 8 / (time.monotonic() - began)
+
 
 def fill(cluster, count):
     with Uploads(cluster, 8, count) as uploads:
@@ -159,7 +165,7 @@ def test_busy_disks_are_not_excluded_and_overload_is_slow_down(make_cluster):
         assert not uploads.errors
 
     assert set(uploads.errors) == {"SlowDown"} and len(uploads.keys) > 16, uploads.errors
-    assert cluster.replicas_given_up() == 0
+    assert cluster.count("_replica_failures_total") == 0
 
 
 @pytest.mark.parametrize("datanodes", [3, 6])
@@ -168,17 +174,18 @@ def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
     cluster = make_cluster(datanodes, 16)
     with Uploads(cluster, 16) as uploads:
         uploads.wait_for_more(16)
-        assert cluster.replicas_given_up() == 0
+        healthy = uploads.rate(24)
 
         began = time.monotonic()
         signal_disk(cluster.disks[0], fault)
-        wait_until("the disk's exclusion", cluster.replicas_given_up, 20)
-        noticed = time.monotonic() - began
-        uploads.wait_for_more(32)
-        rate = 32 * 8 / (time.monotonic() - began - noticed)
-    print(f"excluded after {noticed:.1f} s, then {rate:.1f} MiB/s")
+        uploads.wait_for_more(8)
+        took = time.monotonic() - began
+        share = uploads.rate(40) / healthy
+    print(f"8 uploads took {took:.1f} s, then the rate was {share:.2f} of {healthy:.1f} MiB/s")
+    print(cluster.count("_blocks_rewritten_total"), "blocks were written again")
 
-    assert not uploads.errors
+    # Five of six disks can reach 0.83.
+    assert not uploads.errors and share > (0.8 if datanodes == 3 else 0.6)
     check_all(cluster, uploads.keys[-8:])
 
 

@@ -269,3 +269,10 @@ class Server:
 
 def strip_colours(text):
     return re.sub(r"\x1b\[[0-9;]*m", "", text)
+
+
+def peak_mib(server):
+    """Returns the most resident memory that any process of the server has had."""
+    processes = [node.process for node in server.nodes] if is_cluster() else [server.process]
+    statuses = [pathlib.Path(f"/proc/{process.pid}/status").read_text() for process in processes]
+    return max(int(re.search(r"VmHWM:\s+(\d+) kB", status)[1]) for status in statuses) >> 10

@@ -1,0 +1,119 @@
+"""Uploads take bounded memory, and slow ones still get long blocks (docs/design/0050)."""
+
+import contextlib
+import hashlib
+import json
+import threading
+import time
+
+import pytest
+
+from harness.admin import admin
+from harness.clients import client_of, pattern
+from harness.iam import with_alt
+from harness.raw import Connection, Raw, head_bytes
+from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, peak_mib
+from harness.sigv4 import Signer
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+MIB = 1 << 20
+PIECE = pattern(MIB // 4)
+
+
+@pytest.fixture
+def server(make_server):
+    server = with_alt(make_server().start())
+    client_of(server).create_bucket(Bucket="box")
+    client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="other")
+    return server
+
+
+def begin(server, target, length, signer=None):
+    """Returns a connection on which the head of a PUT was sent."""
+    headers = Raw(server.address).signed(
+        "PUT",
+        target,
+        [("Content-Length", str(length))],
+        payload_hash="UNSIGNED-PAYLOAD",
+        signer=signer,
+        length=False,
+    )
+    connection = Connection(server.address)
+    connection.socket.settimeout(120)
+    connection.send(head_bytes("PUT", target, headers))
+    return connection
+
+
+def finish(connection):
+    with connection:
+        response = connection.read_response("PUT")
+    assert response.status == 200, response
+
+
+def blocks_of(server, target):
+    return json.loads(admin(server, "where", f"s3:/{target}", "--json"))["blocks"]
+
+
+def test_the_longest_body_needs_little_memory(server):
+    connection, md5 = begin(server, "/box/long", 5 << 30), hashlib.md5()
+    for number in range((5 << 30) // len(PIECE)):
+        piece = number.to_bytes(4) + PIECE[4:]
+        connection.send(piece)
+        md5.update(piece)
+    finish(connection)
+    print(f"{peak_mib(server)} MiB")
+    assert peak_mib(server) < 200
+
+    s3 = client_of(server)
+    s3.copy_object(Bucket="box", Key="copy", CopySource="box/long")
+    s3.delete_object(Bucket="box", Key="long")
+    body = s3.get_object(Bucket="box", Key="copy")["Body"]
+    assert hashlib.file_digest(body, "md5").digest() == md5.digest()
+
+
+def test_many_slow_uploads_get_long_blocks(server):
+    length = 16 * MIB
+    connections = [begin(server, f"/box/{number}", length) for number in range(200)]
+    # Each one waits while all others are served.
+    for _ in range(length // len(PIECE)):
+        for connection in connections:
+            connection.send(PIECE)
+    for connection in connections:
+        finish(connection)
+
+    counts = [len(blocks_of(server, f"/box/{number}")) for number in range(0, 200, 5)]
+    average_mib = length * len(counts) / sum(counts) / MIB
+    print(f"blocks of {average_mib:.1f} MiB, {peak_mib(server)} MiB of memory")
+    assert average_mib >= 4
+
+
+def test_stalled_uploads_do_not_shorten_the_blocks_of_another_account(server):
+    signer, sent = Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY), []
+
+    def stall(number):
+        connection = begin(server, f"/other/{number}", 16 * MIB, signer)
+        # The server may stop reading, or refuse the upload.
+        connection.socket.settimeout(10)
+        with contextlib.suppress(OSError):
+            connection.send(PIECE * 6)
+        sent.append(connection)
+
+    threads = [threading.Thread(target=stall, args=[number]) for number in range(1000)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+    connection = begin(server, "/box/slow", 16 * MIB)
+    for _ in range(64):
+        connection.send(PIECE)
+        # The pauses make it a slow client.
+        time.sleep(0.02)
+    finish(connection)
+    assert len(sent) == 1000 and len(blocks_of(server, "/box/slow")) == 2
+    for stalled in sent:
+        stalled.socket.close()
+    assert "Contents" not in client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).list_objects_v2(
+        Bucket="other"
+    )

@@ -176,6 +176,10 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
             heal_after(run, pause).await;
         }
         FaultKind::CutUnderWriters => cut_under_writers(run, datanode, rng).await,
+        FaultKind::WrongHealth => {
+            *cluster.log.wrong_health_until.lock() = Some(tokio::time::Instant::now() + pause);
+            sleep(pause).await;
+        }
         FaultKind::TargetDown => {
             run.events.set_refusing(true);
             sleep(pause).await;

@@ -27,7 +27,7 @@ use scm::ScmConfig;
 use tokio::time::{Instant, sleep};
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
-use wire::health::ProbedDisks;
+use wire::health::{DiskFigures, ProbedDisks};
 use wire::ids::{BlockId, SessionId};
 use wire::names::KeyName;
 use wire::om::{OmReply, OmRequest};
@@ -60,6 +60,8 @@ pub(crate) struct CallLog {
     pub(crate) holds: Mutex<BTreeMap<(NodeIndex, String), Duration>>,
     /// The sessions that gateways have opened.
     pub(crate) sessions: Mutex<Vec<SessionId>>,
+    /// Until when datanodes tell random figures of their health.
+    pub(crate) wrong_health_until: Mutex<Option<Instant>>,
     /// When the last look-up began that returned each block.
     lookups: Mutex<BTreeMap<BlockId, Instant>>,
     violations: Mutex<Vec<String>>,
@@ -69,6 +71,31 @@ impl CallLog {
     /// Returns whether a disk has told a writer that it has a block.
     pub(crate) fn has_receipt(&self, block: BlockId, disk: DiskSlot) -> bool {
         self.receipts.lock().get(&block).is_some_and(|disks| disks.contains(&disk))
+    }
+
+    fn is_health_wrong(&self) -> bool {
+        self.wrong_health_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Replaces the figures of a disk by random ones, if that is due.
+    fn falsify(&self, figures: &mut DiskFigures) {
+        if self.is_health_wrong() {
+            let [overdue, rate, state] = wire::random::array().map(u64::from);
+            *figures = DiskFigures {
+                overdue_ms: overdue.saturating_sub(128) * 40,
+                rate: 1 << (rate % 30),
+                has_slowed: state % 4 == 0,
+                is_failing: state % 16 == 1,
+                is_gone: figures.is_gone,
+            };
+        }
+    }
+
+    /// Delays a call while health is wrong, because only callers that wait ask for it.
+    async fn delay(&self) {
+        if self.is_health_wrong() {
+            sleep(Duration::from_millis(wire::random::u64() % 700)).await;
+        }
     }
 
     /// Returns what the taps have found wrong since the last call.
@@ -235,8 +262,11 @@ impl ScmTap {
 
 #[async_trait]
 impl ScmService for ScmTap {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+    async fn handle(&self, mut request: ScmRequest) -> Result<ScmReply, Failure> {
         let log = &self.hooks.log;
+        if let ScmRequest::Heartbeat(heartbeat) = &mut request {
+            heartbeat.disks.iter_mut().for_each(|disk| log.falsify(&mut disk.figures));
+        }
         let reports = match &request {
             ScmRequest::Heartbeat(heartbeat) => heartbeat.replicas.clone(),
             ScmRequest::RegisterDatanode(register) => register.replicas.clone(),
@@ -276,6 +306,7 @@ impl DatanodeTap {
         write: impl Future<Output = Result<BlockReceipt, Failure>>,
     ) -> Result<BlockReceipt, Failure> {
         shard.inspect(|shard| self.log.coding.note_piece(block, *shard, false));
+        self.log.delay().await;
         let receipt = write.await?;
         shard.inspect(|shard| self.log.coding.note_piece(block, *shard, true));
         self.log.receipts.lock().entry(block).or_default().insert(self.disk);
@@ -302,11 +333,14 @@ impl DatanodeService for DatanodeTap {
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
+        self.log.delay().await;
         self.inner.read_block(request).await
     }
 
     async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        self.inner.probe().await
+        let mut disks = self.inner.probe().await?;
+        disks.iter_mut().for_each(|(_, figures)| self.log.falsify(figures));
+        Ok(disks)
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {

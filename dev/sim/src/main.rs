@@ -230,18 +230,11 @@ fn run_scenarios(jobs: usize) -> Result<bool> {
     let passed = in_parallel(jobs, &cases, |(scenario, seed)| {
         let name = name_of(scenario);
         let outcome = run_seed(*seed, &[format!("--scenario={name}")])?;
-        let (has_passed, verdict) = match (scenario.expected_failure(), outcome.violation()) {
-            (None, _) if outcome.has_passed => (true, "passed".to_owned()),
-            (Some(_), _) if outcome.has_passed => {
-                (false, "FAILED: it is marked, but passes".to_owned())
-            }
-            (Some(words), Some(why)) if why.contains(words) => {
-                (true, format!("failed as expected: {why}"))
-            }
-            _ => (false, format!("FAILED\n{}", outcome.output)),
-        };
-        println!("scenario {name}, seed {seed}: {verdict}");
-        Ok(has_passed)
+        match outcome.has_passed {
+            true => println!("scenario {name}, seed {seed}: passed"),
+            false => println!("scenario {name}, seed {seed}: FAILED\n{}", outcome.output),
+        }
+        Ok(outcome.has_passed)
     })?;
     Ok(tally(&passed))
 }

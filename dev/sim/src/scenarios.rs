@@ -1,8 +1,5 @@
 //! Named scenarios: one fault in a store of a fixed shape, and what users expect then.
 //!
-//! A scenario that shows a known limitation is an *expected failure*. It must fail with the violation
-//! that it names. Whoever mends the limitation removes that mark.
-//!
 //! Not here: runs with random faults (`run`).
 
 use std::rc::Rc;
@@ -74,14 +71,6 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// Returns words of the violation with which it is expected to fail.
-    pub(crate) fn expected_failure(self) -> Option<&'static str> {
-        match self {
-            Self::SlowDisk => Some("beside a slow disk"),
-            _ => None,
-        }
-    }
-
     /// Returns the sets of disks that it strikes, one in each case.
     fn subsets(self) -> Vec<Vec<DiskSlot>> {
         match self {

@@ -88,6 +88,17 @@ pub fn now() -> Instant {
     LOCAL.with_borrow(|local| local.as_ref()?.clock).unwrap_or_else(Instant::now)
 }
 
+/// Runs `publish` when the disk calls of the running task are done. On a real machine that is at once.
+pub fn when_done<T: Send + Sync + 'static>(shared: &Arc<T>, publish: fn(&T)) {
+    let clock = LOCAL.with_borrow(|local| local.as_ref()?.clock);
+    let Some(done) = clock.filter(|clock| *clock > Instant::now()) else { return publish(shared) };
+    let shared = shared.clone();
+    crate::task::spawn(async move {
+        sleep_until(done).await;
+        publish(&shared);
+    });
+}
+
 /// Runs one poll of a task, which must not unwind. Also returns what the task must wait for before it
 /// goes on.
 pub(crate) fn measure<T>(

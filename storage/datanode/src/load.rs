@@ -217,16 +217,18 @@ impl DiskLoad {
     }
 
     /// Records that the disk has just completed some work.
-    pub(crate) fn record_progress(&self) {
-        self.progress_ns.store(steady_ns(), Ordering::Relaxed);
+    pub(crate) fn record_progress(self: &Arc<Self>) {
+        platform::disk_time::when_done(self, |load| {
+            load.progress_ns.store(steady_ns(), Ordering::Relaxed)
+        });
     }
 
     /// Records a successful read that began at `begun_ns`.
-    pub(crate) fn record_read(&self, bytes: u64, begun_ns: u64) {
+    pub(crate) fn record_read(self: &Arc<Self>, bytes: u64, begun_ns: u64) {
         self.read.bytes.fetch_add(bytes, Ordering::Relaxed);
         let now_ns = steady_ns();
         if now_ns.saturating_sub(begun_ns) >= DISK_READ_NS_MIN {
-            self.progress_ns.store(now_ns, Ordering::Relaxed);
+            self.record_progress();
         }
 
         // While there are writes, windows end with a sync, so that its bytes fall into its time.

@@ -104,6 +104,8 @@ pub(crate) enum FaultKind {
     DiskHangs,
     /// Shards lose bits, sectors and whole pieces, as many as their code survives.
     RotOfShards,
+    /// All datanodes answer a little late, and tell random figures of their health.
+    WrongHealth,
 }
 
 /// Faults that cost no replica its place.
@@ -122,7 +124,9 @@ impl FaultKind {
                 matches!(store, StoreKind::Roles | StoreKind::Cluster)
             }
             DiskFails | DiskHangs => matches!(store, StoreKind::Disks | StoreKind::Cluster),
-            Decommission | Rot | RotOfReplicas | Transfer => store != StoreKind::Server,
+            Decommission | Rot | RotOfReplicas | Transfer | WrongHealth => {
+                store != StoreKind::Server
+            }
             RotOfShards => is_coded,
             _ => true,
         }

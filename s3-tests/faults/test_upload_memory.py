@@ -75,10 +75,11 @@ def test_the_longest_body_needs_little_memory(server):
 def test_many_slow_uploads_get_long_blocks(server):
     length = 16 * MIB
     connections = [begin(server, f"/box/{number}", length) for number in range(200)]
-    # Each one waits while all others are served.
+    # Each one sends at most 512 KiB a second.
     for _ in range(length // len(PIECE)):
         for connection in connections:
             connection.send(PIECE)
+        time.sleep(0.5)
     for connection in connections:
         finish(connection)
 

@@ -32,7 +32,7 @@ pub(crate) const LONG_BYTES: u64 = 16 << 20;
 pub(crate) enum Scenario {
     /// All disks of a server pause for three seconds under long uploads.
     DisksPause,
-    /// One of three disks becomes very slow under long uploads.
+    /// One of three disks becomes twenty times slower under long uploads.
     SlowDisk,
     /// The disk that receives a copy answers with errors.
     CopyOntoFailedDisk,
@@ -220,7 +220,7 @@ async fn slow_disk(run: &Rc<Run>) {
 
     let (healthy, _) = measure(1).await;
     let (disk, slow) =
-        (run.cluster.shape.data_disks()[2], DiskSpeed { bytes_per_second: 300_000, ..SSD });
+        (run.cluster.shape.data_disks()[2], DiskSpeed { bytes_per_second: 250_000, ..SSD });
     run.cluster.disks.set_fault(disk, Some(DiskFault::Slow(slow)));
     let (rate, failed) = measure(5).await;
     let percent = rate * 100 / healthy;

@@ -32,7 +32,7 @@ use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::PAGE_BYTES;
 use crate::index::Extent;
-use crate::load::DiskWait;
+use crate::load::{DiskWait, UnsyncedBytes};
 use crate::metrics;
 
 /// A write whose bytes are in place but not yet durable.
@@ -62,7 +62,7 @@ const PERMITS_DUE: u32 = PERMITS / 2;
 /// Permission to write some bytes that the next sync will cover.
 pub(crate) struct UnsyncedPermit {
     permits: OwnedSemaphorePermit,
-    bytes: u64,
+    bytes: UnsyncedBytes,
 }
 
 /// Bytes that are written but not synced. The reference to the file is weak: nothing waits for
@@ -253,7 +253,8 @@ impl Disk {
     ) -> Result<UnsyncedPermit, BlockError> {
         let cost = (bytes.next_multiple_of(PAGE_BYTES) * u64::from(PERMITS)).div_ceil(limit);
         let permits = free.clone().acquire_many_owned(cost.min(PERMITS_DUE.into()) as u32).await;
-        Ok(UnsyncedPermit { permits: permits.map_err(|_| BlockError::Stopping)?, bytes })
+        let permits = permits.map_err(|_| BlockError::Stopping)?;
+        Ok(UnsyncedPermit { permits, bytes: self.load.add_unsynced(bytes) })
     }
 }
 
@@ -267,7 +268,7 @@ fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRu
 
     let of_blocks = batch.iter().filter_map(|waiting| waiting.permit.as_ref());
     let permits = of_blocks.chain(unsynced.iter().map(|run| &run.permits));
-    let bytes = permits.map(|permit| permit.bytes).sum();
+    let bytes = permits.map(|permit| permit.bytes.count).sum();
     disk.load.record_sync(bytes, begun_ns..wire::clock::steady_ns(), disk.commits.is_saturated());
     drop(unsynced);
     if outcome.is_ok() {

@@ -18,7 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use wire::clock::steady_ns;
-use wire::health::{DiskFigures, PROBE_INTERVAL, PROGRESS_TIMEOUT, SLOW_AFTER, SLOWDOWN_FACTOR};
+use wire::health::{
+    DiskFigures, PROBE_INTERVAL, PROGRESS_TIMEOUT, SLOW_AFTER, SLOWDOWN_FACTOR, STALL_TIMEOUT,
+};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Minimum length of a window in nanoseconds. It holds several syncs.
@@ -91,6 +93,10 @@ struct LoadState {
     /// Whether one such window was that long by itself. Only a test tells it from a stall.
     needs_test: bool,
     last_sync: Range<u64>,
+    /// The bytes that are being written, or wait for a sync.
+    unsynced_bytes: u64,
+    /// The last wait that had begun when a stall was noticed, and when progress was due.
+    stall: Option<(u64, u64)>,
 }
 
 #[derive(Default)]
@@ -114,6 +120,18 @@ pub(crate) struct DiskWait {
 impl Drop for DiskWait {
     fn drop(&mut self) {
         self.load.state.lock().end_wait(self.number, steady_ns);
+    }
+}
+
+/// Counts bytes as unsynced while it lives.
+pub(crate) struct UnsyncedBytes {
+    load: Arc<DiskLoad>,
+    pub(crate) count: u64,
+}
+
+impl Drop for UnsyncedBytes {
+    fn drop(&mut self) {
+        self.load.state.lock().unsynced_bytes -= self.count;
     }
 }
 
@@ -179,16 +197,39 @@ impl LoadState {
         Some((window, length_ns))
     }
 
-    fn figures(&self, progress_ns: u64, now_ns: u64) -> DiskFigures {
-        // The next sync may take as long as the last one.
-        let sync_ns = self.last_sync.end - self.last_sync.start;
-        let expected_ns = sync_ns.min(PROGRESS_TIMEOUT.as_nanos() as u64 / 3);
+    fn figures(&mut self, progress_ns: u64, now_ns: u64) -> DiskFigures {
+        // The next sync may take as long as its bytes need, or as the last one, unless only that one
+        // was very slow.
+        let is_unusual = self.needs_test && self.slow_rate.is_none();
+        let sync_ns = if is_unusual { 0 } else { self.last_sync.end - self.last_sync.start };
+        let transfer_ns = self.unsynced_bytes.saturating_mul(SECOND_NS).checked_div(self.best_rate);
+        let expected_ns =
+            sync_ns.max(transfer_ns.unwrap_or(0)).min(PROGRESS_TIMEOUT.as_nanos() as u64 / 3);
         let due_ns = self.waits.values().next().map(|since| progress_ns.max(*since) + expected_ns);
+
+        // A stall ends only with the work that has waited in it, because less may complete on a very
+        // slow disk. But a long queue must not make requests fail.
+        let oldest = self.waits.keys().next();
+        self.stall = self.stall.filter(|(last_wait, due_ns)| {
+            oldest.is_some_and(|it| it <= last_wait)
+                && now_ns < due_ns + PROGRESS_TIMEOUT.as_nanos() as u64 / 6 * 5
+        });
+        let is_stall = |due_ns: &u64| now_ns >= due_ns + STALL_TIMEOUT.as_nanos() as u64;
+        self.stall = self.stall.or(due_ns.filter(is_stall).map(|due_ns| (self.last_wait, due_ns)));
+        let due_ns = self.stall.map(|(_, due_ns)| due_ns).or(due_ns);
         let recent = self.saturated.filter(|(_, end_ns)| now_ns < end_ns + SLOW_AFTER_NS);
+
+        // Small work may complete while a sync takes very long. Then the rate is at most this.
+        let oldest_ns = self.waits.values().next().map_or(now_ns, |since| *since);
+        let waited_ns = now_ns.saturating_sub(oldest_ns.max(self.window.start_ns));
+        let rate_max = per_second(self.window.work_bytes + self.unsynced_bytes, waited_ns);
+        let is_behind = waited_ns >= SLOW_AFTER_NS && rate_max < self.best_rate / SLOWDOWN_FACTOR;
+        let slow_rate = self.slow_rate.or(is_behind.then_some(rate_max));
         DiskFigures {
             overdue_ms: due_ns.map_or(0, |due_ns| now_ns.saturating_sub(due_ns) / 1_000_000),
-            rate: self.slow_rate.or(recent.map(|(rate, _)| rate)).unwrap_or(self.best_rate),
-            has_slowed: self.slow_rate.is_some(),
+            rate: slow_rate.or(recent.map(|(rate, _)| rate)).unwrap_or(self.best_rate),
+            // New work would keep the test from running.
+            has_slowed: slow_rate.is_some() || (self.needs_test && recent.is_some()),
             ..DiskFigures::default()
         }
     }
@@ -198,6 +239,12 @@ impl DiskLoad {
     /// Records that something begins to wait for the disk.
     pub(crate) fn begin_wait(self: &Arc<Self>) -> DiskWait {
         DiskWait { load: self.clone(), number: self.state.lock().begin_wait(steady_ns()) }
+    }
+
+    /// Records bytes that the next sync will have to cover.
+    pub(crate) fn add_unsynced(self: &Arc<Self>, count: u64) -> UnsyncedBytes {
+        self.state.lock().unsynced_bytes += count;
+        UnsyncedBytes { load: self.clone(), count }
     }
 
     /// Like [`Self::begin_wait`], unless the disk has work or has just shown that it works.
@@ -385,12 +432,14 @@ mod tests {
     }
 
     #[test]
-    fn one_long_sync_is_a_stall_and_several_are_slowness() {
+    fn one_long_sync_is_slowness_for_a_moment_and_several_are_for_good() {
         let mut disk = TimedDisk::new();
         disk.write(2, 16 * MIB, true);
         disk.sync(MIB, 12 * SECOND_NS, false);
-        assert!(!disk.figures().has_slowed && disk.load.test_bytes().is_some());
+        assert!(disk.figures().has_slowed && disk.load.test_bytes().is_some());
+        assert!(!disk.load.state.lock().figures(0, disk.now_ns + SLOW_AFTER_NS).has_slowed);
         disk.sync(MIB, SECOND_NS, false);
+        disk.now_ns += SLOW_AFTER_NS;
         assert!(disk.figures().has_slowed);
     }
 
@@ -415,7 +464,17 @@ mod tests {
 
         let (mut state, now_ns) = (disk.load.state.lock(), disk.now_ns);
         state.begin_wait(now_ns);
-        assert_eq!(state.figures(0, now_ns + 2 * SECOND_NS).overdue_ms, 1750);
-        assert_eq!(state.figures(now_ns + 2 * SECOND_NS, now_ns + 2 * SECOND_NS).overdue_ms, 0);
+        let mut figures = |unsynced_bytes, progress_s, now_s| {
+            state.unsynced_bytes = unsynced_bytes;
+            state.figures(now_ns + progress_s * SECOND_NS, now_ns + now_s * SECOND_NS)
+        };
+        assert_eq!(figures(150 * MIB, 0, 2).overdue_ms, 500);
+        assert_eq!(figures(0, 2, 2).overdue_ms, 0);
+
+        // Other work completes, but not the one that has waited in the stall.
+        assert_eq!(figures(0, 2, 4).overdue_ms, 1750);
+        assert_eq!(figures(0, 5, 5).overdue_ms, 2750);
+        assert!(!figures(150 * MIB, 11, 11).has_slowed && figures(150 * MIB, 13, 13).has_slowed);
+        assert_eq!(figures(0, 28, 28).overdue_ms, 0);
     }
 }

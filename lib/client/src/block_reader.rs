@@ -427,6 +427,12 @@ struct PieceRows {
 }
 
 impl PieceRows {
+    fn chunks(&self) -> impl Iterator<Item = Self> {
+        let chunk = |start: u64| start..self.rows.end.min(start + CHUNK);
+        let starts = self.rows.clone().step_by(CHUNK_BYTES);
+        starts.map(move |start| Self { piece: self.piece, rows: chunk(start) })
+    }
+
     fn covers(&self, other: &Self) -> bool {
         self.piece == other.piece
             && self.rows.start <= other.rows.start
@@ -465,6 +471,9 @@ struct RangeRead<'a> {
     candidates: Vec<(usize, Health)>,
     pending: Vec<PendingFetch<'a>>,
     fetched: Vec<FetchedRows>,
+    /// The replicas that have reported damage, each with the start of the rows that it was asked
+    /// for. None unless chunks are asked for one by one, so that damage costs only its own chunk.
+    damaged: Option<Vec<(usize, u64)>>,
     /// Whether requests were repeated because their datanodes had recovered.
     has_repeated: bool,
 }
@@ -481,7 +490,11 @@ impl<'a> RangeRead<'a> {
             let last = (chunks.end - start).next_multiple_of(CHUNK).min(end - start);
             PieceRows { piece, rows: chunk_start(chunks.start.saturating_sub(start))..last }
         };
-        let wanted = (reader.piece_at(chunks.start)..=reader.piece_at(chunks.end - 1)).map(part);
+        let pieces = reader.piece_at(chunks.start)..=reader.piece_at(chunks.end - 1);
+        let mut wanted: Vec<_> = pieces.map(part).collect();
+        if retries_damaged {
+            wanted = wanted.iter().flat_map(PieceRows::chunks).collect();
+        }
 
         let failures = reader.failures.lock();
         let may_ask = |replica: &&usize| match failures.iter().find(|(it, _)| it == *replica) {
@@ -493,8 +506,17 @@ impl<'a> RangeRead<'a> {
         let with_health = |at: &usize| (*at, reader.sources.health(reader.replica(*at)));
         let candidates = reader.order.iter().filter(may_ask).map(with_health).collect();
 
-        let (wanted, pending, fetched) = (wanted.collect(), Vec::new(), Vec::new());
-        Self { reader, options, chunks, wanted, candidates, pending, fetched, has_repeated: false }
+        Self {
+            reader,
+            options,
+            chunks,
+            wanted,
+            candidates,
+            pending: Vec::new(),
+            fetched: Vec::new(),
+            damaged: retries_damaged.then(Vec::new),
+            has_repeated: false,
+        }
     }
 
     async fn run(mut self) -> Result<CheckedChunks, ReadError> {
@@ -513,9 +535,9 @@ impl<'a> RangeRead<'a> {
             match response.await {
                 Some((at, response)) => {
                     let fetch = self.pending.swap_remove(at);
-                    let replica = fetch.replica;
+                    let (replica, start) = (fetch.replica, fetch.part.rows.start);
                     if let Err(failure) = response.and_then(|runs| self.accept(fetch, runs)) {
-                        self.exclude(replica, failure);
+                        self.exclude(replica, start, failure);
                     }
                     if let Some(parts) = self.assemble() {
                         return Ok(parts);
@@ -529,9 +551,17 @@ impl<'a> RangeRead<'a> {
         }
     }
 
-    fn exclude(&mut self, replica: usize, failure: Failure) {
-        self.candidates.retain(|(candidate, _)| *candidate != replica);
+    /// Stops asking a replica that has failed a request for the rows from `start` on.
+    fn exclude(&mut self, replica: usize, start: u64, failure: Failure) {
+        match &mut self.damaged {
+            Some(damaged) if failure.status == Status::Corrupt => damaged.push((replica, start)),
+            _ => self.candidates.retain(|(candidate, _)| *candidate != replica),
+        }
         self.reader.note_failure(replica, failure);
+    }
+
+    fn is_damaged(&self, replica: usize, start: u64) -> bool {
+        self.damaged.as_ref().is_some_and(|damaged| damaged.contains(&(replica, start)))
     }
 
     /// Returns why the block cannot be read.
@@ -598,15 +628,18 @@ impl<'a> RangeRead<'a> {
             fetch.has_descriptor && self.candidates.contains(&(fetch.replica, health))
         };
         if self.reader.lacks_descriptor() {
-            let best = self.candidates.first().ok_or_else(|| self.failure())?.1;
-            if !self.pending.iter().any(|fetch| is_on_its_way(fetch, best)) {
-                let is_best = |it: &&(usize, Health)| it.1 == best;
-                let is_idle = |it: &&(usize, _)| self.pending.iter().all(|f| f.replica != it.0);
-                let chosen = self.candidates.iter().filter(is_best).min_by_key(is_idle);
-                let replica = chosen.map_or(self.candidates[0].0, |it| it.0);
+            let end_of = |replica| {
                 let piece = self.reader.piece_of(replica);
                 let end = self.reader.piece_bytes(piece);
-                self.send(replica, PieceRows { piece, rows: chunk_start(end)..end });
+                PieceRows { piece, rows: chunk_start(end)..end }
+            };
+            let is_idle = |replica| self.pending.iter().all(|fetch| fetch.replica != replica);
+            let intact =
+                self.candidates.iter().filter(|it| !self.is_damaged(it.0, end_of(it.0).rows.start));
+            let chosen = intact.min_by_key(|(replica, health)| (*health, is_idle(*replica)));
+            let &(replica, best) = chosen.ok_or_else(|| self.failure())?;
+            if !self.pending.iter().any(|fetch| is_on_its_way(fetch, best)) {
+                self.send(replica, end_of(replica));
             }
         }
         if self.pending.is_empty() { Err(self.failure()) } else { Ok(()) }
@@ -619,8 +652,10 @@ impl<'a> RangeRead<'a> {
             return Some(None);
         }
         let usable = self.candidates.iter().filter(|(_, health)| *health <= worst);
-        let mut holders =
-            usable.map(|it| it.0).filter(|replica| self.reader.piece_of(*replica) == part.piece);
+        let mut holders = usable.map(|it| it.0).filter(|replica| {
+            self.reader.piece_of(*replica) == part.piece
+                && !self.is_damaged(*replica, part.rows.start)
+        });
         let is_asked = |replica| {
             self.pending.iter().any(|fetch| fetch.replica == replica && fetch.part.covers(part))
         };
@@ -672,8 +707,10 @@ impl<'a> RangeRead<'a> {
 
     fn send(&mut self, replica: usize, part: PieceRows) {
         let reader = self.reader;
-        let has_descriptor =
-            reader.lacks_descriptor() && part.rows.end == reader.piece_bytes(part.piece);
+        let may_join = self.damaged.is_none() || part.rows.start == chunk_start(part.rows.end);
+        let has_descriptor = reader.lacks_descriptor()
+            && part.rows.end == reader.piece_bytes(part.piece)
+            && may_join;
         let end = if has_descriptor { reader.stored_bytes(part.piece) } else { part.rows.end };
         let response =
             reader.fetch(replica, part.rows.start..end, self.options.ahead_bytes).boxed();

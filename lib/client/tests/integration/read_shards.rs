@@ -97,3 +97,17 @@ async fn wrong_pieces_are_left_out_and_never_returned() {
         assert_eq!(block.read(0..600_000, 8 << 20).await.unwrap_err().status, Status::Corrupt);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn damage_in_all_shards_is_decoded_if_no_chunk_has_more_than_three() {
+    for (local, length) in LOCALS.iter().flat_map(|it| [900_001, 1 << 20].map(|n| (*it, n))) {
+        let block = CodedBlock::new(local, length).await;
+        for (number, node) in block.cluster.nodes.iter().enumerate() {
+            node.set(Mode::HasDamagedChunks(number % 3));
+        }
+        block.read(0..length, 8 << 20).await.unwrap();
+
+        block.cluster.nodes[1].set(Mode::HasDamagedChunks(0));
+        assert_eq!(block.read(0..length, 8 << 20).await.unwrap_err().status, Status::Corrupt);
+    }
+}

@@ -87,6 +87,9 @@ pub(crate) struct Disk {
     pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
     /// Locked by the copy that waits for permits.
     pub(crate) copy_turn: tokio::sync::Mutex<()>,
+    /// Locked while the reads of one range are queued. Once the device's queue is full, it takes
+    /// those of several threads in turns, and a hard disk would seek for each.
+    pub(crate) sweep_turn: Mutex<()>,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubLedger,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
@@ -182,6 +185,7 @@ impl Disk {
             load: Arc::default(),
             receive_memory: tokio::sync::Semaphore::new(crate::write::RECEIVE_BYTES_MAX).into(),
             copy_turn: tokio::sync::Mutex::default(),
+            sweep_turn: Mutex::new(()),
             index_writer: Mutex::new(()),
             config: config.clone(),
             growth_step: step,

@@ -243,7 +243,9 @@ impl StoredBlockReader {
             // The chunk list follows the data.
             let end = if end >= extent.length { extent.size } else { data_offset + end };
             let start = data_offset + self.bytes_of(self.chunks().0, self.chunks().1).0;
-            self.container().file()?.start_reading(extent.offset + start..extent.offset + end);
+            let file = self.container().file()?;
+            let _turn = self.container().disk.sweep_turn.lock();
+            file.start_reading(extent.offset + start..extent.offset + end);
         }
         Ok(())
     }

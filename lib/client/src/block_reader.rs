@@ -44,6 +44,8 @@ use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, combine, slice_run
 
 /// Size of a chunk in bytes.
 const CHUNK: u64 = CHUNK_BYTES as u64;
+/// Stands for the descriptor where the start of some rows is expected.
+const DESCRIPTOR_START: u64 = u64::MAX;
 /// Maximum number of reads in the search for the shards that have sent wrong bytes.
 const SEARCH_READS_MAX: usize = 64;
 
@@ -535,7 +537,9 @@ impl<'a> RangeRead<'a> {
             match response.await {
                 Some((at, response)) => {
                     let fetch = self.pending.swap_remove(at);
-                    let (replica, start) = (fetch.replica, fetch.part.rows.start);
+                    let replica = fetch.replica;
+                    let start =
+                        if fetch.has_descriptor { DESCRIPTOR_START } else { fetch.part.rows.start };
                     if let Err(failure) = response.and_then(|runs| self.accept(fetch, runs)) {
                         self.exclude(replica, start, failure);
                     }
@@ -635,11 +639,11 @@ impl<'a> RangeRead<'a> {
             };
             let is_idle = |replica| self.pending.iter().all(|fetch| fetch.replica != replica);
             let intact =
-                self.candidates.iter().filter(|it| !self.is_damaged(it.0, end_of(it.0).rows.start));
+                self.candidates.iter().filter(|it| !self.is_damaged(it.0, DESCRIPTOR_START));
             let chosen = intact.min_by_key(|(replica, health)| (*health, is_idle(*replica)));
             let &(replica, best) = chosen.ok_or_else(|| self.failure())?;
             if !self.pending.iter().any(|fetch| is_on_its_way(fetch, best)) {
-                self.send(replica, end_of(replica));
+                self.request(replica, end_of(replica), true);
             }
         }
         if self.pending.is_empty() { Err(self.failure()) } else { Ok(()) }
@@ -705,12 +709,16 @@ impl<'a> RangeRead<'a> {
         Ok(true)
     }
 
+    /// Asks for rows, and for the descriptor if that follows them and its damage cannot cost them.
     fn send(&mut self, replica: usize, part: PieceRows) {
+        let has_descriptor = self.reader.lacks_descriptor()
+            && part.rows.end == self.reader.piece_bytes(part.piece)
+            && self.damaged.is_none();
+        self.request(replica, part, has_descriptor);
+    }
+
+    fn request(&mut self, replica: usize, part: PieceRows, has_descriptor: bool) {
         let reader = self.reader;
-        let may_join = self.damaged.is_none() || part.rows.start == chunk_start(part.rows.end);
-        let has_descriptor = reader.lacks_descriptor()
-            && part.rows.end == reader.piece_bytes(part.piece)
-            && may_join;
         let end = if has_descriptor { reader.stored_bytes(part.piece) } else { part.rows.end };
         let response =
             reader.fetch(replica, part.rows.start..end, self.options.ahead_bytes).boxed();

@@ -420,7 +420,9 @@ impl CopyFile {
         let (node, id) = (self.node.clone(), self.id());
         node.copies.check(id)?;
 
-        let permits = self.disk.permit_copy(self.buffer.len() as u64).await?;
+        let bytes = self.buffer.len() as u64;
+        self.disk.share.wait_for_turn(bytes).await;
+        let permits = self.disk.permit_run(bytes).await?;
         let written = self.disk.load.clone().spawn_blocking(move || {
             self.write_pages()?;
             self.disk.commits.written(id, &self.file, permits);

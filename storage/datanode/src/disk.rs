@@ -48,6 +48,7 @@ use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
 use crate::scrub_ledger::ScrubLedger;
+use crate::share::{BackgroundShare, SEEK_BYTES};
 use crate::space::{INDEX_FREE_BYTES_MIN, SpaceLedger, SpaceUse};
 use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
@@ -85,8 +86,7 @@ pub(crate) struct Disk {
     pub(crate) load: Arc<DiskLoad>,
     /// One permit for each byte of long blocks that may wait in memory.
     pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
-    /// Locked by the copy that waits for permits.
-    pub(crate) copy_turn: tokio::sync::Mutex<()>,
+    pub(crate) share: Arc<BackgroundShare>,
     /// Locked while the reads of one range are queued. Once the device's queue is full, it takes
     /// those of several threads in turns, and a hard disk would seek for each.
     pub(crate) sweep_turn: Mutex<()>,
@@ -184,7 +184,7 @@ impl Disk {
             commits: CommitQueue::default(),
             load: Arc::default(),
             receive_memory: tokio::sync::Semaphore::new(crate::write::RECEIVE_BYTES_MAX).into(),
-            copy_turn: tokio::sync::Mutex::default(),
+            share: Arc::default(),
             sweep_turn: Mutex::new(()),
             index_writer: Mutex::new(()),
             config: config.clone(),
@@ -392,6 +392,7 @@ impl Disk {
             BlockError::DiskFailed(container)
         })?;
         self.load.record_progress();
+        self.share.record_client_work(SEEK_BYTES);
         Ok(())
     }
 

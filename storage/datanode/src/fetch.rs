@@ -74,6 +74,14 @@ pub(crate) async fn fetch(
         };
         match batch {
             Ok(pieces) => {
+                let bytes = pieces.iter().map(|piece| match piece {
+                    ReplicaPiece::Run(run) => run.data.len() as u64,
+                    _ => 0,
+                });
+                let bytes = bytes.sum();
+                if bytes > 0 {
+                    sender.container.disk.share.wait_for_turn(bytes).await;
+                }
                 let next = (!sender.is_done).then(|| read_ahead(sender));
                 Some((pieces.into_iter().map(Ok).collect(), next))
             }

@@ -212,13 +212,6 @@ impl Disk {
         self.permit(&self.commits.permits, self.long_unsynced_limit(), bytes).await
     }
 
-    /// Like [`Self::permit_run`] for a copy. All copies together take one place in the clients'
-    /// queue, so their share shrinks as clients come, but never to nothing.
-    pub(crate) async fn permit_copy(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
-        let _turn = self.copy_turn.lock().await;
-        self.permit_run(bytes).await
-    }
-
     /// Waits for the permits to write a short block.
     pub(crate) async fn permit_short(&self, bytes: u64) -> Result<UnsyncedPermit, BlockError> {
         let until_ns = wire::clock::steady_ns() + STALL_TIMEOUT.as_nanos() as u64;

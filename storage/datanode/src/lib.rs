@@ -9,7 +9,8 @@
 //! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`:
 //!   where blocks lie.
 //! * `disk`, `identity`, `file_cache`: a disk in service; `open`, `recovery`: how it is opened and
-//!   recovered; `load`: what it completes, and how fast; `space`: who may use its free space.
+//!   recovered; `load`: what it completes, and how fast; `space`: who may use its free space;
+//!   `share`: how much of it background work gets.
 //! * [`extent`], [`layout`]: the bytes of a container file (docs/formats/container.md).
 //! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets
 //!   unsynced data.
@@ -56,6 +57,7 @@ mod scrub;
 mod scrub_ledger;
 mod service;
 mod shard;
+mod share;
 mod source;
 mod space;
 mod stored_block;

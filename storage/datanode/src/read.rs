@@ -18,7 +18,7 @@ use wire::block::BlockOperation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
 use wire::datanode::{READ_AHEAD_BYTES_MAX, ReadBlock};
 use wire::ids::BlockId;
-use wire::limits::CHUNK_BYTES;
+use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::status::{Failure, Status};
 
 use crate::container::{Container, EMPTY_EXTENT, PinnedBlock};
@@ -27,6 +27,7 @@ use crate::extent::decode_crcs;
 use crate::index::Extent;
 use crate::load::DiskLoad;
 use crate::metrics;
+use crate::share::SEEK_BYTES;
 use platform::disk::is_process_error;
 
 /// Maximum size of an extent that is read at once.
@@ -37,11 +38,16 @@ pub(crate) async fn read(
     container: Arc<Container>,
     request: ReadBlock,
 ) -> Result<ChunkStream, BlockError> {
+    let is_client = request.token.claim.operation == BlockOperation::Read;
+    if !is_client {
+        container.disk.share.wait_for_turn(request.length.min(BLOCK_BYTES_MAX)).await;
+    }
+
     let _wait = container.disk.load.begin_wait();
     let pinned = match container.pin(request.block.local) {
         Err(BlockError::NoBlock(_)) => {
             // Only a client's block is known to be live.
-            if request.token.claim.operation == BlockOperation::Read {
+            if is_client {
                 container.record_missing_block(request.block.local);
             }
             pin_suspect(&container, &request)?
@@ -60,8 +66,12 @@ pub(crate) async fn read(
         return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
     }
 
-    let reader =
-        Arc::new(StoredBlockReader { pinned, offset: request.offset, length: request.length });
+    let reader = Arc::new(StoredBlockReader {
+        pinned,
+        offset: request.offset,
+        length: request.length,
+        is_client,
+    });
     let stream = if extent.size > WHOLE_READ_BYTES_MAX {
         reader.read_runs(request.ahead_bytes).await?
     } else {
@@ -99,13 +109,15 @@ pub(crate) struct StoredBlockReader {
     pinned: PinnedBlock,
     offset: u64,
     length: u64,
+    /// Whether a client waits for it, and not background work.
+    is_client: bool,
 }
 
 impl StoredBlockReader {
     /// Returns a reader of the whole block.
     pub(crate) fn whole(pinned: PinnedBlock) -> Self {
         let length = pinned.extent.length;
-        Self { pinned, offset: 0, length }
+        Self { pinned, offset: 0, length, is_client: false }
     }
 
     /// Returns the number of bytes to read.
@@ -147,6 +159,8 @@ impl StoredBlockReader {
         let container = self.container();
         container.disk.check_readable(container.id())?;
         container.disk.scrub.note_client();
+        let work_bytes = SEEK_BYTES.max(length as u64);
+        let _client = self.is_client.then(|| container.disk.share.begin_client_wait(work_bytes));
         let begun_ns = wire::clock::steady_ns();
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.

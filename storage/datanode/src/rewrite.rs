@@ -96,6 +96,9 @@ impl Worker for Rewriter {
     }
 
     async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
+        if self.current.is_some() {
+            node.disk.share.wait_for_turn(TURN_BYTES).await;
+        }
         let (node, mut current) = (node.clone(), self.current.take());
         let turn = task::spawn_blocking(move || {
             take_turn(&node, &mut current).map(|progress| (progress, current))

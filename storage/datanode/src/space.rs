@@ -115,3 +115,29 @@ impl Drop for SpaceClaim {
         self.spend(self.bytes);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use platform::simulated::SimulatedDisk;
+    use wire::ids::ClusterId;
+
+    use super::*;
+    use crate::config::DatanodeConfig;
+    use crate::open::open_disk;
+
+    #[test]
+    fn jobs_do_not_count_on_the_same_bytes_and_only_some_get_the_reserve() {
+        let (config, io) = (DatanodeConfig::new(ClusterId::default()), SimulatedDisk::new(1 << 30));
+        let disk = open_disk(&config, Arc::new(io), &Arc::default(), 0).unwrap().disk;
+        let (free, reserve) = (disk.available_for(SpaceUse::Data).unwrap(), disk.ledger.reserve);
+        let fits = |space_use, bytes| disk.claim(space_use, bytes).is_ok();
+
+        let copy = disk.claim(SpaceUse::Data, free - 1).unwrap();
+        assert!(fits(SpaceUse::Data, 1) && !fits(SpaceUse::Data, 2));
+        let _rewrite = disk.claim(SpaceUse::Replacement, reserve / 2).unwrap();
+        assert!(!fits(SpaceUse::Replacement, 2) && fits(SpaceUse::Conversion, reserve / 4));
+
+        drop(copy);
+        assert_eq!(disk.available_for(SpaceUse::Data).unwrap(), free - reserve / 2);
+    }
+}

@@ -26,9 +26,13 @@ use wire::status::Failure;
 use crate::container::Container;
 use crate::deletion;
 use crate::error::BlockError;
+use crate::extent::PAGE_BYTES;
 use crate::node::{Datanode, DatanodeInner};
 use crate::read::{RUN_CHUNKS, StoredBlockReader};
 use crate::stored_block::StoredBlock;
+
+/// A step of a read-back begins no further block after this many bytes.
+const STEP_BYTES: u64 = 4 << 20;
 
 /// Maximum number of SCM's read-backs that wait or run. SCM repeats those that do not fit.
 const READ_BACKS_MAX: usize = 16;
@@ -66,12 +70,9 @@ pub(crate) async fn run_read_back(
 
     let reported = async {
         let slot = node.read_backs.slots.acquire().await;
-        let reader = node.clone();
-        let read = move || find_unreadable(&reader, generation, ticket, &blocks);
-        let read = task::spawn_blocking(read).await;
+        let found = find_unreadable(&node, generation, ticket, blocks).await;
         drop(slot);
-
-        call_scm(&*scm, read.map_err(|_| BlockError::Stopping)??).await
+        call_scm(&*scm, found?).await
     };
 
     if let Err(failure) = reported.await {
@@ -81,55 +82,86 @@ pub(crate) async fn run_read_back(
 }
 
 /// Reads the listed blocks from the disk. Records and returns those that are missing or damaged.
-/// Blocking.
-fn find_unreadable(
+async fn find_unreadable(
     node: &DatanodeInner,
     generation: Generation,
     ticket: u64,
-    blocks: &CheckBlocks,
+    blocks: CheckBlocks,
 ) -> Result<BlocksReadBack, BlockError> {
     let container = node.container(blocks.container)?;
     if container.header.generation != generation {
         return Err(BlockError::NoContainer(blocks.container));
     }
 
-    // A replica that was away while its container was closed is still open. It can be read even if
-    // it cannot be sealed.
-    if let Err(error) = deletion::close(&container) {
-        tracing::info!(
-            container = %container.id(),
-            %error,
-            "a replica was read back without its seal"
-        );
-    }
-    drop_cached(&container)?;
+    let own = container.clone();
+    let prepare = move || {
+        // A replica that was away while its container was closed is still open. It can be read even
+        // if it cannot be sealed.
+        if let Err(error) = deletion::close(&own) {
+            tracing::info!(container = %own.id(), %error, "a replica was read back without its seal");
+        }
+        drop_cached(&own)
+    };
+    task::spawn_blocking(prepare).await.map_err(|_| BlockError::Stopping)??;
 
-    let (mut missing, mut unreadable, mut intact_chunks) = (Vec::new(), Vec::new(), Vec::new());
-    for local in blocks.live_ids() {
+    let (range, ids) = (blocks.first..=blocks.last, Vec::from_iter(blocks.live_ids()));
+    let mut read = ReadBack { ids: ids.into_iter(), ..ReadBack::default() };
+    while read.ids.len() > 0 {
         if node.is_stopping() {
             return Err(BlockError::Stopping);
         }
-        // An error says nothing about the block, and SCM must not take it for lost here.
-        let stored = StoredBlock::find(&container, local)?;
-        if stored.unreadable_count()? == Some(0) {
-            continue;
-        }
-
-        unreadable.push(local);
-        match stored.indexed {
-            Some(_) => container.record_damaged_block(local, "it was not read back whole"),
-            None => missing.push(local),
-        }
-        if let Some(list) = stored.recovered_list()? {
-            let lost = stored.lost_chunks(&list)?;
-            let intact = (0..list.count()).filter(|number| !lost.contains(number));
-            intact_chunks.push((local, intact.map(|number| number as u32).collect()));
-        }
+        let (own, bytes) = (container.clone(), read.step_bytes);
+        container.disk.share.wait_for_turn(bytes).await;
+        read = task::spawn_blocking(move || read.step(&own))
+            .await
+            .map_err(|_| BlockError::Stopping)??;
     }
 
-    container.set_missing(blocks.first..=blocks.last, missing);
+    let ReadBack { missing, unreadable, intact_chunks, .. } = read;
+    container.set_missing(range, missing);
     let (datanode, container) = (node.id, container.id());
     Ok(BlocksReadBack { datanode, container, generation, ticket, unreadable, intact_chunks })
+}
+
+/// A read-back that is under way.
+#[derive(Default)]
+struct ReadBack {
+    /// The blocks that are still to be read.
+    ids: std::vec::IntoIter<LocalId>,
+    /// The bytes that the last step has read.
+    step_bytes: u64,
+    missing: Vec<LocalId>,
+    unreadable: Vec<LocalId>,
+    intact_chunks: Vec<(LocalId, Vec<u32>)>,
+}
+
+impl ReadBack {
+    /// Reads the next blocks. Blocking.
+    fn step(mut self, container: &Arc<Container>) -> Result<Self, BlockError> {
+        self.step_bytes = 0;
+        while self.step_bytes < STEP_BYTES
+            && let Some(local) = self.ids.next()
+        {
+            // An error says nothing about the block, and SCM must not take it for lost here.
+            let stored = StoredBlock::find(container, local)?;
+            self.step_bytes += stored.extent().map_or(PAGE_BYTES, |extent| extent.size);
+            if stored.unreadable_count()? == Some(0) {
+                continue;
+            }
+
+            self.unreadable.push(local);
+            match stored.indexed {
+                Some(_) => container.record_damaged_block(local, "it was not read back whole"),
+                None => self.missing.push(local),
+            }
+            if let Some(list) = stored.recovered_list()? {
+                let lost = stored.lost_chunks(&list)?;
+                let intact = (0..list.count()).filter(|number| !lost.contains(number));
+                self.intact_chunks.push((local, intact.map(|number| number as u32).collect()));
+            }
+        }
+        Ok(self)
+    }
 }
 
 impl Datanode {

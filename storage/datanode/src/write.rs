@@ -69,6 +69,7 @@ pub(crate) async fn write_small(
     check_chunks(&run, 0)?;
     let digest = BlockDigest::new(request.block, length, &run.crcs);
     let wait = Arc::new(container.disk.load.begin_wait());
+    let _client = container.disk.share.begin_client_wait(length);
     let permit = container.disk.permit_short(length).await?;
     let reservation = match begin(&container, &request).await? {
         WriteTarget::Reserved(reservation) => reservation,
@@ -126,6 +127,7 @@ pub(crate) async fn write_stream(
         let memory = if received.is_empty() { memory.take() } else { memory.clone() };
 
         let bytes = length_of(&runs);
+        let client = disk.share.begin_client_wait(bytes);
         let permits = disk.permit_run(bytes).await?;
         let is_last = writer.length + bytes >= request.length;
         let step = disk.load.spawn_blocking(move || {
@@ -147,6 +149,7 @@ pub(crate) async fn write_stream(
             disk.commits.written(container.id(), &writer.file, permits);
             return Err(BlockError::Invalid("more bytes came than were announced"));
         }
+        drop(client);
         let permits = match body.next().now_or_never() {
             Some(None) => Some(permits),
             next => {
@@ -157,7 +160,7 @@ pub(crate) async fn write_stream(
                 None
             }
         };
-        let wait = Arc::new(disk.load.begin_wait());
+        let (wait, _client) = (Arc::new(disk.load.begin_wait()), disk.share.begin_client_wait(0));
         return commit(writer.reservation, request.length, digest, permits, wait).await;
     }
 }

@@ -255,9 +255,17 @@ impl Repair {
     /// Adds a new extent of the block to the batch, if that is better than what clients can read.
     async fn repair_block(&mut self, local: LocalId) -> Result<(), BlockError> {
         let container = self.container.clone();
-        let Some(block) = blocking(move || DamagedBlock::examine(&container, local)).await? else {
-            return Ok(());
-        };
+        let (length, block) = blocking(move || {
+            let stored = StoredBlock::find(&container, local)?;
+            let length = stored.extent().map_or(0, |extent| extent.length);
+            Ok((length, DamagedBlock::examine(&container, local, stored)?))
+        })
+        .await?;
+
+        // A damaged block is also written.
+        let bytes = if block.is_some() { 2 * length } else { length };
+        self.container.disk.share.wait_for_turn(bytes).await;
+        let Some(block) = block else { return Ok(()) };
 
         let mut obstacle = None;
         let repaired = match self.rewrite(local, &block, &mut obstacle).await {
@@ -394,8 +402,11 @@ struct DamagedBlock {
 
 impl DamagedBlock {
     /// Reads a block. If it is whole, forgets its damage and returns None. Blocking.
-    fn examine(container: &Arc<Container>, local: LocalId) -> Result<Option<Self>, BlockError> {
-        let stored = StoredBlock::find(container, local)?;
+    fn examine(
+        container: &Arc<Container>,
+        local: LocalId,
+        stored: StoredBlock,
+    ) -> Result<Option<Self>, BlockError> {
         let unreadable_count = stored.unreadable_count()?;
         if let (Some(indexed), Some(0)) = (&stored.indexed, unreadable_count)
             && indexed.has_header()?

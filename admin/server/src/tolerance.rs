@@ -336,8 +336,8 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
             ProblemCode::DiskUnused,
             format!("disk {} is not in use: {}", disk.path, disk.why),
             format!(
-                "if it can be mounted or mended, do that and restart the server. Otherwise mount \
-                 an empty disk there, and keep the old one until all its data is elsewhere. On \
+                "if it can be mounted or mended, do that, and the server takes it back. Otherwise \
+                 mount an empty disk there, and keep the old one until all its data is elsewhere. On \
                  its node, run: ferrozone disk replace {dir}"
             ),
         )

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use wire::ids::DatanodeId;
 use wire::scm::ContainerState;
 
-pub(crate) use self::disks::replace_disk;
+pub(crate) use self::disks::{comes_back, replace_disk};
 pub(crate) use self::swarm::{FaultKind, FaultSwarm};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;

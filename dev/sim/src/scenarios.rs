@@ -17,7 +17,7 @@ use crate::accidents::{self, CRASH_STEP, subsets};
 use crate::audit::{self, within};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
-use crate::faults::{FaultSwarm, disturb_disks};
+use crate::faults::{FaultSwarm, comes_back, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
 use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
@@ -38,6 +38,8 @@ pub(crate) enum Scenario {
     CopyOntoFailedDisk,
     /// The disk that receives a copy stops answering.
     CopyOntoHungDisk,
+    /// A disk hangs, gives errors or vanishes until it is taken out, and then works again.
+    DiskReturns,
     /// A voter that has missed much returns on a slow link.
     SlowVoter,
     /// The disk of OM's leader becomes slow.
@@ -87,6 +89,7 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost => 2,
             Self::MetaNodesLost => 3,
+            Self::DiskReturns => 15,
             Self::Pause | Self::CodedPause => slowness::PAUSES,
             Self::RecoveryCrashes => CRASH_STEP,
             _ => 1,
@@ -102,7 +105,7 @@ impl Scenario {
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 3, 100_000_000),
             Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
-            Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
+            Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
             Self::TwoOfFourLost
             | Self::MetadataDirsLost
@@ -155,6 +158,7 @@ impl Scenario {
                     copy_onto_failed_disk(run, DiskFault::Errors(faults)).await;
                 }
                 Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
+                Self::DiskReturns => disk_returns(run, case).await,
                 Self::SlowVoter => slowness::slow_voter(run).await,
                 Self::SlowLeader => slowness::slow_leader(run).await,
                 Self::Pause | Self::CodedPause => slowness::pause(run, variant).await,
@@ -187,6 +191,46 @@ pub(crate) async fn upload(run: &Run, count: usize, bytes: u64) -> Vec<String> {
     };
     let outcomes = join_all((0..count).map(put)).await.into_iter();
     outcomes.filter_map(|outcome| Some(outcome.err()?.to_string())).collect()
+}
+
+/// A disk returns without a restart and with its voters, unless a sync has failed on it.
+async fn disk_returns(run: &Rc<Run>, case: u64) {
+    let errors = |faults| DiskFault::Errors(faults);
+    let (fault, must_return) = [
+        (DiskFault::Hangs, true),
+        (DiskFault::Gone, true),
+        (errors(DiskFaults { reads_fail: true, ..DiskFaults::default() }), true),
+        (errors(DiskFaults { writes_fail: true, ..DiskFaults::default() }), true),
+        (errors(DiskFaults { next_sync_fails: true, ..DiskFaults::default() }), false),
+    ][case as usize % 5];
+    let (cluster, disk) = (&run.cluster, run.cluster.shape.disks_of(1)[case as usize / 5]);
+
+    // The second time, a disk that has returned fails.
+    for _ in 0..2 {
+        let mut failed = upload(run, 2, LONG_BYTES).await;
+        run.note_fault(&format!("disk {disk} has {fault:?}"));
+        let is_out = async |run: Rc<Run>| {
+            // The sync that fails may be that of a voter, which only ends that.
+            run.cluster.disks.set_fault(disk, Some(fault));
+            let is_out = run.cluster.registry().datanode(disk).is_some_and(|it| it.has_failed());
+            if is_out { Ok(()) } else { Err(upload(&run, 1, 1000).await.concat()) }
+        };
+        within(run, "the disk is not taken out", Duration::from_secs(300), is_out).await;
+        failed.extend(upload(run, 4, 1 << 20).await);
+
+        cluster.disks.set_fault(disk, None);
+        let has_returned = comes_back(run, disk, Duration::from_secs(60)).await;
+        if has_returned != must_return || !failed.is_empty() {
+            run.violation(format!("the disk has returned: {has_returned}; uploads: {failed:?}"));
+        }
+        if !has_returned {
+            cluster.end(disk.node, CrashKind::Killed);
+            cluster.start(disk.node);
+            return audit::serves(run).await;
+        }
+        within(run, "the voters do not return", Duration::from_secs(60), audit::converged).await;
+        within(run, "the store is not whole", Duration::from_secs(120), audit::redundancy).await;
+    }
 }
 
 /// No disk is at fault if all pause. So no upload may fail, and no replica may be excluded.

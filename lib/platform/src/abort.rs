@@ -40,8 +40,11 @@ pub fn set_restart(execute: fn()) {
 }
 
 /// Ends the process like [`abort`], because its next start can repair what is wrong. If the program
-/// has called [`set_restart`], that start follows at once.
+/// has called [`set_restart`], that start follows at once. A bulkhead that has stopped only stays so.
 pub fn restart(why: &str) -> ! {
+    if scope::check_running().is_err() {
+        abort(why);
+    }
     if is_simulated() {
         crash(why);
     }

@@ -25,6 +25,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use crate::fence::Fence;
 use crate::machine::{Machine, is_simulated};
 use crate::scope::{self, Scope};
 use crate::task::Spawner;
@@ -52,12 +53,13 @@ pub struct Bulkhead {
 }
 
 impl Bulkhead {
-    /// Starts a bulkhead for work on `disk`, with this many threads for tasks.
+    /// Starts a bulkhead for work on `disk`, with this many threads for tasks. The directories that
+    /// they open with [`open_own_dir`](crate::fs::open_own_dir) are behind `fence`.
     ///
     /// # Errors
     /// If the system cannot start threads.
-    pub fn start(name: &str, disk: &str, threads: usize) -> io::Result<Self> {
-        let scope = Scope::new(disk);
+    pub fn start(name: &str, disk: &str, fence: Arc<Fence>, threads: usize) -> io::Result<Self> {
+        let scope = Scope::new(disk, Some(fence));
         if is_simulated() {
             let spawner = Some(Spawner { scope: Some(scope.clone()), ..Spawner::current() });
             return Ok(Self { spawner, runtime: Mutex::new(None), scope });
@@ -79,7 +81,7 @@ impl Bulkhead {
     /// Returns a bulkhead without threads. Work runs in the caller's task, so an abort ends the
     /// process, and nothing is left behind if it hangs.
     pub fn inline() -> Self {
-        Self { spawner: None, runtime: Mutex::new(None), scope: Scope::new("") }
+        Self { spawner: None, runtime: Mutex::new(None), scope: Scope::new("", None) }
     }
 
     /// Returns whether it has no threads of its own.
@@ -157,7 +159,12 @@ impl Bulkhead {
             Some(spawner) => drop(tokio::time::timeout(limit, spawner.spawn(last_work)).await),
             None => last_work.await,
         }
-        self.stop("it was closed");
+        self.end("it was closed");
+    }
+
+    /// Stops the bulkhead, and ends all its tasks without waiting for them.
+    pub fn end(&self, why: &str) {
+        self.stop(why);
         self.end_tasks();
     }
 
@@ -225,7 +232,8 @@ mod tests {
     }
 
     async fn abort_in_one_bulkhead() {
-        let [failing, other] = ["/d1", "/d2"].map(|disk| Bulkhead::start("a", disk, 1).unwrap());
+        let [failing, other] =
+            ["/d1", "/d2"].map(|disk| Bulkhead::start("a", disk, Arc::default(), 1).unwrap());
         let (witness, mut dropped) = oneshot::channel::<()>();
         let outcome = failing.run(async move {
             let (sender, inbox) = mpsc::channel(1);

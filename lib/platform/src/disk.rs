@@ -23,7 +23,7 @@ use std::sync::{Arc, LazyLock};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, fallocate, seek};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
-use crate::scope::check_fence;
+use crate::scope::check_running;
 use crate::task;
 
 /// Size and free space of a disk, in bytes.
@@ -311,7 +311,7 @@ impl DiskIo for Directory {
     }
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
-        check_fence()?;
+        check_running()?;
         let mut options = OpenOptions::new();
         options.read(true).write(self.is_writable && mode != OpenMode::ReadOnly);
         match mode {
@@ -327,12 +327,12 @@ impl DiskIo for Directory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        check_fence()?;
+        check_running()?;
         std::fs::rename(self.path.join(from), self.path.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        check_fence()?;
+        check_running()?;
         std::fs::remove_file(self.path.join(name))
     }
 

@@ -79,7 +79,10 @@ pub fn open_own_dir(dir: &Path) -> io::Result<Arc<dyn DiskIo>> {
     let files = current();
     let disk = files.open_dir(dir)?;
     files.close_to_others(dir, &|name| name == LOST_AND_FOUND || is_file(&dir.join(name)))?;
-    Ok(disk)
+    match crate::scope::current().and_then(|scope| scope.fence.clone()) {
+        Some(fence) => Ok(fence.guard(disk)),
+        None => Ok(disk),
+    }
 }
 
 /// The file system of the operating system.

@@ -18,6 +18,7 @@
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
 //! | `abort` | the end of the process, of a bulkhead, or of a simulated machine |
 //! | `bulkhead`, `scope` | threads that may hang or end without taking the process with them |
+//! | `fence` | closes the files of such threads, so that their disk can be opened again |
 //! | `pages` | checks the pages of a redb file as they are read; reads all its rows in file order |
 //! | `scan` | the share of a disk's time that scrubs, backups and other scans have |
 //! | `read_ahead` | reads a redb file into the page cache after a start |
@@ -31,6 +32,7 @@ pub mod actor;
 pub mod bulkhead;
 pub mod disk;
 pub mod disk_time;
+pub mod fence;
 pub mod fs;
 pub mod hardware;
 pub mod machine;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+use crate::fence::Fence;
 use crate::watch;
 
 thread_local! {
@@ -19,6 +20,8 @@ thread_local! {
 pub(crate) struct Scope {
     /// The directory of the disk that they work on.
     pub(crate) disk: Arc<str>,
+    /// The fence of the directories that they open.
+    pub(crate) fence: Option<Arc<Fence>>,
     /// Why the bulkhead has stopped, once it has.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
     /// Its tasks on a simulated machine, where it has no runtime of its own.
@@ -26,9 +29,9 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    pub(crate) fn new(disk: &str) -> Arc<Self> {
+    pub(crate) fn new(disk: &str, fence: Option<Arc<Fence>>) -> Arc<Self> {
         let (stop_reason, tasks) = Default::default();
-        Arc::new(Self { disk: disk.into(), stop_reason, tasks })
+        Arc::new(Self { disk: disk.into(), fence, stop_reason, tasks })
     }
 
     pub(crate) fn stop(&self, why: &str) {
@@ -53,7 +56,7 @@ pub(crate) fn join(scope: Option<Arc<Scope>>) -> Option<Arc<Scope>> {
 }
 
 /// Fails if this thread's bulkhead has stopped. Its paths may lead to another disk by now.
-pub(crate) fn check_fence() -> io::Result<()> {
+pub(crate) fn check_running() -> io::Result<()> {
     match CURRENT.with_borrow(|scope| scope.as_deref().is_some_and(Scope::is_stopped)) {
         true => Err(io::Error::other("the disk is out of service")),
         false => Ok(()),

@@ -27,7 +27,7 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
 use crate::disk_time::{DiskQueue, DiskSpeed};
-use crate::scope::check_fence;
+use crate::scope::check_running;
 
 /// Bytes that survive or vanish together in a crash.
 const PAGE_BYTES: u64 = 4096;
@@ -626,7 +626,7 @@ impl DiskIo for SimulatedDisk {
     }
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
-        check_fence()?;
+        check_running()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 1, name)?;
         if shared.faults.has_no_files {
@@ -661,7 +661,7 @@ impl DiskIo for SimulatedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        check_fence()?;
+        check_running()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 2, to)?;
         let file = shared.names.remove(&self.path(from)).ok_or(io::ErrorKind::NotFound)?;
@@ -670,7 +670,7 @@ impl DiskIo for SimulatedDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        check_fence()?;
+        check_running()?;
         let mut shared = self.shared.lock();
         shared.begin_directory_operation(self, 3, name)?;
         let removed = shared.names.remove(&self.path(name));

@@ -86,6 +86,7 @@ impl DiskSet {
 
     /// Starts the worker of a backup. It only reads until the leaders have accepted the stamps.
     pub(super) fn start_backup(self: &Arc<Self>, disk: &Disk, group: Group, io: Arc<dyn DiskIo>) {
+        let io = disk.fence.guard(io);
         let follower = BackupFollower::new(BackupConfig {
             name: disk.name(),
             disk: io.clone(),

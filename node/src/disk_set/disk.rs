@@ -1,7 +1,7 @@
 //! One disk of a node while the server runs: its datanode, and whether it still works.
 //!
-//! Invariant: a disk that is out of service stays so until the server restarts or the disk is
-//! replaced.
+//! Invariant: a disk that is out of service stays so. If it works again, a new [`Disk`] takes its
+//! place (`returns`).
 //!
 //! Not here: the replicas on it (`voters`), what follows from a failure (`mod`).
 
@@ -18,8 +18,10 @@ use datanode::{Datanode, DatanodeConfig};
 use parking_lot::Mutex;
 use platform::bulkhead::{Bulkhead, run_detached};
 use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::fence::Fence;
 use platform::worker::Workers;
 use platform::{fs, task};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
@@ -33,8 +35,9 @@ use wire::status::{Failure, Status};
 
 use super::backups::{DiskBackup, RunningBackup};
 use super::list::{LIST_NAME, ListFile, member_on};
+use super::returns::RETURNS_MAX;
 use super::survey::AdoptedDisk;
-use super::{CLOSE_TIMEOUT, DiskSetLinks};
+use super::{CLOSE_TIMEOUT, DiskSetLinks, POLL_INTERVAL, PROBE_INTERVAL};
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::hooks::{DatanodeLinks, Hooks};
 use crate::worker_report::WorkerReport;
@@ -62,6 +65,12 @@ pub(super) struct Disk {
     pub(super) backups: Mutex<[Option<RunningBackup>; 2]>,
     /// Whether the last attempt to begin a backup on it has failed.
     pub(super) has_refused_backup: AtomicBool,
+    /// How often it has returned into service since the start.
+    pub(super) returns: u32,
+    /// When it was last taken into service.
+    pub(super) since: Instant,
+    /// All its open files are behind this, unless it is the node's only directory.
+    pub(super) fence: Arc<Fence>,
     name: String,
     /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
     io: Option<Arc<dyn DiskIo>>,
@@ -78,6 +87,7 @@ impl Disk {
         config: &Config,
         scm: &Arc<ScmClient>,
         (stamp, may_be_old): (Option<Stamp>, bool),
+        returns: u32,
     ) -> anyhow::Result<Arc<Self>> {
         let AdoptedDisk { id, findings, io, device } = adopted;
         let name = name_of(config, &findings.path);
@@ -88,8 +98,8 @@ impl Disk {
             address: None,
             hardware: Box::new(NodeHardware::default),
         };
-        let bulkhead =
-            Bulkhead::start("datanode", &findings.path.to_string_lossy(), DATANODE_THREADS);
+        let (fence, path) = (Arc::<Fence>::default(), findings.path.to_string_lossy());
+        let bulkhead = Bulkhead::start("datanode", &path, fence.clone(), DATANODE_THREADS);
         Ok(Arc::new(Self {
             id,
             name,
@@ -98,7 +108,10 @@ impl Disk {
             device,
             report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
             workers,
-            io: Some(io),
+            io: Some(fence.guard(io)),
+            fence,
+            returns,
+            since: Instant::now(),
             bulkhead: bulkhead.context("start threads")?.into(),
             stamp: Arc::new(stamp.into()),
             may_be_old,
@@ -124,6 +137,9 @@ impl Disk {
             report: Mutex::new(None),
             workers: workers.clone(),
             io: None,
+            fence: Arc::default(),
+            returns: 0,
+            since: Instant::now(),
             bulkhead: Bulkhead::inline().into(),
             stamp: Arc::new(stamp.into()),
             may_be_old,
@@ -139,7 +155,8 @@ impl Disk {
         if self.bulkhead.is_inline() {
             return Ok(Bulkhead::inline());
         }
-        Bulkhead::start(name, &self.path.to_string_lossy(), threads).context("start threads")
+        Bulkhead::start(name, &self.path.to_string_lossy(), self.fence.clone(), threads)
+            .context("start threads")
     }
 
     /// Returns the name of its datanode and of its replicas' node.
@@ -233,7 +250,8 @@ impl Disk {
         }
     }
 
-    /// Takes the disk out of service. Its datanode then reports all replicas as lost.
+    /// Takes the disk out of service. Its datanode then reports all replicas as lost. Its files are
+    /// closed, so that it can be unmounted.
     pub(super) fn take_out(&self, why: &str) {
         self.stop_writing(why);
         if let Some(datanode) = self.datanode() {
@@ -242,6 +260,29 @@ impl Disk {
         // This answers the callers that wait for the disk.
         self.bulkhead.stop(why);
         *self.report.lock() = None;
+        self.release();
+    }
+
+    /// Begins to close its files and to give up its locks. That takes as long as the disk hangs.
+    pub(super) fn release(&self) {
+        if self.fence.close() {
+            let fence = self.fence.clone();
+            task::spawn(run_detached(Duration::ZERO, move || fence.release()));
+        }
+    }
+
+    /// Waits a moment until its files are closed, and returns whether they are.
+    pub(super) async fn wait_for_release(&self) -> bool {
+        let deadline = Instant::now() + PROBE_INTERVAL;
+        while !self.fence.is_released() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.fence.is_released()
+    }
+
+    /// Returns whether it is taken back without a restart if it works again.
+    pub(super) fn may_return(&self) -> bool {
+        !self.fence.has_failed_sync() && self.returns < RETURNS_MAX
     }
 
     /// Takes the disk out of service, except that its datanode still reads its sealed replicas.

@@ -9,6 +9,7 @@
 //!   DIR/backup-om, backup-scm      its automatic backups, if it has any
 //!   DIR/stamp, or disk1/stamp      how far the metadata has come
 //!   DIR/replaced-N/         metadata that a recovery has set aside
+//!   DIR/write-test          exists for a moment, before the disk returns into service
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
 //! ```
 //!
@@ -39,6 +40,8 @@ use crate::files::{read_json, write_json, write_unless_disk_full};
 pub(super) const LIST_NAME: &str = "disks.json";
 /// The name of the operator's permission to format.
 pub(super) const REPLACE_NAME: &str = "replace";
+/// The name of the file with which a disk is tested before it returns.
+pub(super) const TEST_NAME: &str = "write-test";
 /// The length in bytes of the file `members` of 0.3.0, if its datanode has had only one disk.
 const ONE_MEMBER_BYTES: u64 = 40;
 

@@ -275,7 +275,7 @@ impl VoterKeeper {
             Some(Step::Change(change)) => set.change_members(group, change).await?,
             Some(step @ (Step::AddLearner | Step::MoveToMetadataDir)) => {
                 let fits = |disk: &Arc<Disk>| step == Step::AddLearner || disk.is_for_metadata;
-                let disk = self.choose_disk(set, &replicas).filter(fits);
+                let disk = self.choose_disk(set).filter(fits);
                 let Some(disk) = disk else { return Ok(false) };
                 self.add_learner(set, disk).await?;
             }
@@ -343,10 +343,12 @@ impl VoterKeeper {
         replicas: &BTreeMap<u64, Arc<Replica>>,
     ) -> anyhow::Result<()> {
         for (raft_id, replica) in replicas {
-            if !replica.bulkhead.is_stopped()
-                || replica.disk.fault().is_some()
-                || self.outvoted.contains_key(raft_id)
-            {
+            if !replica.bulkhead.is_stopped() || replica.disk.fault().is_some() {
+                // If its disk returns, it may end again for another reason.
+                self.outvoted.remove(raft_id);
+                continue;
+            }
+            if self.outvoted.contains_key(raft_id) {
                 continue;
             }
             let dir = replica.dir.clone();
@@ -394,11 +396,9 @@ impl VoterKeeper {
 
     /// Returns a working disk without a working replica. It prefers `metadata_dirs`, and then a
     /// device without a replica.
-    fn choose_disk(
-        &self,
-        set: &DiskSet,
-        replicas: &BTreeMap<u64, Arc<Replica>>,
-    ) -> Option<Arc<Disk>> {
+    fn choose_disk(&self, set: &DiskSet) -> Option<Arc<Disk>> {
+        // In this order, a disk that has just returned is seen with its replicas.
+        let (disks, replicas) = (set.working_disks(), self.voters.all());
         let working = replicas
             .values()
             .filter(|replica| !replica.bulkhead.is_stopped() && !is_damaged(replica));
@@ -410,7 +410,7 @@ impl VoterKeeper {
             taken.iter().all(|other| other.id != disk.id)
                 && self.paused_until.get(&disk.id).is_none_or(|until| *until <= Instant::now())
         };
-        let free = set.working_disks().into_iter().filter(is_free);
+        let free = disks.into_iter().filter(is_free);
         let shares_device = |disk: &Disk| taken.iter().any(|other| other.device == disk.device);
         free.min_by_key(|disk| (!disk.is_for_metadata, shares_device(disk)))
     }
@@ -447,7 +447,7 @@ impl VoterKeeper {
             self.outvoted.remove(&raft_id).unwrap_or(replica.bulkhead.is_stopped());
         let is_kept = is_of_earlier_era(replica, group) || may_be_outvoted;
         replica.close().await;
-        self.voters.remove(raft_id);
+        self.voters.remove(replica);
         set.stamps.known[self.voters.group.index()].remove(&replica.dir.display().to_string());
 
         let dir = replica.dir.clone();

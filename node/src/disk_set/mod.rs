@@ -28,6 +28,7 @@
 //! * `holdings`: what a disk holds of the metadata. `stamps`, `backups`: keep that current.
 //! * `recover`: continues from it when the metadata has lost its majority or gone back in time.
 //! * `ready`: waits until the node can serve. `watch`: takes failed disks out, and new ones in.
+//! * `returns`: takes a disk back that works again.
 //! * here: the start and the shutdown.
 //!
 //! Not here: the reasons (docs/design/0032 and 0048).
@@ -42,6 +43,7 @@ mod note;
 mod only_copy;
 mod ready;
 mod recover;
+mod returns;
 mod stamps;
 mod survey;
 mod voters;
@@ -189,24 +191,18 @@ impl DiskSet {
         for adopted in disks {
             let (is_replacement, age) =
                 (adopted.findings.is_replacement, age_of(&adopted.findings.path));
-            in_use.push((Disk::new(adopted, config, &set.links.scm, age)?, is_replacement));
+            in_use.push((Disk::new(adopted, config, &set.links.scm, age, 0)?, is_replacement));
         }
         for (disk, _) in &in_use {
             set.take_in(disk, &holdings[&disk.path]);
         }
 
         for (disk, is_replacement) in in_use {
-            let replicas = holdings[&disk.path].replicas.iter();
-            let replicas = replicas.filter(|it| config.groups().any(|group| group == it.group));
             if config.has_one_directory() {
-                set.open_only_disk(&disk, replicas.collect(), readiness).await?;
+                set.open_only_disk(&disk, &holdings[&disk.path].replicas, readiness).await?;
                 continue;
             }
-            for found in replicas.filter(|found| !to_found.contains(&found.group)) {
-                if set.may_open(&disk, found)? {
-                    set.start_replica(set.voters(found.group), &disk, found.number, Some(found))?;
-                }
-            }
+            set.start_found_replicas(&disk, &holdings[&disk.path], &to_found)?;
             for group in to_found.iter().filter(|_| disk.path == config.data_dir) {
                 set.start_replica(set.voters(*group), &disk, 1, None)?;
             }
@@ -214,7 +210,7 @@ impl DiskSet {
         }
 
         let unused = set.disks.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
-        unused.for_each(|(path, _)| set.spawn(set.clone().await_replacement(path)));
+        unused.for_each(|(path, _)| set.spawn(set.clone().await_disk(path)));
         for group in config.groups().filter(|_| config.is_cluster() || !config.has_one_directory())
         {
             let keeper = workers.start(&set, VoterKeeper::new(set.voters(group).clone(), config));
@@ -236,6 +232,29 @@ impl DiskSet {
         if self.is_for_rebuild(disk) {
             self.for_rebuild.lock().clone_from(&holdings.backups);
         }
+    }
+
+    /// Opens the replicas of a disk in the background, except those of groups that are founded anew.
+    fn start_found_replicas(
+        self: &Arc<Self>,
+        disk: &Arc<Disk>,
+        holdings: &Holdings,
+        to_found: &[Group],
+    ) -> anyhow::Result<()> {
+        let is_wanted =
+            |group| self.config.groups().any(|it| it == group) && !to_found.contains(&group);
+        for found in holdings.replicas.iter().filter(|found| is_wanted(found.group)) {
+            if self.may_open(disk, found)? {
+                self.start_replica(self.voters(found.group), disk, found.number, Some(found))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas of both groups on a disk.
+    fn replicas_on(&self, disk: &Arc<Disk>) -> Vec<Arc<Replica>> {
+        let replicas = Group::ALL.into_iter().flat_map(|it| self.voters(it).all().into_values());
+        replicas.filter(|replica| Arc::ptr_eq(&replica.disk, disk)).collect()
     }
 
     /// Returns whether a replica that was found may run. Otherwise it is added as one that has stopped.
@@ -261,7 +280,7 @@ impl DiskSet {
     async fn open_only_disk(
         self: &Arc<Self>,
         disk: &Arc<Disk>,
-        replicas: Vec<&FoundReplica>,
+        replicas: &[FoundReplica],
         readiness: &Readiness,
     ) -> anyhow::Result<()> {
         self.links.scm_voters.grants_leases.send_replace(true);
@@ -373,7 +392,10 @@ impl DiskSet {
     /// Returns what `status` must know beyond the reports of OM and SCM.
     pub(crate) fn status(&self) -> DiskSetStatus {
         let unused = self.disks.lock().clone().into_iter().filter_map(|(path, disk)| {
-            let why = disk.map_or_else(Some, |disk| disk.fault().map(str::to_owned))?;
+            let why = disk.map_or_else(Some, |disk| match disk.may_return() {
+                true => disk.fault().map(str::to_owned),
+                false => Some(format!("{} (only a restart takes it back)", disk.fault()?)),
+            })?;
             Some(UnusedDisk { path: disk::name_of(&self.config, &path), why })
         });
 
@@ -405,6 +427,12 @@ impl DiskSet {
         let disks: Vec<Arc<Disk>> = self.disks.lock().values().flatten().cloned().collect();
         join_all(disks.iter().map(|disk| disk.close())).await;
         self.links.scm_voters.close().await;
+
+        // The system keeps a process whose threads wait for a disk that hangs, and with it its locks.
+        if !self.config.has_one_directory() {
+            disks.iter().for_each(|disk| disk.release());
+            join_all(disks.iter().map(|disk| disk.wait_for_release())).await;
+        }
     }
 
     /// Returns the replicas of a group.
@@ -579,7 +607,8 @@ impl DiskSet {
         }
         let config =
             role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
-        let scm = Arc::new(GuardedScm(self.links.scm.clone(), Arc::downgrade(self)));
+        let (scm, set) = (self.links.scm.clone(), Arc::downgrade(self));
+        let scm = Arc::new(GuardedScm { scm, set, since: disk.since });
         disk.start_datanode(config, (self.links.clone(), scm), self.config.hooks.0.clone()).await?;
         self.spawn(self.clone().reconcile_if_old(disk.clone()));
         Ok(())

@@ -14,7 +14,7 @@
 //! Not here: the file (`holdings`), what replicas and leaders do about stamps (`consensus`).
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub(super) struct NodeStamps {
     /// The name under which the note counts as a stamp, until the leaders have accepted it.
     note_name: Mutex<Option<String>>,
     /// When the note was written last, and with which stamp. Locked for a whole round.
-    noted: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
+    pub(super) noted: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
 }
 
 impl NodeStamps {
@@ -74,17 +74,7 @@ impl NodeStamps {
         note: Option<&FoundNote>,
     ) -> anyhow::Result<Self> {
         let stamps = Self::default();
-        for (path, holdings) in disks {
-            holdings.stamp.inspect(|stamp| stamps.record(&path.display().to_string(), stamp));
-            for replica in &holdings.replicas {
-                let dir = replica_dir(path, replica.group, replica.number).display().to_string();
-                let position = replica.summary.map(|it| it.applied.position).unwrap_or_default();
-                stamps.known[replica.group.index()].set(&dir, position);
-            }
-            for (backup, known) in holdings.backups.iter().zip(&stamps.known) {
-                backup.as_ref().inspect(|it| known.set(&it.io.name(), it.end.unwrap_or_default()));
-            }
-        }
+        disks.iter().for_each(|(path, holdings)| stamps.record_holdings(path, holdings));
 
         let of_disks = disks.iter().filter_map(|(path, it)| Some((path.clone(), it.stamp?)));
         let mixed = recovered_apart(&of_disks.collect(), note).filter(|_| !config.is_cluster());
@@ -118,6 +108,19 @@ impl NodeStamps {
             _ => {}
         }
         Ok(stamps)
+    }
+
+    /// Notes how far the stamp, the replicas and the backups of a disk have come.
+    pub(super) fn record_holdings(&self, path: &Path, holdings: &Holdings) {
+        holdings.stamp.inspect(|stamp| self.record(&path.display().to_string(), stamp));
+        for replica in &holdings.replicas {
+            let dir = replica_dir(path, replica.group, replica.number).display().to_string();
+            let position = replica.summary.map(|it| it.applied.position).unwrap_or_default();
+            self.known[replica.group.index()].set(&dir, position);
+        }
+        for (backup, known) in holdings.backups.iter().zip(&self.known) {
+            backup.as_ref().inspect(|it| known.set(&it.io.name(), it.end.unwrap_or_default()));
+        }
     }
 
     /// Notes that a directory has this stamp.
@@ -347,12 +350,17 @@ impl Worker for StampKeeper {
 
 /// A datanode's client of SCM. It drops the orders that remove or overwrite data, unless both leaders
 /// have just accepted the node's stamps. SCM repeats them.
-pub(super) struct GuardedScm(pub(super) Arc<dyn ScmService>, pub(super) Weak<DiskSet>);
+pub(super) struct GuardedScm {
+    pub(super) scm: Arc<dyn ScmService>,
+    pub(super) set: Weak<DiskSet>,
+    /// Earlier rounds have not shown the stamp of the datanode's disk.
+    pub(super) since: Instant,
+}
 
 #[async_trait]
 impl ScmService for GuardedScm {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        let mut reply = self.0.handle(request).await?;
+        let mut reply = self.scm.handle(request).await?;
         let orders = match &mut reply {
             ScmReply::Heartbeat(reply) => &mut reply.commands,
             ScmReply::RegisterDatanode(reply) => &mut reply.commands,
@@ -364,12 +372,15 @@ impl ScmService for GuardedScm {
             matches!(order.action, Close | CheckBlocks(_) | ReadBack { .. })
         };
         let is_accepted = async |set: Arc<DiskSet>| {
-            let is_recent =
-                set.stamps.accepted.lock().is_some_and(|(at, _)| at.elapsed() < SHORT_TIMEOUT);
+            let is_recent = set
+                .stamps
+                .accepted
+                .lock()
+                .is_some_and(|(at, _)| at >= self.since && at.elapsed() < SHORT_TIMEOUT);
             is_recent || set.show_stamps(SHORT_TIMEOUT).await.is_ok()
         };
         if !orders.iter().all(is_harmless)
-            && !(match self.1.upgrade() {
+            && !(match self.set.upgrade() {
                 Some(set) => is_accepted(set).await,
                 None => false,
             })

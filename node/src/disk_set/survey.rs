@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail, ensure};
 use datanode::identity::IDENTITY_NAME;
 use futures_util::future::join_all;
 use platform::bulkhead::run_detached;
@@ -140,6 +140,18 @@ impl Findings {
 
     pub(super) fn id(&self) -> Option<Uuid> {
         self.list.as_ref().map(|file| file.disk)
+    }
+
+    /// Fails unless a start would take this disk into service as it is, beside disks with this list.
+    pub(super) fn check_fits(&self, list: &DiskList, is_for_metadata: bool) -> anyhow::Result<()> {
+        if let Some(why) = self.foreign.as_ref().or(self.wrong_level.as_ref()) {
+            bail!("{why}");
+        }
+        let generation = self.age().map(|(generation, _)| generation);
+        ensure!(self.cluster == Some(list.cluster), "it belongs to another store");
+        ensure!(generation == Some(list.generation), "it has missed a restore");
+        ensure!(self.has_datanode != is_for_metadata, "it lacks its objects, or should have none");
+        Ok(())
     }
 
     /// Returns a key by which the newest list is the greatest.
@@ -480,7 +492,7 @@ pub(super) fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses disks that another server uses, and leaves out those that cannot be written.
+/// Refuses the disks of a server that runs, and leaves out those that cannot be written or locked.
 async fn lock_all(
     found: &[Findings],
     left_out: &mut BTreeMap<PathBuf, String>,
@@ -494,9 +506,15 @@ async fn lock_all(
         })
     };
     let with_datanode = found.iter().filter(|findings| findings.has_datanode);
-    let locks: Result<_, PathBuf> =
-        on_each(with_datanode.map(lock), left_out).await.into_iter().collect();
-    locks.map_err(|path| anyhow!("{} is in use by another server", path.display()))
+    let outcomes = on_each(with_datanode.map(lock), left_out).await;
+    let in_use: Vec<PathBuf> = outcomes.iter().filter_map(|it| it.clone().err()).collect();
+    if let Some(path) = in_use.first().filter(|_| 2 * in_use.len() >= outcomes.len()) {
+        bail!("{} is in use by another server", path.display());
+    }
+
+    // A server that has stopped keeps a disk that hangs, until its last call there has ended.
+    left_out.extend(in_use.into_iter().map(|path| (path, "another process uses it".to_owned())));
+    Ok(outcomes.into_iter().flatten().collect())
 }
 
 /// Returns the directory whose key and credentials count: of those that have them, the first with

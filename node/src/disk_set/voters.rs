@@ -184,8 +184,9 @@ impl Voters {
         Ok(replica)
     }
 
-    pub(super) fn remove(&self, raft_id: u64) {
-        self.replicas.write().remove(&raft_id);
+    /// Removes a replica, unless it was opened again meanwhile.
+    pub(super) fn remove(&self, replica: &Arc<Replica>) {
+        self.replicas.write().retain(|_, other| !Arc::ptr_eq(other, replica));
         self.find_leader();
     }
 

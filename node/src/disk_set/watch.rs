@@ -1,24 +1,29 @@
-//! Watches each of several disks, takes it out when it fails, and takes its replacement into service.
+//! Watches each of several disks, takes it out when it fails, and takes it or its replacement into
+//! service.
 //!
 //! Not here: the probe itself (`disk`), moving the voters of a lost disk (`membership`).
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::service::call_scm;
-use tokio::time::sleep;
+use futures_util::future::BoxFuture;
+use platform::fs;
+use tokio::time::{Instant, sleep};
 use wire::operator::{DatanodeChange, ListDatanodes, SetDatanode};
 
 use super::disk::Disk;
 use super::disk::WriteFailure;
-use super::list::REPLACE_NAME;
+use super::list::{LIST_NAME, REPLACE_NAME};
+use super::returns::Absence;
 use super::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 use super::{DiskSet, PROBE_INTERVAL};
 
-/// A directory is no longer watched for a replacement after it has hung this often, because each
-/// time leaves a thread behind.
+/// The maximum number of threads that may hang in the checks of one directory.
 const HANGS_MAX: usize = 64;
+/// The maximum time between two tests of a disk that is there but does not work.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 impl DiskSet {
     /// Runs a disk's datanode, and watches the disk until it fails.
@@ -63,16 +68,8 @@ impl DiskSet {
         let why = format!("{error:#}");
         let readable = disk.datanode().filter(|_| error.is::<WriteFailure>());
         disk.stop_writing(&why);
-        let replicas = self
-            .links
-            .om_voters
-            .all()
-            .into_values()
-            .chain(self.links.scm_voters.all().into_values());
-        replicas
-            .filter(|replica| replica.disk.id == disk.id)
-            .for_each(|replica| replica.bulkhead.stop(&why));
-        self.spawn(self.clone().await_replacement(disk.path.clone()));
+        self.replicas_on(&disk).iter().for_each(|replica| replica.bulkhead.end(&why));
+        self.spawn(self.clone().await_disk(disk.path.clone()));
 
         // Repair and readers use the disk for as long as it can be read.
         let is_in_place =
@@ -83,32 +80,46 @@ impl DiskSet {
         disk.take_out(&why);
     }
 
-    /// Waits until an operator has put an empty disk into an unused directory, and takes it into
-    /// service. The future is boxed, because it and `watch` start one another.
-    pub(super) fn await_replacement(
-        self: Arc<Self>,
-        path: PathBuf,
-    ) -> futures_util::future::BoxFuture<'static, ()> {
+    /// Waits until the disk in an unused directory works again, or an operator has put an empty one
+    /// there, and takes it into service. The future is boxed, because it and `watch` start one another.
+    pub(super) fn await_disk(self: Arc<Self>, path: PathBuf) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.wait_until_started().await;
-            let mut hangs = 0;
-            while hangs < HANGS_MAX {
+
+            // A disk that keeps failing returns half as often each time.
+            let old = self.disks.lock().get(&path).cloned().and_then(Result::ok);
+            let due =
+                old.as_ref().map(|old| old.since + PROBE_INTERVAL * (1 << old.returns.min(10)));
+            let mut pause = PROBE_INTERVAL;
+            let mut test_at = due.into_iter().fold(Instant::now() + pause, Instant::max);
+            let mut absence = Absence { old, checks: Arc::default(), has_failed_test: false };
+            loop {
                 sleep(PROBE_INTERVAL / 2).await;
-                let dir = path.clone();
-                let outcome = match on_disk(move || is_ready_for_format(&dir)).await {
-                    Ok(true) => self.replace(&path).await,
-                    Ok(false) => continue,
-                    Err(error) => {
-                        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-                        hangs += usize::from(kind == Some(ErrorKind::TimedOut));
-                        continue;
-                    }
+                if Arc::strong_count(&absence.checks) > HANGS_MAX {
+                    continue;
+                }
+                let (dir, running) = (path.clone(), absence.checks.clone());
+                let check = move || {
+                    let _running = running;
+                    Ok((is_ready_for_format(&dir)?, fs::exists(&dir.join(LIST_NAME))))
                 };
-                match outcome {
-                    Ok(()) => return,
-                    Err(error) => {
-                        drop(self.disks.lock().insert(path.clone(), Err(format!("{error:#}"))))
+
+                match on_disk(check).await {
+                    Ok((true, _)) => match self.replace(&path).await {
+                        Ok(()) => return,
+                        Err(error) => {
+                            self.disks.lock().insert(path.clone(), Err(format!("{error:#}")));
+                        }
+                    },
+                    Ok((_, true)) if Instant::now() >= test_at => {
+                        let Err(error) = self.take_back(&path, &mut absence).await else {
+                            return;
+                        };
+                        tracing::debug!(disk = %path.display(), %error, "a disk has not returned");
+                        pause = (2 * pause).min(RETRY_INTERVAL_MAX);
+                        test_at = Instant::now() + pause;
                     }
+                    _ => {}
                 }
             }
         })
@@ -125,7 +136,7 @@ impl DiskSet {
         let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
         list.place(&adopted);
         list.note_roles(&self.config);
-        let disk = Disk::new(adopted, &self.config, &self.links.scm, (None, false))?;
+        let disk = Disk::new(adopted, &self.config, &self.links.scm, (None, false), 0)?;
         self.disks.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.save_list(&mut list).await;
 
@@ -155,6 +166,6 @@ impl DiskSet {
         }
 
         let permission = disk.path.join(REPLACE_NAME);
-        on_disk(move || Ok(platform::fs::current().remove_file(&permission)?)).await
+        on_disk(move || Ok(fs::current().remove_file(&permission)?)).await
     }
 }

@@ -1,7 +1,7 @@
 //! Breaks one disk of a machine that has several. The node must notice that and go on without it.
 //!
 //! ```text
-//!   errors, gone ---------+-> the disk is mended, and the node restarts
+//!   errors, gone ---------+-> the disk is mended, and the node restarts unless it takes it back
 //!   hangs for good -------+-> an empty disk replaces it, while the node runs
 //!   hangs for a while
 //! ```
@@ -15,7 +15,7 @@ use std::time::Duration;
 use platform::simulated::DiskFaults;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wire::group::MemberRole;
 use wire::operator::{ContainerHealth, ReplicaInfo};
 
@@ -27,6 +27,9 @@ use crate::run::Run;
 use crate::seed::pick;
 use crate::shape::DiskSlot;
 use crate::{audit, rot};
+
+/// How long a mended disk gets to return before its node is restarted.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lets reads, writes or syncs of a disk fail, or lets all its files vanish.
 pub(super) async fn fail(run: &Run, pause: Duration, rng: &mut ChaCha8Rng) {
@@ -69,11 +72,29 @@ async fn break_disk(run: &Run, fault: DiskFault, pause: Duration, rng: &mut ChaC
         && groups_survive(run, disk).await
         && containers_survive(run, disk).await
     {
-        replace_disk(run, disk);
-    } else {
-        restart(run, &[disk.node], CrashKind::Killed, Duration::from_secs(2), rng);
-        cluster.disks.set_fault(disk, None);
+        return replace_disk(run, disk);
     }
+
+    cluster.disks.set_fault(disk, None);
+    if rng.random_ratio(1, 3) || !comes_back(run, disk, RETURN_TIMEOUT).await {
+        restart(run, &[disk.node], CrashKind::Killed, Duration::from_secs(2), rng);
+    }
+}
+
+/// Waits until a new datanode runs on a disk, and returns whether that has happened within `limit`.
+pub(crate) async fn comes_back(run: &Run, disk: DiskSlot, limit: Duration) -> bool {
+    let (registry, deadline) = (run.cluster.registry(), Instant::now() + limit);
+    if !registry.datanode(disk).is_some_and(|it| it.has_failed()) {
+        return false;
+    }
+    while Instant::now() < deadline {
+        sleep(Duration::from_millis(100)).await;
+        if registry.datanode(disk).is_some_and(|it| it.is_registered() && !it.has_failed()) {
+            run.trace.line(format!("disk {disk} has returned"));
+            return true;
+        }
+    }
+    false
 }
 
 /// Puts an empty disk in the place of one of a running node.

@@ -3,6 +3,8 @@
 import contextlib
 import itertools
 import json
+import os
+import pathlib
 import random
 import shutil
 import signal
@@ -25,7 +27,7 @@ from harness.disk_set import (
     lose,
     unmounted,
 )
-from harness.disks import cut_power, mounted_disks, remount, signal_disk
+from harness.disks import cut_power, mount, mounted_disks, remount, signal_disk
 from harness.ports import free_ports
 from harness.server import is_benchmark, merged
 from harness.waiting import wait_until
@@ -71,6 +73,24 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
         server.kill()
         disk.rmdir()
         away.rename(disk)
+
+
+def test_a_disk_that_was_away_returns_without_a_restart(make_disk_server):
+    server = make_disk_server(3).start()
+    bodies, (first, second, third) = fill(server), server.disks
+    server.stop()
+    with unmounted([first]):
+        bodies |= fill(server.start(), 2)
+    server.wait_for_redundancy(server.disks)
+
+    with unmounted([second]):
+        wait_until("the failure", lambda: server.status()["disk_set"]["unused"], DEADLINE_S)
+        bodies |= fill(server, 2)
+    server.wait_for_redundancy(server.disks)
+
+    lose(server, [third])
+    check(server, bodies | fill(server, 2))
+    assert "the server restarts" not in server.log()
 
 
 def test_a_wiped_disk_is_replaced_by_one_command(make_disk_server):
@@ -564,6 +584,56 @@ def test_the_start_does_not_wait_for_a_disk_that_hangs_or_is_read_only(server_on
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("server_on_volumes", [3], indirect=True)
+def test_a_disk_that_has_hung_returns_with_its_voters(server_on_volumes):
+    server, (disk, other, _) = server_on_volumes, server_on_volumes.disks
+    with Writers(server) as writers:
+        writers.wait_for_more(30)
+        signal_disk(disk, signal.SIGSTOP)
+        wait_until("its failure", lambda: server.status()["disk_set"]["unused"], DEADLINE_S)
+        writers.wait_for_more(30)
+        signal_disk(disk, signal.SIGCONT)
+        server.wait_for_redundancy(server.disks)
+
+        cut_power(other)
+        writers.wait_for_more(30)
+    check(server, writers.bodies)
+    assert "the server restarts" not in server.log()
+
+
+@pytest.mark.slow
+def test_a_failed_disk_can_be_unmounted_while_the_server_runs(server_on_volumes):
+    server, disk = server_on_volumes, server_on_volumes.disks[0]
+    bodies = fill(server)
+    cut_power(disk)
+    is_unmounted = lambda: subprocess.run(["umount", disk], check=False).returncode == 0
+    wait_until("its last file to be closed", is_unmounted, DEADLINE_S, pause_s=1)
+    mount(disk)
+    check(server, bodies)
+
+
+@pytest.mark.slow
+def test_a_disk_that_hangs_does_not_keep_a_stopped_server_from_starting_again(server_on_volumes):
+    server = server_on_volumes
+    with Writers(server) as writers:
+        writers.wait_for_more(30)
+        signal_disk(server.disks[0], signal.SIGSTOP)
+        writers.wait_for_more(30)
+
+    # Linux keeps a process until its calls to a disk have ended. Its main thread is a zombie then.
+    old = server.process
+    old.terminate()
+    stat = pathlib.Path(f"/proc/{old.pid}/stat")
+    wait_until("the end of the old server", lambda: ") Z " in stat.read_text(), 60)
+    server.s3_port, server.admin_port = server.address[1], int(server.admin.rpartition(":")[2])
+    check(server.start(), writers.bodies)
+
+    signal_disk(server.disks[0], signal.SIGCONT)
+    assert old.wait(DEADLINE_S) == 0
+    server.wait_for_redundancy(server.disks)
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
     # With so small a reserve, the voters on the small disks run out of space before the datanodes.
@@ -609,23 +679,53 @@ def test_a_get_succeeds_while_the_leaders_disk_dies_under_rows_that_are_not_cach
     check(server, bodies)
 
 
+class MixedWriters(Writers):
+    """Also writes objects of several blocks, multipart uploads and copies."""
+
+    def write(self, seed):
+        length = 10_000_000 if seed % 37 == 0 else [3000, 70_000, 300_000, 1_200_000][seed % 4]
+        where, body = {"Bucket": "box", "Key": f"key{seed}"}, pattern(length, seed=seed)
+        if seed % 7 == 0:
+            where["UploadId"] = self.s3.create_multipart_upload(**where)["UploadId"]
+            etag = self.s3.upload_part(**where, PartNumber=1, Body=body)["ETag"]
+            parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
+            self.s3.complete_multipart_upload(**where, MultipartUpload=parts)
+        elif seed % 5 == 0:
+            self.s3.put_object(Bucket="box", Key=f"source{seed}", Body=body)
+            self.s3.copy_object(**where, CopySource=f"box/source{seed}")
+            self.s3.delete_object(Bucket="box", Key=f"source{seed}")
+        else:
+            self.s3.put_object(**where, Body=body)
+        return body
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(1200)
-def test_power_cuts_lose_nothing(server_on_volumes):
-    server, bodies = server_on_volumes, {}
-    chance = random.Random(1)
-    for _ in range(50):
-        with Writers(server) as writers:
-            writers.wait_for_more(chance.randrange(1, 30))
-            server.process.send_signal(signal.SIGSTOP)
-            for disk in server.disks:
-                cut_power(disk)
-            server.kill()
+@pytest.mark.timeout(2400)
+@pytest.mark.parametrize("count", [1, 6])
+@pytest.mark.parametrize("fault", ["power cuts", "kills"])
+def test_crashes_under_mixed_writes_lose_nothing(tmp_path, count, fault):
+    rounds, chance, bodies = int(os.environ.get("FERROZONE_CRASHES", "15")), random.Random(1), {}
+    with (
+        mounted_disks(tmp_path / "disks", count, 0, "4G") as disks,
+        contextlib.ExitStack() as stack,
+    ):
+        server = DiskServer(tmp_path / "server", disks)
+        stack.callback(server.end)
+        client_of(server.start()).create_bucket(Bucket="box")
+        cut = disks if fault == "power cuts" else []
 
-        for disk in server.disks:
-            remount(disk)
-        check(server.start(), writers.bodies)
-        bodies |= writers.bodies
+        for _ in range(rounds):
+            with MixedWriters(server) as writers:
+                writers.wait_for_more(chance.randrange(1, 20))
+                server.process.send_signal(signal.SIGSTOP)
+                for disk in cut:
+                    cut_power(disk)
+                server.kill()
 
-    check(server, bodies)
-    print(f"50 power cuts, {len(bodies)} objects")
+            for disk in cut:
+                remount(disk)
+            check(server.start(), writers.bodies)
+            bodies |= writers.bodies
+
+        check(server, bodies)
+    print(f"{rounds} {fault} on {count} disks, {len(bodies)} objects")

@@ -216,6 +216,25 @@ def test_a_sick_disk_fails_no_coded_upload(make_cluster, fault):
     check_all(cluster, uploads.keys[before - 4 : before + 20])
 
 
+def test_no_block_is_acknowledged_by_one_node_alone(make_cluster):
+    cluster = make_cluster(3, 100)
+    s3 = client_of(cluster)
+    cluster.datanodes[0].process.kill()
+    s3.put_object(Bucket="box", Key="two", Body=BODY)
+
+    # Nor can a block of two replicas go on with one.
+    cluster.datanodes[1].process.kill()
+    with pytest.raises(botocore.exceptions.ClientError) as refusal:
+        s3.put_object(Bucket="box", Key="one", Body=b"one")
+    assert refusal.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+    check_all(cluster, ["two"])
+
+    cluster.datanodes[2].process.kill()
+    cluster.launch_node(cluster.datanodes[1])
+    wait_until("its start", cluster.datanodes[1].is_ready, DEADLINE_S)
+    check_all(cluster, ["two"])
+
+
 def test_replication_from_and_to_busy_disks_fails_nothing(make_cluster):
     cluster = make_cluster(6, 16)
     admin(cluster, "coding", "set", "rs-4-2")

@@ -118,3 +118,26 @@ def test_stalled_uploads_do_not_shorten_the_blocks_of_another_account(server):
     assert "Contents" not in client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).list_objects_v2(
         Bucket="other"
     )
+
+
+def test_blocks_may_be_longer(make_server):
+    server = make_server({"s3": {"block_size": "32MiB", "body_memory": "128MiB"}}).start()
+    s3, body = client_of(server), pattern(70 * MIB)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="long", Body=body)
+    assert len(blocks_of(server, "/box/long")) == 3
+    assert s3.get_object(Bucket="box", Key="long")["Body"].read() == body
+
+
+@pytest.mark.parametrize("change", ["put_object", "delete_object"])
+def test_a_download_outlives_its_object(make_server, change):
+    # With so short blocks, the download must ask OM for more of them after the change.
+    server = make_server({"s3": {"block_size": "1MiB"}}).start()
+    s3, body = client_of(server), pattern(300 * MIB)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="long", Body=body)
+
+    download = s3.get_object(Bucket="box", Key="long")["Body"]
+    first = download.read(MIB)
+    getattr(s3, change)(Bucket="box", Key="long")
+    assert first + download.read() == body

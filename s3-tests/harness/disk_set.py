@@ -118,7 +118,7 @@ def ferrozone(*words):
 
 @contextlib.contextmanager
 def unmounted(disks):
-    """Leaves empty directories in the place of these disks of a stopped server."""
+    """Leaves empty directories in the place of these disks."""
     away = [disk.rename(disk.with_suffix(".away")) for disk in disks]
     for disk in disks:
         disk.mkdir()
@@ -162,14 +162,19 @@ class Writers:
     def run(self):
         while not self.ended.wait(0.02):
             seed = next(SEEDS)
-            body = pattern(1_200_000 if seed % self.long_every == 0 else 3000, seed=seed)
             try:
-                self.s3.put_object(Bucket="box", Key=f"key{seed}", Body=body)
+                body = self.write(seed)
             except CLIENT_ERRORS as error:
                 self.errors.append(error)
                 continue
             self.bodies[f"key{seed}"] = body
             self.times.append(time.monotonic())
+
+    def write(self, seed):
+        """Stores the object with this number, and returns its body."""
+        body = pattern(1_200_000 if seed % self.long_every == 0 else 3000, seed=seed)
+        self.s3.put_object(Bucket="box", Key=f"key{seed}", Body=body)
+        return body
 
     def wait_for_more(self, count):
         wanted = len(self.times) + count

@@ -58,4 +58,11 @@ def cut_power(disk):
 def remount(disk):
     """Brings a disk back after `cut_power`. No process may have files open there."""
     subprocess.run(["umount", disk], check=True)
-    subprocess.run(["mount", "-o", "loop", _model(disk) / "disk", disk], check=True)
+    mount(disk)
+
+
+def mount(disk):
+    """Mounts a disk again. One without a rate has no process behind it."""
+    image = _model(disk) / "disk"
+    image = image if image.exists() else _model(disk).with_suffix(".img")
+    subprocess.run(["mount", "-o", "loop", image, disk], check=True)

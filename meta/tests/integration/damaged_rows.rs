@@ -364,8 +364,11 @@ async fn damaged_versions_go_and_the_others_stay() {
         Err(CallError::Rejected(Rejection::DamagedRow))
     ));
 
-    let deleted = delete_damaged(&fixture, &bucket, "key").await.unwrap();
-    assert_eq!(deleted, DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 });
+    // Of two calls with the same diagnosis, only one may take effect.
+    let call = || delete_damaged(&fixture, &bucket, "key");
+    let (first, second) = tokio::join!(call(), call());
+    let deleted: Vec<_> = first.into_iter().chain(second).collect();
+    assert_eq!(deleted, [DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 }]);
     assert_eq!(fixture.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);
     assert!(
         fixture.call(null).await.is_ok()

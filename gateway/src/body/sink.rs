@@ -273,7 +273,7 @@ impl<'a> BodySink<'a> {
             OpenMemory::Reserved { memory, .. } => memory,
             OpenMemory::Parked(_grant) => {
                 self.blocks.ready().await?;
-                self.gateway.upload_memory.reserve(&self.payer, bytes).await
+                self.gateway.upload_memory.reserve_for_parked(&self.payer, bytes).await
             }
         };
         memory.begin_write(bytes);

@@ -38,8 +38,17 @@ pub(crate) struct UploadMemory {
     long: Arc<LongBlocks>,
 }
 
-/// An account, and 0 for its own queue or a number for that of one of its groups.
-type QueueName = (String, u16);
+/// The queues of an account, in the order in which a block passes them.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    /// The blocks of a group that are not read yet.
+    Unread(Option<u8>),
+    Group(Option<u8>),
+    Account,
+}
+
+/// An account, and one of its queues.
+type QueueName = (String, Queue);
 
 struct LongBlocks {
     bytes_max: usize,
@@ -89,15 +98,26 @@ impl UploadMemory {
         }
     }
 
-    /// Waits for the memory of a block with its parity.
+    /// Waits for the memory of a block with its parity, before the block is read.
     pub(crate) async fn reserve(&self, payer: &Payer, bytes: usize) -> BlockMemory {
+        if bytes <= SHORT_BYTES_MAX {
+            return self.reserve_for_parked(payer, bytes).await;
+        }
+        let unread = self.long.turn_of((payer.account(), Queue::Unread(payer.group)));
+        let _turn = unread.lock().await;
+        self.reserve_for_parked(payer, bytes).await
+    }
+
+    /// Like [`Self::reserve`] for a block that has arrived. It passes the unread ones of its group.
+    /// Otherwise ever more would be read and parked, and wait until their clients give up.
+    pub(crate) async fn reserve_for_parked(&self, payer: &Payer, bytes: usize) -> BlockMemory {
         if bytes <= SHORT_BYTES_MAX {
             return BlockMemory::Short { _grant: self.short.wait_for(payer, bytes, bytes).await };
         }
 
         let (blocks, account) = (&self.long, payer.account());
-        let of_group = blocks.turn_of((account.clone(), payer.group.map_or(0, u16::from) + 1));
-        let of_account = blocks.turn_of((account, 0));
+        let of_group = blocks.turn_of((account.clone(), Queue::Group(payer.group)));
+        let of_account = blocks.turn_of((account, Queue::Account));
         let _turns = (of_group.lock().await, of_account.lock().await);
         let _next = blocks.next.lock().await;
         loop {
@@ -222,6 +242,22 @@ mod tests {
         };
         join_all([0, 0, 0, 0, 0, 1].map(write)).await;
         assert_eq!(*order.lock(), [0, 0, 1, 0, 0, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_block_that_has_arrived_passes_those_that_are_not_read() {
+        let (memory, payer) = (UploadMemory::new(BLOCK, 0), Payer::user("a"));
+        let order = Mutex::new(Vec::new());
+        let write = async |has_arrived| {
+            let _grant = match has_arrived {
+                true => memory.reserve_for_parked(&payer, BLOCK).await,
+                false => memory.reserve(&payer, BLOCK).await,
+            };
+            order.lock().push(has_arrived);
+            tokio::task::yield_now().await;
+        };
+        join_all([false, false, false, false, true].map(write)).await;
+        assert_eq!(*order.lock(), [false, false, true, false, false]);
     }
 
     #[tokio::test]

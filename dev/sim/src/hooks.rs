@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use platform::task::Spawner;
 use scm::ScmConfig;
 use tokio::time::{Instant, sleep};
+use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::health::{DiskFigures, ProbedDisks};
@@ -179,10 +180,14 @@ impl Hooks for NodeHooks {
         let tap = move |inner, is_own| -> Arc<dyn DatanodeService> {
             Arc::new(DatanodeTap { log: hooks.log.clone(), disk, inner, is_own })
         };
-        links.service = tap(links.service.clone(), true);
+        let own = links.service.clone();
+        links.service = tap(Box::new(move || Ok(own.clone())), true);
         links.scm = Arc::new(ScmTap { hooks: self.clone(), disk, scm: links.scm.clone() });
         let peers = links.peers.clone();
-        let connect = move |address: &_| Ok(tap(peers.get(address)?, false));
+        let connect = move |address: &DatanodeAddress| {
+            let (peers, address) = (peers.clone(), address.clone());
+            Ok(tap(Box::new(move || peers.get(&address)), false))
+        };
         links.peers = Arc::new(links.peers.with_connector(Box::new(connect)));
     }
 }
@@ -294,7 +299,8 @@ impl ScmService for ScmTap {
 struct DatanodeTap {
     log: Arc<CallLog>,
     disk: DiskSlot,
-    inner: Arc<dyn DatanodeService>,
+    /// Finds the datanode for each call, because one whose disk has returned is a new one.
+    inner: Box<dyn Fn() -> Result<Arc<dyn DatanodeService>, Failure> + Send + Sync>,
     is_own: bool,
 }
 
@@ -321,7 +327,7 @@ impl DatanodeService for DatanodeTap {
         request: WriteBlock,
         body: ChunkStream,
     ) -> Result<BlockReceipt, Failure> {
-        self.note_write(request.clone(), self.inner.write_block(request, body)).await
+        self.note_write(request.clone(), (self.inner)()?.write_block(request, body)).await
     }
 
     async fn write_small_block(
@@ -329,23 +335,23 @@ impl DatanodeService for DatanodeTap {
         request: WriteBlock,
         body: ChunkRun,
     ) -> Result<BlockReceipt, Failure> {
-        self.note_write(request.clone(), self.inner.write_small_block(request, body)).await
+        self.note_write(request.clone(), (self.inner)()?.write_small_block(request, body)).await
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
         self.log.delay().await;
-        self.inner.read_block(request).await
+        (self.inner)()?.read_block(request).await
     }
 
     async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        let mut disks = self.inner.probe().await?;
+        let mut disks = (self.inner)()?.probe().await?;
         disks.iter_mut().for_each(|(_, figures)| self.log.falsify(figures));
         Ok(disks)
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
         if self.is_own {
-            return self.inner.fetch_replica(request).await;
+            return (self.inner)()?.fetch_replica(request).await;
         }
         let (coding, container) = (&self.log.coding, request.container);
         let is_build = coding.is_build_token(self.disk, &request.token);
@@ -360,7 +366,7 @@ impl DatanodeService for DatanodeTap {
             );
         }
 
-        let pieces = self.inner.fetch_replica(request).await?;
+        let pieces = (self.inner)()?.fetch_replica(request).await?;
         if !(is_build && wire::planted::shards_from_om_list()) {
             return Ok(pieces);
         }

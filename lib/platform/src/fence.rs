@@ -292,7 +292,7 @@ mod tests {
         let (fence, steps) = (Arc::<Fence>::default(), Barrier::new(2));
         let file = fence.register(SimulatedDisk::new(1 << 20).open("a", OpenMode::Fresh).unwrap());
         std::thread::scope(|threads| {
-            threads.spawn(|| file.hint(|_| drop([steps.wait(), steps.wait()])));
+            threads.spawn(|| file.call(|_| Ok([steps.wait(), steps.wait()])).unwrap());
             steps.wait();
             threads.spawn(|| fence.release());
             while !fence.handles.lock().is_empty() {

@@ -146,13 +146,17 @@ impl DiskSet {
                 && !alive.iter().any(may_lead)
                 && !voters.has_leader()
             {
+                // The replicas that did not open may have these changes.
+                let stopped =
+                    stop_reasons(voters).map(|why| format!(" A replica has not opened: {why}."));
                 bail!(
                     "the metadata of {} lacks changes that {} knows of, so it is older than it was. \
-                     Nothing was served or deleted. If a disk or a directory is absent, or was set \
+                     Nothing was served or deleted.{} If a disk or a directory is absent, or was set \
                      back to a copy or a snapshot, put the right one there and start again. \
                      Otherwise run: {}",
                     voters.group.name(),
                     names.join(", "),
+                    String::from_iter(stopped.take(1)),
                     recover_command(&self.config)
                 );
             }
@@ -223,9 +227,7 @@ impl DiskSet {
             return Ok(());
         }
 
-        let stopped = replicas.values().filter_map(|replica| {
-            Some(format!("{}: {}", replica.disk.name(), replica.bulkhead.stop_reason()?))
-        });
+        let stopped = stop_reasons(voters);
         let unused = self.unused_text().into_iter();
         let advice = match self.list.lock().await.paths.len() {
             2 if alive > 0 && !self.config.has_one_voter() => {
@@ -273,6 +275,13 @@ impl DiskSet {
         self.save_list(&mut list).await;
         Ok(())
     }
+}
+
+/// Returns a line for each replica that has stopped, with the reason.
+fn stop_reasons(voters: &Voters) -> impl Iterator<Item = String> + use<> {
+    let line =
+        |it: Arc<Replica>| Some(format!("{}: {}", it.disk.name(), it.bulkhead.stop_reason()?));
+    voters.all().into_values().filter_map(line)
 }
 
 /// Returns whether a member is on its way to becoming a voter.

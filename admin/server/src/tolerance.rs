@@ -336,9 +336,9 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
             ProblemCode::DiskUnused,
             format!("disk {} is not in use: {}", disk.path, disk.why),
             format!(
-                "if it can be mounted or mended, do that, and the server takes it back. Otherwise \
-                 mount an empty disk there, and keep the old one until all its data is elsewhere. On \
-                 its node, run: ferrozone disk replace {dir}"
+                "if it can be mounted or mended, do that. The server takes it back, or logs why \
+                 not. Otherwise mount an empty disk there, and keep the old one until all its data \
+                 is elsewhere. On its node, run: ferrozone disk replace {dir}"
             ),
         )
     });

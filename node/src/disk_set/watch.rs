@@ -90,7 +90,7 @@ impl DiskSet {
             let old = self.disks.lock().get(&path).cloned().and_then(Result::ok);
             let due =
                 old.as_ref().map(|old| old.since + PROBE_INTERVAL * (1 << old.returns.min(10)));
-            let mut pause = PROBE_INTERVAL;
+            let (mut pause, mut logged) = (PROBE_INTERVAL, String::new());
             let mut test_at = due.into_iter().fold(Instant::now() + pause, Instant::max);
             let mut absence = Absence { old, checks: Arc::default(), has_failed_test: false };
             loop {
@@ -115,7 +115,11 @@ impl DiskSet {
                         let Err(error) = self.take_back(&path, &mut absence).await else {
                             return;
                         };
-                        tracing::debug!(disk = %path.display(), %error, "a disk has not returned");
+                        let why = format!("{error:#}");
+                        if why != logged {
+                            tracing::info!(disk = %path.display(), why, "a disk has not returned");
+                            logged = why;
+                        }
                         pause = (2 * pause).min(RETRY_INTERVAL_MAX);
                         test_at = Instant::now() + pause;
                     }

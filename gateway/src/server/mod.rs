@@ -58,10 +58,8 @@ use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
 use crate::service;
 use crate::service::layers::HttpService;
 
-/// Connections without a signed request may be at most one in this many of `connections_max` ...
+/// Connections without a signed request may be at most one in this many of `connections_max`.
 const UNAUTHENTICATED_PART: usize = 2;
-/// ... and those from one address at most one in this many.
-const UNAUTHENTICATED_PER_ADDRESS_PART: usize = 8;
 /// One in this many connections is never charged to a payer, so that new ones have time to send
 /// their first request.
 const UNCHARGED_PART: usize = 8;
@@ -172,10 +170,7 @@ async fn serve(
     let connections_max = gateway.config.connections_max;
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
     let charged = Budget::new(connections_max - connections_max / UNCHARGED_PART);
-    let pending = PendingConnections::new(
-        connections_max / UNAUTHENTICATED_PART,
-        connections_max / UNAUTHENTICATED_PER_ADDRESS_PART,
-    );
+    let pending = PendingConnections::new(connections_max / UNAUTHENTICATED_PART);
     let service = service::new(gateway.clone());
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();

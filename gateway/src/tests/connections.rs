@@ -156,7 +156,7 @@ async fn ask(stream: &mut TcpStream) {
 
 #[tokio::test]
 async fn connections_that_sign_nothing_make_room_for_others() {
-    // Each address may have two of the sixteen connections without a signed request.
+    // Eight of the sixteen connections may be without a signed request.
     let config = GatewayConfig { connections_max: 16, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
     let mut signed = Vec::new();
@@ -170,12 +170,18 @@ async fn connections_that_sign_nothing_make_room_for_others() {
     unsigned.write_all(b"GET / HTTP/1.1\r\nHost: s3\r\n\r\n").await.unwrap();
     assert!(read_until(&mut unsigned, "</Error>").await.starts_with("HTTP/1.1 403 "));
 
+    // One client may open all of them before it sends its first request.
+    let mut burst = Vec::new();
+    for _ in 0..6 {
+        burst.push(TcpStream::connect(address).await.unwrap());
+    }
+
     let mut next = TcpStream::connect(address).await.unwrap();
     assert_eq!(read_until(&mut silent, "never").await, "", "the oldest goes");
     let mut last = TcpStream::connect(address).await.unwrap();
     assert_eq!(read_until(&mut unsigned, "never").await, "", "a refused request is no proof");
 
-    for stream in signed.iter_mut().chain([&mut next, &mut last]) {
+    for stream in signed.iter_mut().chain([&mut burst[0], &mut next, &mut last]) {
         ask(stream).await;
     }
 

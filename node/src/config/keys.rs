@@ -80,7 +80,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "s3.trusted_proxies",
-        "addresses or networks (10.0.0.0/8) of reverse proxies: connections from one address are \
+        "addresses or networks (10.0.0.0/8) of reverse proxies: connections are \
          limited until they carry a signed request, but not from these; their X-Forwarded-Proto \
          and X-Forwarded-For are believed",
     ),

@@ -6,9 +6,10 @@
 //! needs only a moment for that. When too many connections wait, the oldest one from the address
 //! with the most is closed. A caller with a key is authenticated long before its turn comes.
 //!
-//! Invariants:
-//! * At most `pending_max` connections wait, at most `per_address_max` of them from one address.
-//!   Authenticated connections do not count.
+//! One address may fill the list, because it may be a proxy or a client that opens many connections
+//! at once. It is also the first to make room for others.
+//!
+//! Invariant: at most `pending_max` connections wait. Authenticated connections do not count.
 //!
 //! Not here: signatures (see `auth`), the accept loop (see `serve`).
 
@@ -29,7 +30,6 @@ const NETWORK_BITS: u32 = 64;
 #[derive(Debug)]
 pub struct PendingConnections {
     pending_max: usize,
-    per_address_max: usize,
     queues: Mutex<PendingQueues>,
 }
 
@@ -56,11 +56,9 @@ struct PendingEntry {
 }
 
 impl PendingConnections {
-    /// Creates a pending list in which at most `pending_max` connections wait, at most
-    /// `per_address_max` of them from one address.
-    pub fn new(pending_max: usize, per_address_max: usize) -> Arc<Self> {
-        let (pending_max, per_address_max) = (pending_max.max(1), per_address_max.max(1));
-        Arc::new(Self { pending_max, per_address_max, queues: Mutex::default() })
+    /// Creates a pending list in which at most `pending_max` connections wait.
+    pub fn new(pending_max: usize) -> Arc<Self> {
+        Arc::new(Self { pending_max: pending_max.max(1), queues: Mutex::default() })
     }
 
     /// Adds a connection. If there are too many, another one is evicted.
@@ -68,10 +66,7 @@ impl PendingConnections {
         let address = network_of(address);
         let evicted = Arc::new(Notify::new());
         let mut queues = self.queues.lock();
-        if queues.waiting.get(&address).is_some_and(|waiting| waiting.len() >= self.per_address_max)
-        {
-            queues.evict(address);
-        } else if queues.count >= self.pending_max {
+        if queues.count >= self.pending_max {
             queues.evict_one();
         }
 
@@ -104,16 +99,12 @@ impl PendingQueues {
             (waiting.len(), Reverse(waiting.front().map(|(number, _)| *number)))
         });
         let Some((&address, _)) = fullest else { return false };
-        self.evict(address);
-        true
-    }
-
-    fn evict(&mut self, address: IpAddr) {
         let oldest = self.waiting.get_mut(&address).and_then(VecDeque::pop_front);
         if let Some((_, evicted)) = oldest {
             evicted.notify_one();
             self.forget(address);
         }
+        true
     }
 
     /// Counts one connection of this address less.
@@ -183,7 +174,6 @@ mod tests {
     use super::*;
 
     const PENDING_MAX: usize = 1024;
-    const PENDING_PER_ADDRESS_MAX: usize = 512;
 
     fn address(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])
@@ -195,33 +185,32 @@ mod tests {
 
     #[test]
     fn the_oldest_of_an_address_makes_room_and_proven_ones_stay() {
-        let pending = PendingConnections::new(PENDING_MAX, PENDING_PER_ADDRESS_MAX);
+        let pending = PendingConnections::new(PENDING_MAX);
         let proven = pending.enter(address(1));
         proven.mark_authenticated();
-        let mut waiting: Vec<_> =
-            (0..PENDING_PER_ADDRESS_MAX).map(|_| pending.enter(address(1))).collect();
+        let mut waiting: Vec<_> = (0..PENDING_MAX).map(|_| pending.enter(address(1))).collect();
         assert!(!waiting.iter().any(is_evicted));
 
         waiting.push(pending.enter(address(1)));
         assert!(is_evicted(&waiting[0]) && !waiting[1..].iter().any(is_evicted));
         assert!(proven.is_authenticated() && !is_evicted(&proven));
 
-        // Other addresses are not affected, and a connection that leaves makes room.
+        // Another address gets in, and a connection that leaves makes room.
         let other = pending.enter(address(2));
-        waiting.drain(..2);
+        assert!(is_evicted(&waiting[1]));
+        waiting.drain(..3);
         waiting.push(pending.enter(address(1)));
         assert!(!waiting.iter().chain([&other]).any(is_evicted));
     }
 
     #[test]
     fn of_all_addresses_the_one_with_the_most_makes_room() {
-        let pending = PendingConnections::new(PENDING_MAX, PENDING_PER_ADDRESS_MAX);
-        let few: Vec<_> = (0..PENDING_MAX - PENDING_PER_ADDRESS_MAX).map(|_| address(1)).collect();
+        let pending = PendingConnections::new(PENDING_MAX);
+        let few: Vec<_> = (0..PENDING_MAX / 2).map(|_| address(1)).collect();
         let mut all: Vec<_> = few.into_iter().map(|address| pending.enter(address)).collect();
         all.pop();
         let single = pending.enter(address(3));
-        let many: Vec<_> =
-            (0..PENDING_PER_ADDRESS_MAX).map(|_| pending.enter(address(2))).collect();
+        let many: Vec<_> = (0..PENDING_MAX / 2).map(|_| pending.enter(address(2))).collect();
 
         let next = pending.enter(address(4));
         assert!(is_evicted(&many[0]) && !is_evicted(&single) && !is_evicted(&next));
@@ -234,7 +223,7 @@ mod tests {
 
     #[test]
     fn among_equal_addresses_the_oldest_makes_room() {
-        let pending = PendingConnections::new(2, 2);
+        let pending = PendingConnections::new(2);
         let all = [1, 9, 2].map(|last| pending.enter(address(last)));
         assert_eq!(all.each_ref().map(is_evicted), [true, false, false]);
         assert_eq!([(); 3].map(|()| pending.evict_one()), [true, true, false]);

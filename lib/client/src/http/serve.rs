@@ -40,9 +40,8 @@ use super::user_slots::{UserSlot, UserSlots};
 /// Maximum number of authenticated connections of an internal listener when its pending list is
 /// full.
 const CONNECTIONS_MAX: usize = 1024;
-/// Maximum number of connections in the pending list of an internal listener. Half of them may come
-/// from one address. That is as many calls as one process makes to another at once
-/// (`CALLS_PER_PEER_MAX`).
+/// Maximum number of connections in the pending list of an internal listener. That is twice as many
+/// calls as one process makes to another at once (`CALLS_PER_PEER_MAX`).
 const PENDING_MAX: usize = 1024;
 /// Maximum number of connections of the operators' port, and of the console's. Half are for callers
 /// with a signature, and three eighths for those without. The rest is room for new connections
@@ -94,7 +93,7 @@ pub async fn serve(
 ) -> io::Result<()> {
     let pending_max = share(PENDING_MAX, 8);
     let slots_max = share(CONNECTIONS_MAX, 8) + pending_max;
-    let pending = PendingConnections::new(pending_max, pending_max / 2);
+    let pending = PendingConnections::new(pending_max);
     accept_loop(listener.into(), tls, router, shutdown, slots_max, pending, ListenerKind::Nodes)
         .await
 }
@@ -108,11 +107,7 @@ pub async fn serve_operators(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let slots_max = share(OPERATORS_MAX, 16);
-
-    // One address may fill the pending list, because it may be a proxy. It is also the first to
-    // make room for others.
-    let pending_max = slots_max / 8 * 3;
-    let pending = PendingConnections::new(pending_max, pending_max);
+    let pending = PendingConnections::new(slots_max / 8 * 3);
 
     accept_loop(
         listener.into(),

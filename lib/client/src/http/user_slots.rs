@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_user_with_the_most_loses_the_least_recently_used() {
-        let (pending, user_slots) = (PendingConnections::new(1, 1), UserSlots::new(3));
+        let (pending, user_slots) = (PendingConnections::new(1), UserSlots::new(3));
         let holder = |user: &str| Holder { account: "a".to_owned(), user: Some(user.to_owned()) };
         let connect = |user| {
             let user_slot = user_slots.offer(pending.enter([10, 0, 0, 1].into()));

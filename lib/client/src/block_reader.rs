@@ -590,7 +590,7 @@ impl<'a> RangeRead<'a> {
                 fetch.was_stalled |= verdict.is_stalled_for(STALL_TIMEOUT);
                 if verdict.is_stalled_for(limit) {
                     timed_out.push(*replica);
-                } else if fetch.was_stalled && verdict.is_healthy() && !self.has_repeated {
+                } else if fetch.was_stalled && *health < Health::Stalled && !self.has_repeated {
                     recovered.push(*replica);
                 }
             }

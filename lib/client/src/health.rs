@@ -15,6 +15,7 @@
 //! `block_reader`).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct Verdict {
     pub health: Health,
     /// For how long it has been suspected, without the pauses of this process.
     pub age: Duration,
+    /// For how long probes have found it stalled. Failed calls and other suspicions do not count.
+    pub stall_age: Duration,
     /// Whether its node does not answer.
     pub is_silent: bool,
 }
@@ -65,7 +68,7 @@ impl Verdict {
 
     /// Whether it has made no progress for `limit`.
     pub fn is_stalled_for(self, limit: Duration) -> bool {
-        self.health >= Health::Stalled && self.age >= limit
+        self.stall_age >= limit
     }
 }
 
@@ -107,8 +110,9 @@ struct ProbedDisk {
     /// When a call failed. A probe that is sent a second later and answered clears this. Meanwhile
     /// it is suspected.
     failed_at: Option<Instant>,
-    /// When the first call failed that no completed write has followed.
-    failing_since: Option<Instant>,
+    /// When the first and the last call failed that no completed write has followed. They begin anew
+    /// after [`FORGET_AFTER`] without a failure.
+    failures: Option<Range<Instant>>,
     verdict: Verdict,
     /// When the suspicion began.
     suspected_at: Option<Instant>,
@@ -145,7 +149,8 @@ impl HealthMonitor {
         self.update(datanode, |node| {
             let disk = node.disks.entry(datanode.id).or_default();
             disk.failed_at = Some(now);
-            disk.failing_since.get_or_insert(now);
+            let recent = disk.failures.take().filter(|it| now - it.end < FORGET_AFTER);
+            disk.failures = Some(recent.map_or(now, |it| it.start)..now);
             self.has_failures.store(true, Ordering::Relaxed);
         });
     }
@@ -157,8 +162,8 @@ impl HealthMonitor {
         }
         let (mut nodes, mut has_failures) = (self.nodes.lock(), false);
         for (id, disk) in nodes.values_mut().flat_map(|node| &mut node.disks) {
-            disk.failing_since.take_if(|_| *id == datanode);
-            has_failures |= disk.failing_since.is_some();
+            disk.failures.take_if(|_| *id == datanode);
+            has_failures |= disk.failures.is_some();
         }
         self.has_failures.store(has_failures, Ordering::Relaxed);
     }
@@ -252,11 +257,15 @@ impl HealthMonitor {
         for ((datanode, disk), health) in disks.zip(healths) {
             let was = disk.verdict;
             let age = if health == Health::Healthy { Duration::ZERO } else { was.age + elapsed };
+            let stall_age =
+                if health < Health::Stalled { Duration::ZERO } else { was.stall_age + elapsed };
             let health = disk.failed_at.map_or(health, |_| health.max(Health::Stalled));
             // Failures count like a stall that began with the first one.
-            let failed_for = disk.failed_at.and(disk.failing_since).map(|since| since.elapsed());
+            let failed_for =
+                disk.failed_at.and(disk.failures.as_ref()).map(|it| it.start.elapsed());
             let age = age.max(failed_for.unwrap_or_default().saturating_sub(STALL_TIMEOUT));
-            disk.verdict = Verdict { health, age, is_silent: link_overdue >= STALL_TIMEOUT };
+            disk.verdict =
+                Verdict { health, age, stall_age, is_silent: link_overdue >= STALL_TIMEOUT };
             self.count(was, disk.verdict);
 
             if health == Health::Healthy {
@@ -275,8 +284,9 @@ impl HealthMonitor {
             for disk in nodes.values_mut().flat_map(|node| node.disks.values_mut()) {
                 if disk.verdict.health == Health::Stalled && disk.suspected_at.is_some_and(is_alike)
                 {
-                    disk.verdict.age = Duration::ZERO;
-                    disk.failing_since = disk.failing_since.map(|_| Instant::now());
+                    let now = Instant::now();
+                    (disk.verdict.age, disk.verdict.stall_age) = Default::default();
+                    disk.failures = disk.failures.take().map(|_| now..now);
                 }
             }
         }

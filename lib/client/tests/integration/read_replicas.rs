@@ -7,6 +7,7 @@ use client::key_reader::KeyReader;
 use futures_util::StreamExt;
 use proptest::prelude::*;
 use wire::block::{BlockEntry, Replication};
+use wire::health::Health;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
@@ -146,6 +147,43 @@ async fn a_failed_read_ends_no_write_to_the_same_datanode() {
     let data = pattern(LENGTH);
     let ((outcome, _), ()) = tokio::join!(cluster.put(Replication::Three, &data), fail_reads);
     assert!(cluster.nodes[0].has(&outcome.unwrap()[0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_fails_no_read_of_a_replica_that_has_long_been_slow() {
+    let fixture = fixture().await;
+    let (last, sick) = (fixture.holder(0), Mode::Sick(Duration::from_secs(5)));
+    (0..3).for_each(|at| fixture.holder(at).set(Mode::Busy(Duration::from_secs(1))));
+    fixture.reads_all().await;
+
+    last.set(sick);
+    (1..3).for_each(|at| fixture.holder(at).set(Mode::Refuses(Status::NotFound)));
+    for _ in 0..8 {
+        fixture.reads_all().await;
+    }
+    let datanode = wire::block::DatanodeAddress { id: last.id, address: None };
+    assert_eq!(fixture.cluster.datanodes.health().verdict(&datanode).health, Health::Slow);
+
+    let container = fixture.entries[0].block.container;
+    fixture.cluster.om.state.lock().located.insert(container, vec![last.id]);
+    let pause = async {
+        last.set(Mode::Hangs);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        last.set(sick);
+    };
+    tokio::join!(fixture.reads_all(), pause);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failures_that_lie_far_apart_are_not_one_stall() {
+    let cluster = Cluster::of(3).await;
+    let datanode = wire::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
+    let health = cluster.datanodes.health();
+    for (seconds, has_lasted) in [(0, false), (3600, false), (5, true)] {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        health.note_failure(&datanode);
+        assert_eq!(health.verdict(&datanode).has_lasted(), has_lasted, "after {seconds} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]

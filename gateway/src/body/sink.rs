@@ -147,13 +147,15 @@ impl<'a> BodySink<'a> {
         let mut next = pin!(next);
         if let Some(OpenBlock { memory: OpenMemory::Reserved { waited, .. }, .. }) = &mut self.block
         {
-            let begun = Instant::now();
-            let received = timeout(CLIENT_WAIT_MAX.saturating_sub(*waited), &mut next).await;
-            *waited += begun.elapsed();
-            match received {
-                Ok(received) => return received,
-                Err(_) => self.park(),
+            // A client that always has one more byte ready would never meet the timeout.
+            let (begun, left) = (Instant::now(), CLIENT_WAIT_MAX.saturating_sub(*waited));
+            if !left.is_zero()
+                && let Ok(received) = timeout(left, &mut next).await
+            {
+                *waited += begun.elapsed();
+                return received;
             }
+            self.park();
         }
         next.await
     }
@@ -279,5 +281,45 @@ impl<'a> BodySink<'a> {
         memory.begin_write(bytes);
         self.blocks.push(Block { runs: block.runs, code: block.code }, memory);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use wire::ids::BucketId;
+    use wire::names::KeyName;
+
+    use super::*;
+    use crate::config::GatewayConfig;
+    use crate::tests::harness::gateway_with;
+
+    #[tokio::test]
+    async fn a_client_whose_bytes_come_one_by_one_gives_its_memory_back() {
+        const BLOCK: usize = 8 << 20;
+        let config = GatewayConfig { body_memory_bytes: BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        let options = SinkOptions {
+            replication: Replication::One,
+            data_key: None,
+            target: BodyTarget {
+                bucket: BucketId(1),
+                key: KeyName::new("key").unwrap(),
+                upload: None,
+            },
+            length: Some(BLOCK as u64),
+            source_bytes: 0,
+        };
+        let mut sink = BodySink::begin(&gateway, Payer::user("slow"), options).await.unwrap();
+        let other = Payer::user("other");
+        let has_room = || gateway.upload_memory.reserve(&other, BLOCK).now_or_never().is_some();
+        assert!(!has_room());
+
+        // The time is used up, but no byte is late.
+        tokio::time::pause();
+        sink.receive(tokio::time::sleep(CLIENT_WAIT_MAX)).await;
+        assert!(!has_room());
+        sink.receive(async {}).await;
+        assert!(has_room());
     }
 }

@@ -7,7 +7,7 @@ mod authentication;
 mod buckets;
 mod connections;
 mod errors;
-mod harness;
+pub(crate) mod harness;
 mod listings;
 mod multipart;
 mod objects;

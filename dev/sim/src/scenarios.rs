@@ -40,6 +40,8 @@ pub(crate) enum Scenario {
     CopyOntoHungDisk,
     /// A disk hangs, gives errors or vanishes until it is taken out, and then works again.
     DiskReturns,
+    /// One write fails on a disk while another disk is away.
+    LastCopiesStay,
     /// A voter that has missed much returns on a slow link.
     SlowVoter,
     /// The disk of OM's leader becomes slow.
@@ -105,6 +107,7 @@ impl Scenario {
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 3, 100_000_000),
             Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
+            Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
             Self::TwoOfFourLost
@@ -159,6 +162,7 @@ impl Scenario {
                 }
                 Self::CopyOntoHungDisk => copy_onto_failed_disk(run, DiskFault::Hangs).await,
                 Self::DiskReturns => disk_returns(run, case).await,
+                Self::LastCopiesStay => last_copies_stay(run).await,
                 Self::SlowVoter => slowness::slow_voter(run).await,
                 Self::SlowLeader => slowness::slow_leader(run).await,
                 Self::Pause | Self::CodedPause => slowness::pause(run, variant).await,
@@ -230,6 +234,39 @@ async fn disk_returns(run: &Rc<Run>, case: u64) {
         }
         within(run, "the voters do not return", Duration::from_secs(60), audit::converged).await;
         within(run, "the store is not whole", Duration::from_secs(120), audit::redundancy).await;
+    }
+}
+
+/// A disk that is still read is not opened again while another is away, because that may fail.
+async fn last_copies_stay(run: &Rc<Run>) {
+    let (cluster, disks) = (&run.cluster, run.cluster.shape.disks_of(1));
+    let (away, failing) = (disks[0], disks[1]);
+    let fail = async |disk, fault| {
+        cluster.disks.set_fault(disk, Some(fault));
+        let is_out = async |run: Rc<Run>| {
+            let is_out = run.cluster.registry().datanode(disk).is_some_and(|it| it.has_failed());
+            if is_out { Ok(()) } else { Err(upload(&run, 4, 2 << 20).await.concat()) }
+        };
+        within(run, "the disk is not taken out", Duration::from_secs(60), is_out).await;
+    };
+    let mut failed = upload(run, 2, LONG_BYTES).await;
+    fail(away, DiskFault::Gone).await;
+    sleep(Duration::from_secs(30)).await;
+
+    // The fault ends before the server tests the disk, so it cannot know that it has ended.
+    fail(failing, DiskFault::Errors(DiskFaults { writes_fail: true, ..DiskFaults::default() }))
+        .await;
+    cluster.disks.set_fault(failing, None);
+    let is_opened = comes_back(run, failing, Duration::from_secs(60)).await;
+    let is_read = cluster.registry().datanode(failing).is_some_and(|it| !it.is_gone());
+    failed.extend(upload(run, 2, LONG_BYTES).await);
+    if is_opened || !is_read || !failed.is_empty() {
+        run.violation(format!("opened again: {is_opened}; read: {is_read}; uploads: {failed:?}"));
+    }
+
+    cluster.disks.set_fault(away, None);
+    if !comes_back(run, failing, Duration::from_secs(120)).await {
+        run.violation("the disk stays out after the other has returned".to_owned());
     }
 }
 

@@ -3,6 +3,8 @@
 requests that fail when the network is bad. Prints one line for each result.
 
     dev/bench/data_path.py disks --minio PATH      six hard disks, read once after a cold start
+    dev/bench/data_path.py damage --minio PATH     a replaced disk, and bad sectors on two others
+    dev/bench/data_path.py space --minio PATH      the space of objects of 100 to 500 kB
     dev/bench/data_path.py network --minio PATH    six nodes in network namespaces
     dev/bench/data_path.py three-nodes             their round trips, and links of 100 Mbit/s
     dev/bench/data_path.py beside                  uploads beside long or slow ones
@@ -19,11 +21,13 @@ import json
 import os
 import pathlib
 import random
+import re
 import subprocess
 import tempfile
 import threading
 import time
 
+from coding import used_mib
 from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server
 from disks import DISKS, ENVIRONMENT, STARTERS, device_mib
 
@@ -33,6 +37,10 @@ HOSTS = range(1, 7)
 ALL_HOSTS = ",".join(map(str, HOSTS))
 # The number of clients, the size of their objects in MiB, and how many of those are stored.
 COLD_LOADS = [(16, 8, 256), (1, 64, 32)]
+SIGNED_CURL = [
+    *["curl", "--fail", "--aws-sigv4", "aws:amz:us-east-1:s3"],
+    *["--user", f"{ACCESS_KEY}:{SECRET_KEY}", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"],
+]
 PUBLIC = json.dumps(
     {
         "Version": "2012-10-17",
@@ -64,6 +72,13 @@ def bench(arguments, endpoint, operation, size, clients, *limit, runner=()):
     return json.loads(done.stdout)["cells"][0]
 
 
+def checked(cell):
+    """Returns figures whose row has no place for failures."""
+    if cell["failures_by_kind"]:
+        raise RuntimeError(f"requests failed: {cell['failures_by_kind']}")
+    return cell
+
+
 def rate_of(cell):
     return f"{cell['mib_per_s']:.0f} MiB/s, failures: {cell['failures_by_kind'] or 0}"
 
@@ -72,9 +87,7 @@ def rate_of(cell):
 
 
 def make_public_bucket(port):
-    signed = ["curl", "--fail", "--retry", "20", "--retry-delay", "1", "--request", "PUT"]
-    signed += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
-    signed += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    signed = [*SIGNED_CURL, "--retry", "20", "--retry-delay", "1", "--request", "PUT"]
     bucket = f"http://127.0.0.1:{port}/box"
     run(*signed, bucket)
     # MinIO has no such block.
@@ -130,6 +143,107 @@ def measure_disks(arguments, kind, base):
         print(f"{kind}: peak memory: {server.resident_mib():.0f} MiB", flush=True)
 
 
+# --- Bad sectors and space ------------------------------------------------------------------------
+
+DAMAGE_OBJECTS, BAD_SECTORS = 260, 80
+
+
+def marked_body(number):
+    """Returns 2 MiB of which each page of 4 KiB names the object."""
+    chance = random.Random(number)
+    return b"".join(b"<object %03d>" % number + chance.randbytes(4084) for _ in range(512))
+
+
+def marks_in(image):
+    """Returns the offsets in an image at which each object has a mark."""
+    offsets = {}
+    with open(image, "rb", buffering=0) as file:
+        for start in range(0, image.stat().st_size, MIB):
+            for mark in re.finditer(rb"<object (\d{3})>", file.read(MIB)):
+                offsets.setdefault(int(mark[1]), []).append(start + mark.start())
+    return offsets
+
+
+def is_readable(port, number):
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as client:
+        try:
+            client.request("GET", f"/box/{number}")
+            return client.getresponse().read() == marked_body(number)
+        except (OSError, http.client.HTTPException):
+            return False
+
+
+def measure_damage(arguments, kind, base):
+    disks = {host: base / f"disks/d{host}" for host in HOSTS}
+    with contextlib.ExitStack() as rig:
+        run(DISKS, "up", base / "disks", len(disks), 0, 0, "2G")
+        rig.callback(run, DISKS, "down", base / "disks")
+        with contextlib.ExitStack() as stack:
+            [(server, _)] = STARTERS[kind](arguments, base, disks.values(), stack)
+            make_public_bucket(server.port)
+            time.sleep(arguments.settle)
+            for number in range(DAMAGE_OBJECTS):
+                transfer(server.port, "PUT", [number], 1, marked_body(number))
+        run(DISKS, "remount", base / "disks", 0, 0)
+
+        # The three disks with the most data pieces are struck. Parity has no marks.
+        marks = {host: marks_in(base / f"disks/model/{host}.img") for host in HOSTS}
+        *damaged, replaced = sorted(HOSTS, key=lambda host: -len(marks[host]))[:3]
+        intact = set(range(DAMAGE_OBJECTS))
+        for host in damaged:
+            numbers = random.Random(1).sample(sorted(intact & set(marks[host])), BAD_SECTORS)
+            intact -= set(numbers)
+            offsets = (str(random.Random(it).choice(marks[host][it])) for it in numbers)
+            (base / f"disks/model/{host}.img.bad").write_text("\n".join(offsets))
+        run("find", disks[replaced], "-mindepth", 1, "-delete")
+        if kind == "server":
+            run(arguments.binary, "disk", "replace", disks[replaced])
+
+        run(DISKS, "remount", base / "disks", 1000, 0)
+        [(server, _)] = STARTERS[kind](arguments, base, disks.values(), rig)
+        for when in "after the start", "again":
+            time.sleep(arguments.settle)
+            count = sum(is_readable(server.port, number) for number in range(DAMAGE_OBJECTS))
+            print(f"{kind}: objects read {when}: {count} of {DAMAGE_OBJECTS}", flush=True)
+
+
+def code_everything(arguments, disk):
+    """Closes the containers of a server, and waits until only shards are left."""
+
+    def ask(*words):
+        return json.loads(
+            run(arguments.binary, "admin", *words, "--json", "--data-dir", disk).stdout
+        )
+
+    for _ in range(120):
+        listed = ask("container", "list")["items"]
+        used = [it for it in listed if any(replica["block_count"] for replica in it["replicas"])]
+        for container in (it["container"] for it in used if it["state"] == "Open"):
+            ask("container", "close", container)
+        is_coded = all((it["replication"], it["health"]) == ("rs-4-2", ["healthy"]) for it in used)
+        if is_coded and not ask("repair")["deleting"]:
+            return
+        time.sleep(1)
+    raise RuntimeError("the containers were not coded")
+
+
+def measure_space(arguments, kind, base):
+    ENVIRONMENT["FERROZONE_SCM__CODING_DELAY"] = "0s"
+    disks, sizes = [base / f"disks/d{host}" for host in HOSTS], range(100_000, 500_000, 200)
+    with server_on_disks(arguments, kind, base, len(disks), 0, 0) as port:
+        empty = used_mib(disks)
+        for size in sizes:
+            transfer(port, "PUT", [size], 1, os.urandom(size))
+        time.sleep(arguments.settle)
+        if kind == "server":
+            code_everything(arguments, disks[0])
+        ratio = lambda mib: f"{mib * MIB / sum(sizes):.3f}"
+        figures = f"{ratio(used_mib(disks) - empty)} with all metadata"
+        if containers := [path for disk in disks for path in disk.rglob("*.container")]:
+            figures += f", {ratio(used_mib(containers))} in containers"
+        print(f"{kind}: bytes for each byte of {len(sizes)} objects: {figures}", flush=True)
+
+
 # --- Uploads beside others ------------------------------------------------------------------------
 
 
@@ -172,7 +286,7 @@ def uploading(port, clients, mib, pause_s=0):
 def measure_beside(arguments, kind, base):
     def put(port, size, seconds):
         limit = ["--duration", f"{seconds}s", "--objects", 4]
-        return bench(arguments, f"http://127.0.0.1:{port}", "put", size, 1, *limit)
+        return checked(bench(arguments, f"http://127.0.0.1:{port}", "put", size, 1, *limit))
 
     with server_on_disks(arguments, kind, base, 4, 100, 8) as port, uploading(port, 8, 64):
         latency = put(port, "4KiB", 15)["latency_ms"]
@@ -180,12 +294,14 @@ def measure_beside(arguments, kind, base):
         print(f"{kind}: PUT of 4 KiB beside 8 long ones, four hard disks: {figures}", flush=True)
 
     with server_on_disks(arguments, kind, base, 1, 0, 0) as port:
-        before = put(port, "64MiB", 5)["mib_per_s"]
+        # The first writes pay for the pages of the disk's image.
+        put(port, "64MiB", 10)
+        before = put(port, "64MiB", 10)["mib_per_s"]
         with uploading(port, 200, 8, pause_s=0.5):
             time.sleep(32)
             beside = put(port, "64MiB", 10)["mib_per_s"]
         figures = (
-            f"{beside:.0f} MiB/s, alone {before:.0f} and {put(port, '64MiB', 5)['mib_per_s']:.0f}"
+            f"{beside:.0f} MiB/s, alone {before:.0f} and {put(port, '64MiB', 10)['mib_per_s']:.0f}"
         )
         print(f"{kind}: PUT of 64 MiB beside 200 at 128 KiB/s: {figures}", flush=True)
 
@@ -254,6 +370,17 @@ class Hosts:
         time.sleep(seconds)
         self.tell("loss", ALL_HOSTS, ALL_HOSTS, 0)
 
+    def rate_without_node(self, body):
+        """Stores 64 MiB, kills the last node, and returns the rate of eight GETs."""
+        body.write_bytes(os.urandom(64 * MIB))
+        bucket = f"http://{address(1)}:9000/degraded"
+        self.tell("run", 0, *SIGNED_CURL, "--request", "PUT", bucket)
+        self.tell("run", 0, *SIGNED_CURL, "--upload-file", body, f"{bucket}/key")
+        self.last_server.process.kill()
+        began = time.monotonic()
+        self.tell("run", 0, *SIGNED_CURL, *["--output", os.devnull, f"{bucket}/key"] * 8)
+        return f"{8 * 64 / (time.monotonic() - began):.0f} MiB/s"
+
     def seconds_to_name_cut(self):
         """Cuts one link, and returns how long status takes to name it."""
         self.tell("loss", 2, 5, 100)
@@ -293,12 +420,7 @@ def measure_network(arguments, kind, base):
 
         hosts.tell("link", ALL_HOSTS, 0, 20)
         hosts.tell("delay", ALL_HOSTS, ALL_HOSTS, 10)
-        with concurrent.futures.ThreadPoolExecutor() as pool:
-            # The load first writes its objects, which must be coded.
-            got = pool.submit(hosts.bench, "get", 64, 1, "--duration", "12s", "--objects", 1)
-            time.sleep(6)
-            hosts.last_server.process.kill()
-            report("GET, a node dies soon after its start", got.result())
+        report("GET without a node, round trip 20 ms", hosts.rate_without_node(base / "body"))
 
 
 def measure_three_nodes(arguments, kind, base):
@@ -307,7 +429,9 @@ def measure_three_nodes(arguments, kind, base):
         hosts.tell("delay", "1,2,3", "1,2,3", 25)
         for operation in "head", "get", "put":
             limit = ["--requests", 20, "--objects", 2]
-            cells = (hosts.load([host], operation, "4KiB", 1, *limit) for host in HOSTS[:3])
+            cells = (
+                checked(hosts.load([host], operation, "4KiB", 1, *limit)) for host in (1, 2, 3)
+            )
             trips = ", ".join(f"{cell['latency_ms']['p50'] / 50:.1f}" for cell in cells)
             print(f"{kind}: round trips of a {operation.upper()} at each node: {trips}", flush=True)
 
@@ -319,6 +443,8 @@ def measure_three_nodes(arguments, kind, base):
 
 RIGS = {
     "disks": measure_disks,
+    "damage": measure_damage,
+    "space": measure_space,
     "beside": measure_beside,
     "network": measure_network,
     "three-nodes": measure_three_nodes,

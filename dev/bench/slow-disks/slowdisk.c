@@ -8,7 +8,8 @@
 // This is a model: compare programs on it, but do not quote its rates.
 //
 // The process writes its id to IMAGE.pid. SIGUSR1 makes the disk twenty times slower, and SIGUSR2
-// undoes that. SIGSTOP makes it hang.
+// undoes that. SIGSTOP makes it hang. If IMAGE.bad exists at the start, it lists the offsets of bad
+// sectors. Reading one fails until it is written.
 #define FUSE_USE_VERSION 31
 #include <errno.h>
 #include <fcntl.h>
@@ -25,6 +26,7 @@ static off_t size, head;
 static double bytes_per_second, seek_seconds, busy_until;
 static volatile sig_atomic_t slowdown = 1;
 static FILE *pid_file;
+static long bad[1024], bad_count;
 
 static void on_signal(int number) { slowdown = number == SIGUSR1 ? 20 : 1; }
 
@@ -71,6 +73,8 @@ static int on_open(const char *path, struct fuse_file_info *file) {
 static int on_read(const char *path, char *bytes, size_t length, off_t at,
                    struct fuse_file_info *file) {
     move(at, length, seek_seconds);
+    for (int i = 0; i < bad_count; i++)
+        if (bad[i] >= at && bad[i] < at + length) return -EIO;
     ssize_t done = pread(image, bytes, length, at);
     return done < 0 ? -errno : done;
 }
@@ -79,6 +83,8 @@ static int on_write(const char *path, const char *bytes, size_t length, off_t at
                     struct fuse_file_info *file) {
     move(at, length, seek_seconds / 3);
     is_dirty = 1;
+    for (int i = bad_count - 1; i >= 0; i--)
+        if (bad[i] >= at && bad[i] < at + length) bad[i] = bad[--bad_count];
     ssize_t done = pwrite(image, bytes, length, at);
     return done < 0 ? -errno : done;
 }
@@ -91,9 +97,12 @@ static int on_fsync(const char *path, int only_data, struct fuse_file_info *file
 
 int main(int count, char **arguments) {
     if (count != 5 || (image = open(arguments[1], O_RDWR)) < 0) return 2;
-    char pid_path[4096];
-    snprintf(pid_path, sizeof pid_path, "%s.pid", arguments[1]);
-    if (!(pid_file = fopen(pid_path, "w"))) return 2;
+    char path[4096];
+    snprintf(path, sizeof path, "%s.pid", arguments[1]);
+    if (!(pid_file = fopen(path, "w"))) return 2;
+    snprintf(path, sizeof path, "%s.bad", arguments[1]);
+    FILE *list = fopen(path, "r");
+    while (list && bad_count < 1024 && fscanf(list, "%ld", &bad[bad_count]) == 1) bad_count++;
 
     size = lseek(image, 0, SEEK_END);
     bytes_per_second = atof(arguments[3]) * (1 << 20);

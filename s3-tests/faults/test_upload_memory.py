@@ -14,6 +14,7 @@ from harness.iam import with_alt
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, peak_mib
 from harness.sigv4 import Signer
+from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -100,11 +101,14 @@ def test_stalled_uploads_do_not_shorten_the_blocks_of_another_account(server):
             connection.send(PIECE * 6)
         sent.append(connection)
 
+    # A gateway that knows its disk to be fast admits more uploads.
+    client_of(server).put_object(Bucket="box", Key="fast", Body=PIECE * 512)
     threads = [threading.Thread(target=stall, args=[number]) for number in range(1000)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
+    wait_until("the stalled uploads hold much memory", lambda: peak_mib(server) > 400, 60)
 
     connection = begin(server, "/box/slow", 16 * MIB)
     for _ in range(64):

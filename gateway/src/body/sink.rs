@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use client::key_writer::{Block, BodyTarget, KeySink, WrittenBlocks};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use wire::block::Replication;
 use wire::chunk::ChunkRun;
 use wire::erasure::ErasureCode;
@@ -32,7 +32,7 @@ use crate::body::encryption::Encryptor;
 use crate::limits::budget::BudgetGrant;
 use crate::limits::payer::Payer;
 use crate::limits::shared_md5::BodyMd5;
-use crate::limits::upload_memory::BlockMemory;
+use crate::limits::upload_memory::{Admission, BlockMemory};
 use crate::protocol::error::S3Error;
 
 /// Number of chunks in a run. Longer runs save little, and a stalled upload holds one.
@@ -81,6 +81,8 @@ struct OpenBlock {
     /// The number of the body's bytes that it lacks.
     left: usize,
     memory: OpenMemory,
+    /// Only a body's first block has one.
+    admission: Option<Admission>,
 }
 
 enum OpenMemory {
@@ -134,8 +136,7 @@ impl<'a> BodySink<'a> {
                 _own_memory: own_memory,
                 block: None,
             };
-            // A body of unknown length is often short, and should not wait among the long ones.
-            sink.block = Some(sink.open_block(length.is_none()).await?);
+            sink.block = Some(sink.open_block(true).await?);
             Ok(sink)
         };
         let busy = |_| S3Error::slow_down("the memory for uploads is used up by others under way");
@@ -156,6 +157,17 @@ impl<'a> BodySink<'a> {
                 return received;
             }
             self.park();
+        }
+
+        if let Some(block) = &mut self.block
+            && let Some(Admission { expires_at, .. }) = block.admission
+        {
+            if Instant::now() < expires_at
+                && let Ok(received) = timeout_at(expires_at, &mut next).await
+            {
+                return received;
+            }
+            block.admission = None;
         }
         next.await
     }
@@ -207,8 +219,8 @@ impl<'a> BodySink<'a> {
         Ok((self.blocks.finish().await?, verified))
     }
 
-    /// Waits for the memory of the next block, unless that begins parked.
-    async fn open_block(&mut self, is_parked: bool) -> Result<OpenBlock, S3Error> {
+    /// Waits for the memory of the next block. The first of a body of unknown length begins parked.
+    async fn open_block(&mut self, is_first: bool) -> Result<OpenBlock, S3Error> {
         self.blocks.ready().await?;
         let (gateway, rest) = (self.gateway, self.rest.unwrap_or(u64::MAX));
         let code = gateway.writer.code_for(self.replication, rest).await;
@@ -218,13 +230,18 @@ impl<'a> BodySink<'a> {
         let usual = gateway.config.block_chunks().next_multiple_of(data_pieces) * self.chunk_bytes;
         let left = if rest <= (usual + usual / 8) as u64 { rest as usize } else { usual };
 
-        let memory = if is_parked {
-            OpenMemory::Parked(gateway.upload_memory.slow.empty_grant(&self.payer))
+        let (uploads, bytes) = (&gateway.upload_memory, with_parity(left, code));
+        let reserved = |memory| OpenMemory::Reserved { memory, waited: Duration::ZERO };
+        let (memory, admission) = if !is_first {
+            (reserved(uploads.reserve(&self.payer, bytes).await), None)
+        } else if self.rest.is_some() {
+            let (memory, admission) = uploads.admit(&self.payer, bytes).await;
+            (reserved(memory), admission)
         } else {
-            let memory = gateway.upload_memory.reserve(&self.payer, with_parity(left, code)).await;
-            OpenMemory::Reserved { memory, waited: Duration::ZERO }
+            // A body of unknown length is often short, and should not wait among the long ones.
+            (OpenMemory::Parked(uploads.slow.empty_grant(&self.payer)), None)
         };
-        Ok(OpenBlock { runs: Vec::new(), code, left, memory })
+        Ok(OpenBlock { runs: Vec::new(), code, left, memory, admission })
     }
 
     /// Adds a whole run to the open block, and writes that if it cannot take another.
@@ -287,6 +304,8 @@ impl<'a> BodySink<'a> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use futures_util::future::join_all;
+    use tokio::time::sleep;
     use wire::ids::BucketId;
     use wire::names::KeyName;
 
@@ -294,11 +313,10 @@ mod tests {
     use crate::config::GatewayConfig;
     use crate::tests::harness::gateway_with;
 
-    #[tokio::test]
-    async fn a_client_whose_bytes_come_one_by_one_gives_its_memory_back() {
-        const BLOCK: usize = 8 << 20;
-        let config = GatewayConfig { body_memory_bytes: BLOCK, ..GatewayConfig::default() };
-        let (gateway, _) = gateway_with(config).await;
+    const BLOCK: usize = 8 << 20;
+
+    /// Begins a body of one block.
+    async fn begin<'a>(gateway: &'a Gateway, user: &str) -> Result<BodySink<'a>, S3Error> {
         let options = SinkOptions {
             replication: Replication::One,
             data_key: None,
@@ -310,14 +328,64 @@ mod tests {
             length: Some(BLOCK as u64),
             source_bytes: 0,
         };
-        let mut sink = BodySink::begin(&gateway, Payer::user("slow"), options).await.unwrap();
+        BodySink::begin(gateway, Payer::user(user), options).await
+    }
+
+    /// Returns how many of 200 bodies are admitted whose clients send nothing for a minute.
+    async fn admitted_of_burst(gateway: &Gateway) -> usize {
+        let upload = async |_| {
+            let Ok(mut sink) = begin(gateway, "burst").await else { return 0 };
+            sink.receive(sleep(Duration::from_secs(60))).await;
+            1
+        };
+        join_all((0..200).map(upload)).await.into_iter().sum()
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_slow_clients_is_admitted_at_twice_the_rate_of_the_disks() {
+        let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        tokio::time::pause();
+
+        // Eight begin at once. At one block a second, 48 more follow before the rest is refused.
+        for (write_ms, expected) in [(4000, 56), (80, 200)] {
+            for _ in 0..4 {
+                let mut memory = gateway.upload_memory.reserve(&Payer::user("a"), 4 * BLOCK).await;
+                memory.begin_write(4 * BLOCK);
+                sleep(Duration::from_millis(write_ms)).await;
+            }
+            assert_eq!(admitted_of_burst(&gateway).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_burst_delays_neither_other_accounts_nor_bodies_under_way() {
+        let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        tokio::time::pause();
+
+        let others = async {
+            sleep(Duration::from_secs(1)).await;
+            let begun = Instant::now();
+            begin(&gateway, "other").await.unwrap();
+            gateway.upload_memory.reserve(&Payer::user("burst"), BLOCK).await;
+            begun.elapsed()
+        };
+        assert!(tokio::join!(admitted_of_burst(&gateway), others).1 <= CLIENT_WAIT_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_client_whose_bytes_come_one_by_one_gives_its_memory_back() {
+        let config = GatewayConfig { body_memory_bytes: BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        let mut sink = begin(&gateway, "slow").await.unwrap();
         let other = Payer::user("other");
         let has_room = || gateway.upload_memory.reserve(&other, BLOCK).now_or_never().is_some();
         assert!(!has_room());
 
         // The time is used up, but no byte is late.
         tokio::time::pause();
-        sink.receive(tokio::time::sleep(CLIENT_WAIT_MAX)).await;
+        sink.receive(sleep(CLIENT_WAIT_MAX)).await;
         assert!(!has_room());
         sink.receive(async {}).await;
         assert!(has_room());

@@ -21,7 +21,7 @@ use client::http::network_of;
 const GROUPS: u64 = 64;
 
 /// Who is charged for a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Payer {
     /// The id of the user who signed the request. Empty for strangers.
     pub(crate) user: String,

@@ -9,6 +9,9 @@
 //! * *Short* blocks have a budget of their own, so that they do not wait behind long ones.
 //! * A block whose client is slow is charged to a third budget, for the bytes that have arrived.
 //!
+//! The disks notice a slow client only when its first block is full. Until then, any number of them
+//! could pass the queue. So a payer's new bodies are also paced, at about twice the rate of writes.
+//!
 //! Not here: when a block moves between them (`body::sink`).
 
 use std::collections::BTreeMap;
@@ -17,7 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::limits::budget::{Budget, BudgetGrant};
@@ -55,6 +58,8 @@ struct LongBlocks {
     usage: Mutex<LongUsage>,
     /// Each is locked by the first block that waits in its queue.
     turns: Mutex<BTreeMap<QueueName, Weak<tokio::sync::Mutex<()>>>>,
+    /// For each payer, a permit for each KiB of first blocks that may have an [`Admission`].
+    admissions: Mutex<BTreeMap<Payer, Weak<Semaphore>>>,
     /// Locked by the block that gets memory next.
     next: tokio::sync::Mutex<()>,
     freed: Notify,
@@ -66,6 +71,15 @@ struct LongUsage {
     granted: usize,
     /// Those of them whose blocks are being written.
     writing: usize,
+    /// How long the disks and links need for `bytes_max`, up to [`WORK_MAX`].
+    drain_time: Duration,
+}
+
+/// Counts a body among the new ones of its payer, whose first blocks may have twice the memory's
+/// size. It is dropped when the write of that block begins, or if it expires before the block is full.
+pub(crate) struct Admission {
+    _permit: OwnedSemaphorePermit,
+    pub(crate) expires_at: Instant,
 }
 
 /// The memory of a block. It is given back when this is dropped.
@@ -78,15 +92,19 @@ pub(crate) enum BlockMemory {
 pub(crate) struct LongGrant {
     blocks: Arc<LongBlocks>,
     bytes: usize,
-    writing_since: Option<Instant>,
+    /// When its write began, and the bytes that were being written then.
+    writing_since: Option<(Instant, usize)>,
 }
 
 impl UploadMemory {
     /// Creates the budgets from the bytes for long blocks and for slow clients.
     pub(crate) fn new(long_bytes: usize, slow_bytes: usize) -> Self {
+        // Until a write is measured, the disks are taken to be rather slow.
+        let drain_time = WORK_MAX / 5;
         let long = LongBlocks {
             bytes_max: long_bytes,
-            usage: Mutex::new(LongUsage { limit: long_bytes, granted: 0, writing: 0 }),
+            usage: Mutex::new(LongUsage { limit: long_bytes, granted: 0, writing: 0, drain_time }),
+            admissions: Mutex::default(),
             turns: Mutex::default(),
             next: tokio::sync::Mutex::default(),
             freed: Notify::new(),
@@ -106,6 +124,36 @@ impl UploadMemory {
         let unread = self.long.turn_of((payer.account(), Queue::Unread(payer.group)));
         let _turn = unread.lock().await;
         self.reserve_for_parked(payer, bytes).await
+    }
+
+    /// Like [`Self::reserve`] for the first block of a body. A short one needs no admission.
+    pub(crate) async fn admit(
+        &self,
+        payer: &Payer,
+        bytes: usize,
+    ) -> (BlockMemory, Option<Admission>) {
+        if bytes <= SHORT_BYTES_MAX {
+            return (self.reserve(payer, bytes).await, None);
+        }
+        let blocks = &self.long;
+        let unread = blocks.turn_of((payer.account(), Queue::Unread(payer.group)));
+        let (kib, kib_max) = (bytes.min(blocks.bytes_max) >> 10, blocks.bytes_max >> 10);
+        let permits = shared(&blocks.admissions, payer.clone(), || Semaphore::new(2 * kib_max));
+
+        // Bodies under way must not wait behind one that waits for its admission.
+        let turn = unread.lock().await;
+        let (_turn, _permit) = match permits.clone().try_acquire_many_owned(kib as u32) {
+            Ok(permit) => (turn, permit),
+            Err(_) => {
+                drop(turn);
+                let permit = permits.acquire_many_owned(kib as u32).await;
+                (unread.lock().await, permit.expect("the semaphore is never closed"))
+            }
+        };
+
+        let memory = self.reserve_for_parked(payer, bytes).await;
+        let expires_at = Instant::now() + blocks.usage.lock().drain_time;
+        (memory, Some(Admission { _permit, expires_at }))
     }
 
     /// Like [`Self::reserve`] for a block that has arrived. It passes the unread ones of its group.
@@ -135,16 +183,25 @@ impl UploadMemory {
     }
 }
 
+/// Returns the value that all current users of a name share. The first one creates it.
+fn shared<K: Ord, V>(
+    values: &Mutex<BTreeMap<K, Weak<V>>>,
+    name: K,
+    create: impl FnOnce() -> V,
+) -> Arc<V> {
+    let mut values = values.lock();
+    if let Some(value) = values.get(&name).and_then(Weak::upgrade) {
+        return value;
+    }
+    values.retain(|_, value| value.strong_count() > 0);
+    let value = Arc::new(create());
+    values.insert(name, Arc::downgrade(&value));
+    value
+}
+
 impl LongBlocks {
     fn turn_of(&self, name: QueueName) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        if let Some(turn) = turns.get(&name).and_then(Weak::upgrade) {
-            return turn;
-        }
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = Arc::default();
-        turns.insert(name, Arc::downgrade(&turn));
-        turn
+        shared(&self.turns, name, Default::default)
     }
 
     fn try_take(&self, bytes: usize) -> bool {
@@ -167,7 +224,7 @@ impl BlockMemory {
             if unused > 0 {
                 grant.blocks.freed.notify_waiters();
             }
-            grant.writing_since = Some(Instant::now());
+            grant.writing_since = Some((Instant::now(), usage.writing));
         }
     }
 }
@@ -175,7 +232,14 @@ impl BlockMemory {
 impl Drop for LongGrant {
     fn drop(&mut self) {
         let mut usage = self.blocks.usage.lock();
-        if let Some(since) = self.writing_since {
+        if let Some((since, writing_before)) = self.writing_since {
+            // The last write of a burst ends alone, but it has waited for those before it.
+            let work = usage.writing.max(writing_before).max(1);
+            let drain_time = since.elapsed().mul_f64(self.blocks.bytes_max as f64 / work as f64);
+            // A few writes show only the latency, and one may have ended early.
+            let longest = if work >= usage.limit / 2 { WORK_MAX } else { usage.drain_time };
+            usage.drain_time = drain_time.clamp(usage.drain_time / 2, longest);
+
             // By Little's law, the rate is the work under way divided by the time that it takes.
             let rate = usage.writing as u128 * 1000 / since.elapsed().as_millis().max(1);
             let limit = (rate * u128::from(WORK_MAX.as_secs())).min(self.blocks.bytes_max as u128);
@@ -228,6 +292,15 @@ mod tests {
         assert_eq!(at_once(granted_after(&memory, &["a"; 8], 40).await), 8);
         assert_eq!(at_once(granted_after(&memory, &["a"; 8], 1).await), 1);
         assert_eq!(at_once(granted_after(&memory, &["a"; 8], 1).await), 8);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_write_that_is_late_or_ends_early_does_not_set_the_pace() {
+        let memory = UploadMemory::new(8 * BLOCK, 0);
+        for (seconds, expected) in [(1, 2), (0, 1)] {
+            granted_after(&memory, &["a"], seconds).await;
+            assert_eq!(memory.long.usage.lock().drain_time.as_secs(), expected);
+        }
     }
 
     #[tokio::test]

@@ -422,6 +422,8 @@ impl MemberWrite {
         }
         // After a pause TCP may back off for long, and a new connection does not.
         let backs_off = self.was_silent && self.waited >= STALL_TIMEOUT;
-        if backs_off { verdict.health.max(Health::Slow) } else { verdict.health }
+        // A congested link loses a connection now and then, and second attempts would add to its load.
+        let health = if verdict.is_from_failed_call { Health::Healthy } else { verdict.health };
+        if backs_off { health.max(Health::Slow) } else { health }
     }
 }

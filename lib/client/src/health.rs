@@ -53,6 +53,8 @@ pub struct Verdict {
     pub stall_age: Duration,
     /// Whether its node does not answer.
     pub is_silent: bool,
+    /// Whether nothing but calls that have just failed speaks against it.
+    pub is_from_failed_call: bool,
 }
 
 impl Verdict {
@@ -259,13 +261,15 @@ impl HealthMonitor {
             let age = if health == Health::Healthy { Duration::ZERO } else { was.age + elapsed };
             let stall_age =
                 if health < Health::Stalled { Duration::ZERO } else { was.stall_age + elapsed };
+            let only_calls_failed = health == Health::Healthy && disk.failed_at.is_some();
             let health = disk.failed_at.map_or(health, |_| health.max(Health::Stalled));
             // Failures count like a stall that began with the first one.
             let failed_for =
                 disk.failed_at.and(disk.failures.as_ref()).map(|it| it.start.elapsed());
             let age = age.max(failed_for.unwrap_or_default().saturating_sub(STALL_TIMEOUT));
-            disk.verdict =
-                Verdict { health, age, stall_age, is_silent: link_overdue >= STALL_TIMEOUT };
+            let is_silent = link_overdue >= STALL_TIMEOUT;
+            let is_from_failed_call = only_calls_failed && age < STALL_TIMEOUT;
+            disk.verdict = Verdict { health, age, stall_age, is_silent, is_from_failed_call };
             self.count(was, disk.verdict);
 
             if health == Health::Healthy {

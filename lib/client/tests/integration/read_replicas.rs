@@ -150,6 +150,23 @@ async fn a_failed_read_ends_no_write_to_the_same_datanode() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_call_begins_no_second_attempt_of_other_writes() {
+    let fixture = fixture().await;
+    let (cluster, busy) = (&fixture.cluster, fixture.holder(0));
+    busy.set(Mode::Busy(Duration::from_secs(5)));
+    let fail_call = async {
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        let datanode = wire::block::DatanodeAddress { id: busy.id, address: None };
+        cluster.datanodes.health().note_failure(&datanode);
+    };
+
+    // A second attempt would go to the fourth node, and win.
+    let data = pattern(LENGTH);
+    let ((outcome, _), ()) = tokio::join!(cluster.put(Replication::Three, &data), fail_call);
+    assert!(busy.has(&outcome.unwrap()[0]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pause_fails_no_read_of_a_replica_that_has_long_been_slow() {
     let fixture = fixture().await;
     let (last, sick) = (fixture.holder(0), Mode::Sick(Duration::from_secs(5)));

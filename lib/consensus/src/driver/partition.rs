@@ -8,6 +8,7 @@
 //! Not here: requested transfers (see `membership`), giving up leadership (raft's check-quorum).
 
 use raft::eraftpb::{Message, MessageType};
+use wire::health::PROBE_INTERVAL;
 
 use super::Driver;
 
@@ -27,9 +28,11 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
+        // A peer is silent while it syncs. If its disk is busy, only raft's own check gives it up.
+        let since = (self.now + 1).saturating_sub(QUORUM_TIMEOUT_TICKS);
         let is_reachable = |peer: &u64| {
-            self.routes
-                .has_contact_since(*peer, (self.now + 1).saturating_sub(QUORUM_TIMEOUT_TICKS))
+            self.routes.has_contact_since(*peer, since)
+                || self.syncs.peers.get(peer).is_some_and(|took| *took >= PROBE_INTERVAL)
         };
         let prs = self.node.raft.prs();
         let reachable = prs

@@ -91,6 +91,7 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost => 2,
             Self::MetaNodesLost => 3,
+            Self::SlowDisk => 9,
             Self::DiskReturns => 15,
             Self::Pause | Self::CodedPause => slowness::PAUSES,
             Self::RecoveryCrashes => CRASH_STEP,
@@ -103,7 +104,9 @@ impl Scenario {
     pub(crate) fn run(self, seed: u64, is_verbose: bool) -> RunResult {
         let (kind, disks, bytes_per_second) = match self {
             Self::DisksPause => (StoreKind::Disks, 4, 20_000_000),
-            Self::SlowDisk => (StoreKind::Disks, 3, 5_000_000),
+            // Here a whole block would take the sick disk longer than a stall is remembered.
+            Self::SlowDisk if seed == 1 => (StoreKind::Disks, 3, 5_000_000),
+            Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 3, 100_000_000),
             Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
@@ -154,7 +157,7 @@ impl Scenario {
             run.cluster.may_need_recovery.set(is_accident);
             match self {
                 Self::DisksPause => disks_pause(run).await,
-                Self::SlowDisk => slow_disk(run).await,
+                Self::SlowDisk => slow_disk(run, case, bytes_per_second).await,
                 Self::CopyOntoFailedDisk => {
                     let faults =
                         DiskFaults { writes_fail: true, reads_fail: true, ..DiskFaults::default() };
@@ -288,28 +291,32 @@ async fn disks_pause(run: &Rc<Run>) {
     }
 }
 
-/// Two healthy disks are enough, so uploads must keep most of their rate, and none may fail.
-async fn slow_disk(run: &Rc<Run>) {
-    // Returns bytes per second, and the number of uploads that failed.
-    let measure = async |rounds: u64| {
-        let (begun, mut failed) = (Instant::now(), 0);
-        for _ in 0..rounds {
-            failed += upload(run, 2, LONG_BYTES).await.len() as u64;
+/// Two healthy disks are enough. So uploads lose at most ten seconds, then keep 80 % of their rate,
+/// and none fails.
+async fn slow_disk(run: &Rc<Run>, case: u64, bytes_per_second: u64) {
+    let time_of_round = async || {
+        let begun = Instant::now();
+        for error in upload(run, 2, LONG_BYTES).await {
+            run.violation(format!("an upload failed beside a slow disk: {error}"));
         }
-        ((2 * rounds - failed) * LONG_BYTES * 1000 / begun.elapsed().as_millis() as u64, failed)
+        run.trace.line(format!("a round of uploads took {:?}", begun.elapsed()));
+        begun.elapsed()
     };
 
-    let (healthy, _) = measure(1).await;
-    let (disk, slow) =
-        (run.cluster.shape.data_disks()[2], DiskSpeed { bytes_per_second: 250_000, ..SSD });
+    let healthy = time_of_round().await;
+    let disk = run.cluster.shape.data_disks()[(case as usize + 1) % 3];
+    let slow = DiskSpeed { bytes_per_second: bytes_per_second / 20, ..SSD };
     run.cluster.disks.set_fault(disk, Some(DiskFault::Slow(slow)));
-    let (rate, failed) = measure(5).await;
-    let percent = rate * 100 / healthy;
+    let lost = time_of_round().await.saturating_sub(healthy);
+
+    let (mut rounds, mut took) = (0, Duration::ZERO);
+    while took < Duration::from_secs(30) {
+        (rounds, took) = (rounds + 1, took + time_of_round().await);
+    }
+    let percent = 100 * rounds * healthy.as_millis() / took.as_millis();
     run.cluster.disks.set_fault(disk, None);
-    if percent < 75 || failed > 0 {
-        run.violation(format!(
-            "beside a slow disk, uploads had {percent} % of their rate and {failed} failed"
-        ));
+    if lost > Duration::from_secs(10) || percent < 80 {
+        run.violation(format!("a slow disk cost {lost:?}, and then left {percent} % of the rate"));
     }
 }
 

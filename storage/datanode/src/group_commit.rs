@@ -71,6 +71,8 @@ struct UnsyncedRun {
     container: ContainerId,
     file: Weak<dyn BlockFile>,
     permits: UnsyncedPermit,
+    /// If a sync is due, that waits for the disk even if all writers have given up.
+    _wait: Option<DiskWait>,
 }
 
 /// All unsynced bytes of a disk.
@@ -144,10 +146,13 @@ impl CommitQueue {
         let is_due = {
             let mut unsynced = self.unsynced.lock();
             unsynced.permits += permits.permits.num_permits();
-            unsynced.runs.push(UnsyncedRun { container, file: Arc::downgrade(file), permits });
             // Every run that took permits comes here, and using half of them triggers a sync. So no
             // writer waits forever.
-            unsynced.permits >= PERMITS_DUE as usize
+            let is_due = unsynced.permits >= PERMITS_DUE as usize;
+            let (file, _wait) =
+                (Arc::downgrade(file), is_due.then(|| permits.bytes.load.begin_wait()));
+            unsynced.runs.push(UnsyncedRun { container, file, permits, _wait });
+            is_due
         };
         if is_due && !self.is_sync_due.swap(true, Ordering::AcqRel) {
             // None only wakes the loop. If the queue is full, the loop wakes up anyway.
@@ -219,9 +224,14 @@ impl Disk {
         self.permit(&self.commits.short_permits, self.unsynced_limit(2), bytes).await
     }
 
-    /// Returns the maximum number of bytes of a long block that are written at once.
+    /// Returns the maximum number of bytes of a long block that are written at once. Two such writes
+    /// may be unsynced, and a voter on the same disk must not wait for them until it is given up.
     pub(crate) fn long_write_bytes_max(&self) -> u64 {
-        if self.has_short_writes() { self.long_unsynced_limit() / 2 } else { u64::MAX }
+        if self.has_short_writes() {
+            self.long_unsynced_limit() / 2
+        } else {
+            self.unsynced_limit(4)
+        }
     }
 
     fn has_short_writes(&self) -> bool {
@@ -466,6 +476,7 @@ mod tests {
             let taken: Vec<_> = std::iter::from_fn(take).collect();
             assert_eq!(taken.len(), mib_unsynced);
             assert!(disk.commits.is_saturated());
+            assert_eq!(disk.long_write_bytes_max() >> 20, (mib_per_second / 4).clamp(4, 64));
             assert!(disk.permit_short(4096).now_or_never().is_some());
 
             drop(taken);

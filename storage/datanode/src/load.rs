@@ -90,8 +90,9 @@ struct LoadState {
     slowing_since_ns: Option<u64>,
     /// Their rate, from when they have lasted until the disk proves to be faster.
     slow_rate: Option<u64>,
-    /// Whether one such window was that long by itself. Only a test tells it from a stall.
-    needs_test: bool,
+    /// The rate of one such window that was that long by itself, and until when it counts. Only a
+    /// test tells it from a stall, and that waits for the work that has queued up.
+    untested: Option<(u64, u64)>,
     last_sync: Range<u64>,
     /// The bytes that are being written, or wait for a sync.
     unsynced_bytes: u64,
@@ -125,7 +126,7 @@ impl Drop for DiskWait {
 
 /// Counts bytes as unsynced while it lives.
 pub(crate) struct UnsyncedBytes {
-    load: Arc<DiskLoad>,
+    pub(crate) load: Arc<DiskLoad>,
     pub(crate) count: u64,
 }
 
@@ -186,13 +187,19 @@ impl LoadState {
         if !is_saturated || rate >= limit {
             self.slowing_since_ns = None;
             if write_rate >= limit {
-                (self.slow_rate, self.needs_test) = (None, false);
+                // The sync after a long one looks faster, because its bytes were written ahead.
+                let is_fast = write_rate >= self.best_rate / 2;
+                self.untested.take_if(|(_, until_ns)| is_fast || *until_ns <= now_ns);
+                self.slow_rate = None;
             }
         } else if self.slowing_since_ns.is_some_and(|since_ns| now_ns - since_ns >= SLOW_AFTER_NS) {
             self.slow_rate = Some(rate);
         } else {
             self.slowing_since_ns.get_or_insert(window.start_ns);
-            self.needs_test |= length_ns >= SLOW_AFTER_NS;
+            if length_ns >= SLOW_AFTER_NS {
+                let counts_ns = length_ns.min(PROGRESS_TIMEOUT.as_nanos() as u64);
+                self.untested = Some((rate, now_ns + counts_ns));
+            }
         }
         Some((window, length_ns))
     }
@@ -200,7 +207,7 @@ impl LoadState {
     fn figures(&mut self, progress_ns: u64, now_ns: u64) -> DiskFigures {
         // The next sync may take as long as its bytes need, or as the last one, unless only that one
         // was very slow.
-        let is_unusual = self.needs_test && self.slow_rate.is_none();
+        let is_unusual = self.untested.is_some() && self.slow_rate.is_none();
         let sync_ns = if is_unusual { 0 } else { self.last_sync.end - self.last_sync.start };
         let transfer_ns = self.unsynced_bytes.saturating_mul(SECOND_NS).checked_div(self.best_rate);
         let expected_ns =
@@ -224,12 +231,14 @@ impl LoadState {
         let waited_ns = now_ns.saturating_sub(oldest_ns.max(self.window.start_ns));
         let rate_max = per_second(self.window.work_bytes + self.unsynced_bytes, waited_ns);
         let is_behind = waited_ns >= SLOW_AFTER_NS && rate_max < self.best_rate / SLOWDOWN_FACTOR;
-        let slow_rate = self.slow_rate.or(is_behind.then_some(rate_max));
+
+        // New work would keep the test from running.
+        let untested = self.untested.filter(|(_, until_ns)| now_ns < *until_ns).map(|it| it.0);
+        let slow_rate = self.slow_rate.or(untested).or(is_behind.then_some(rate_max));
         DiskFigures {
             overdue_ms: due_ns.map_or(0, |due_ns| now_ns.saturating_sub(due_ns) / 1_000_000),
             rate: slow_rate.or(recent.map(|(rate, _)| rate)).unwrap_or(self.best_rate),
-            // New work would keep the test from running.
-            has_slowed: slow_rate.is_some() || (self.needs_test && recent.is_some()),
+            has_slowed: slow_rate.is_some(),
             ..DiskFigures::default()
         }
     }
@@ -290,11 +299,15 @@ impl DiskLoad {
     /// writers wait for permits.
     pub(crate) fn record_sync(&self, bytes: u64, time_ns: Range<u64>, is_throttled: bool) {
         self.written.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let mut state = self.state.lock();
+        let (mut state, took_ns) = (self.state.lock(), time_ns.end - time_ns.start);
+
+        // What was written just before a disk became slow must not hide that.
+        if took_ns >= SLOW_AFTER_NS {
+            state.window.work_bytes -= std::mem::take(&mut state.window.written_bytes);
+        }
         state.add_work(bytes);
         state.window.written_bytes += bytes;
         // A lone writer leaves permits unused, even on a very slow disk.
-        let took_ns = time_ns.end - time_ns.start;
         if is_throttled || took_ns >= WINDOW_NS {
             state.window.throttled_ns += took_ns;
         }
@@ -330,7 +343,8 @@ impl DiskLoad {
     pub(crate) fn test_bytes(&self) -> Option<u64> {
         let state = self.state.lock();
         let bytes = (state.best_rate / SLOWDOWN_FACTOR / 2).clamp(256 << 10, 16 << 20);
-        ((state.slow_rate.is_some() || state.needs_test) && state.waits.is_empty()).then_some(bytes)
+        ((state.slow_rate.is_some() || state.untested.is_some()) && state.waits.is_empty())
+            .then_some(bytes)
     }
 
     /// Records how long a test write took.
@@ -338,7 +352,7 @@ impl DiskLoad {
         let mut state = self.state.lock();
         let rate = per_second(bytes, took_ns);
         state.slow_rate = (rate < state.best_rate / SLOWDOWN_FACTOR).then_some(rate);
-        (state.needs_test, state.saturated, state.slowing_since_ns) = (false, None, None);
+        (state.untested, state.saturated, state.slowing_since_ns) = (None, None, None);
         if state.slow_rate.is_none() {
             state.last_sync.start = state.last_sync.end;
         }
@@ -432,15 +446,28 @@ mod tests {
     }
 
     #[test]
-    fn one_long_sync_is_slowness_for_a_moment_and_several_are_for_good() {
+    fn one_long_sync_is_slowness_for_as_long_again_and_several_are_for_good() {
         let mut disk = TimedDisk::new();
         disk.write(2, 16 * MIB, true);
         disk.sync(MIB, 12 * SECOND_NS, false);
         assert!(disk.figures().has_slowed && disk.load.test_bytes().is_some());
-        assert!(!disk.load.state.lock().figures(0, disk.now_ns + SLOW_AFTER_NS).has_slowed);
+        let after = |seconds| disk.load.state.lock().figures(0, disk.now_ns + seconds * SECOND_NS);
+        assert!(after(11).has_slowed && !after(12).has_slowed);
         disk.sync(MIB, SECOND_NS, false);
-        disk.now_ns += SLOW_AFTER_NS;
+        disk.now_ns += 100 * SECOND_NS;
         assert!(disk.figures().has_slowed);
+    }
+
+    #[test]
+    fn the_writes_around_a_long_sync_do_not_hide_it() {
+        let mut disk = TimedDisk::new();
+        disk.write(2, 16 * MIB, true);
+        disk.sync(12 * MIB, SECOND_NS * 3 / 4, true);
+        disk.sync(4 * MIB, 5 * SECOND_NS, true);
+        disk.sync(4 * MIB, SECOND_NS, true);
+        assert!(disk.figures().has_slowed);
+        disk.write(1, 16 * MIB, true);
+        assert!(!disk.figures().has_slowed);
     }
 
     #[test]

@@ -5,8 +5,10 @@ requests that fail when the network is bad. Prints one line for each result.
     dev/bench/data_path.py disks --minio PATH      six hard disks, read once after a cold start
     dev/bench/data_path.py damage --minio PATH     a replaced disk, and bad sectors on two others
     dev/bench/data_path.py space --minio PATH      the space of objects of 100 to 500 kB
-    dev/bench/data_path.py network --minio PATH    six nodes in network namespaces
-    dev/bench/data_path.py three-nodes             their round trips, and links of 100 Mbit/s
+    dev/bench/data_path.py network --minio PATH    six nodes with cut, paused and congested links
+    dev/bench/data_path.py distance --minio PATH   the same with round trips of 20 ms
+    dev/bench/data_path.py three-nodes             round trips, slow links, a voter that is behind
+    dev/bench/data_path.py burst                   1,280 uploads at once on three slow disks
     dev/bench/data_path.py beside                  uploads beside long or slow ones
 
 Needs Linux, root, and what slow-disks/disks and slow-network/network need. It stops only processes
@@ -14,6 +16,7 @@ that it started.
 """
 
 import argparse
+import collections
 import concurrent.futures
 import contextlib
 import http.client
@@ -22,6 +25,7 @@ import os
 import pathlib
 import random
 import re
+import socket
 import subprocess
 import tempfile
 import threading
@@ -238,7 +242,7 @@ def measure_space(arguments, kind, base):
         if kind == "server":
             code_everything(arguments, disks[0])
         ratio = lambda mib: f"{mib * MIB / sum(sizes):.3f}"
-        figures = f"{ratio(used_mib(disks) - empty)} with all metadata"
+        figures = f"{ratio(used_mib(disks) - empty)} as growth of the disks"
         if containers := [path for disk in disks for path in disk.rglob("*.container")]:
             figures += f", {ratio(used_mib(containers))} in containers"
         print(f"{kind}: bytes for each byte of {len(sizes)} objects: {figures}", flush=True)
@@ -306,11 +310,47 @@ def measure_beside(arguments, kind, base):
         print(f"{kind}: PUT of 64 MiB beside 200 at 128 KiB/s: {figures}", flush=True)
 
 
+def put_when_asked(port, key, pause_s):
+    """Sends 8 MiB if the server asks for them. Returns the outcome and its seconds."""
+    head = f"PUT /box/{key} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {8 * MIB}\r\n"
+    began = time.monotonic()
+    with socket.create_connection(("127.0.0.1", port)) as client, client.makefile("rb") as lines:
+        client.sendall(f"{head}Expect: 100-continue\r\n\r\n".encode())
+        if (status := int(lines.readline().split()[1])) != 100:
+            return f"{status} before the body", time.monotonic() - began
+        lines.readline()
+        for _ in range(8):
+            time.sleep(pause_s)
+            client.sendall(bytes(MIB))
+        return f"{int(lines.readline().split()[1])} after the body", time.monotonic() - began
+
+
+def measure_burst(arguments, kind, base):
+    with (
+        server_on_disks(arguments, kind, base, 3, 16, 0) as port,
+        concurrent.futures.ThreadPoolExecutor(1280) as pool,
+    ):
+        for when in "after the start", "again":
+            results = list(pool.map(lambda key: put_when_asked(port, key, 0.25), range(1280)))
+            outcomes = dict(collections.Counter(outcome for outcome, _ in results))
+            figures = f"{outcomes}, the slowest took {max(took for _, took in results):.0f} s"
+            print(f"{kind}: 1,280 PUTs at 4 MiB/s, {when}: {figures}", flush=True)
+
+
 # --- The network ----------------------------------------------------------------------------------
 
 
 def address(host):
     return f"10.77.0.{100 + host}"
+
+
+def seconds_until(is_reached):
+    began = time.monotonic()
+    while not is_reached():
+        if time.monotonic() - began > 60:
+            return "not within 60 s"
+        time.sleep(0.25)
+    return f"{time.monotonic() - began:.1f} s"
 
 
 class Hosts:
@@ -370,28 +410,52 @@ class Hosts:
         time.sleep(seconds)
         self.tell("loss", ALL_HOSTS, ALL_HOSTS, 0)
 
-    def rate_without_node(self, body):
-        """Stores 64 MiB, kills the last node, and returns the rate of eight GETs."""
+    def rates_without_node(self, body):
+        """Stores 64 MiB, kills the last node, and returns the rates of three times eight GETs."""
         body.write_bytes(os.urandom(64 * MIB))
         bucket = f"http://{address(1)}:9000/degraded"
         self.tell("run", 0, *SIGNED_CURL, "--request", "PUT", bucket)
         self.tell("run", 0, *SIGNED_CURL, "--upload-file", body, f"{bucket}/key")
         self.last_server.process.kill()
-        began = time.monotonic()
-        self.tell("run", 0, *SIGNED_CURL, *["--output", os.devnull, f"{bucket}/key"] * 8)
-        return f"{8 * 64 / (time.monotonic() - began):.0f} MiB/s"
 
-    def seconds_to_name_cut(self):
-        """Cuts one link, and returns how long status takes to name it."""
-        self.tell("loss", 2, 5, 100)
-        began = time.monotonic()
+        def rate():
+            began = time.monotonic()
+            self.tell("run", 0, *SIGNED_CURL, *["--output", os.devnull, f"{bucket}/key"] * 8)
+            return f"{8 * 64 / (time.monotonic() - began):.0f}"
+
+        return f"{rate()}, {rate()} and {rate()} MiB/s"
+
+    def has_link_warning(self):
         status = [self.arguments.binary, "admin", "status", "--admin", "http://127.0.0.1:9001"]
-        while "cannot be reached" not in self.tell("run", 1, *status, check=False).stdout:
-            if time.monotonic() - began > 30:
-                break
-            time.sleep(0.5)
-        self.tell("loss", 2, 5, 0)
-        return time.monotonic() - began
+        return "cannot be reached" in self.tell("run", 1, *status, check=False).stdout
+
+    def seconds_to_name(self, fault, remedy):
+        """Returns how long status takes to name a fault. Both arguments are words for the rig."""
+        if self.has_link_warning():
+            raise RuntimeError("status names a link before it is cut")
+        self.tell(*fault)
+        seconds = seconds_until(self.has_link_warning)
+        self.tell(*remedy)
+        seconds_until(lambda: not self.has_link_warning())
+        return seconds
+
+    def applied_index(self, host):
+        metrics = self.tell("run", host, "curl", "http://127.0.0.1:9001/metrics").stdout
+        return int(re.search(r'applied_index\{.*group="om".*\} (\d+)', metrics)[1])
+
+    def seconds_to_catch_up(self):
+        """Returns how long the third voter needs for 5 MiB of entries at 5 Mbit/s."""
+        self.tell("loss", "1,2", 3, 100)
+        self.tell("loss", 3, "1,2", 100)
+        put = ["run", 0, *SIGNED_CURL, "--request", "PUT", "--data", ""]
+        self.tell(*put, f"http://{address(1)}:9000/missed")
+        # An entry with such a key has about 1,200 bytes.
+        self.tell(*put, f"http://{address(1)}:9000/missed/[0001-4400]{'k' * 996}")
+
+        wanted = self.applied_index(1)
+        self.tell("link", 3, 5, 300)
+        self.tell("loss", "1,2,3", "1,2,3", 0)
+        return seconds_until(lambda: self.applied_index(3) >= wanted)
 
 
 def measure_network(arguments, kind, base):
@@ -400,27 +464,34 @@ def measure_network(arguments, kind, base):
 
     with contextlib.ExitStack() as stack:
         hosts = Hosts(arguments, kind, base, stack)
-        if kind == "server":
-            report("status names a cut link, at most 30 s", f"{hosts.seconds_to_name_cut():.0f} s")
+        hosts.tell("link", ALL_HOSTS, 200, 20)
+        report("32 PUTs, queues of 20 ms", hosts.bench("put", 4, 4, "--requests", 32))
+        hosts.tell("link", ALL_HOSTS, 200, 300)
+        report("64 PUTs, queues of 300 ms", hosts.bench("put", 4, 64, "--requests", 64))
 
-        # These come first, because TCP remembers the losses of the others.
-        hosts.tell("delay", ALL_HOSTS, ALL_HOSTS, 10)
-        limit = ["--duration", "6s", "--objects", 2]
-        report("PUT, round trip 20 ms", hosts.bench("put", 64, 1, *limit))
-        report("GET, round trip 20 ms", hosts.bench("get", 64, 1, *limit))
-
-        hosts.tell("delay", ALL_HOSTS, ALL_HOSTS, 0)
         hosts.tell("link", ALL_HOSTS, 200, 20)
         with concurrent.futures.ThreadPoolExecutor() as pool:
             pool.submit(hosts.pause, 2, 2)
             report("6 PUTs, a pause of 2 s", hosts.bench("put", 16, 6, "--requests", 6))
-        report("16 PUTs, queues of 20 ms", hosts.bench("put", 4, 4, "--requests", 16))
-        hosts.tell("link", ALL_HOSTS, 200, 300)
-        report("64 PUTs, queues of 300 ms", hosts.bench("put", 4, 64, "--requests", 64))
 
-        hosts.tell("link", ALL_HOSTS, 0, 20)
+        if kind == "server":
+            cut = (["loss", 2, 5, percent] for percent in (100, 0))
+            report("status names a cut link", hosts.seconds_to_name(*cut))
+            # The datanode answers no call, but its own heartbeats pass.
+            rule = ["sport", 9002, "blackhole"]
+            firewall = (["run", 5, "ip", "rule", verb, *rule] for verb in ("add", "delete"))
+            report("status names a datanode behind a firewall", hosts.seconds_to_name(*firewall))
+
+
+def measure_distance(arguments, kind, base):
+    """This has hosts of its own, because TCP would remember the losses of `measure_network`."""
+    with contextlib.ExitStack() as stack:
+        hosts = Hosts(arguments, kind, base, stack)
         hosts.tell("delay", ALL_HOSTS, ALL_HOSTS, 10)
-        report("GET without a node, round trip 20 ms", hosts.rate_without_node(base / "body"))
+        for operation in "put", "get":
+            rate = hosts.bench(operation, 64, 1, "--duration", "6s", "--objects", 2)
+            print(f"{kind}: {operation.upper()}, round trip 20 ms: {rate}", flush=True)
+        print(f"{kind}: GET without a node: {hosts.rates_without_node(base / 'body')}", flush=True)
 
 
 def measure_three_nodes(arguments, kind, base):
@@ -439,6 +510,7 @@ def measure_three_nodes(arguments, kind, base):
         hosts.tell("link", "1,2,3", 100, 20)
         cell = hosts.load(HOSTS[:3], "get", "8MiB", 12, "--duration", "8s", "--objects", 6)
         print(f"{kind}: GET from all nodes, 100 Mbit/s: {rate_of(cell)}", flush=True)
+        print(f"{kind}: a voter fetches 5 MiB at 5 Mbit/s: {hosts.seconds_to_catch_up()}")
 
 
 RIGS = {
@@ -446,7 +518,9 @@ RIGS = {
     "damage": measure_damage,
     "space": measure_space,
     "beside": measure_beside,
+    "burst": measure_burst,
     "network": measure_network,
+    "distance": measure_distance,
     "three-nodes": measure_three_nodes,
 }
 

@@ -28,11 +28,11 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
-        // A peer is silent while it syncs. If its disk is busy, only raft's own check gives it up.
-        let since = (self.now + 1).saturating_sub(QUORUM_TIMEOUT_TICKS);
+        // A peer is silent while it syncs, so one with a busy disk gets more time.
         let is_reachable = |peer: &u64| {
-            self.routes.has_contact_since(*peer, since)
-                || self.syncs.peers.get(peer).is_some_and(|took| *took >= PROBE_INTERVAL)
+            let is_busy = self.syncs.peers.get(peer).is_some_and(|took| *took >= PROBE_INTERVAL);
+            let ticks = QUORUM_TIMEOUT_TICKS * if is_busy { 3 } else { 1 };
+            self.routes.has_contact_since(*peer, (self.now + 1).saturating_sub(ticks))
         };
         let prs = self.node.raft.prs();
         let reachable = prs

@@ -22,6 +22,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+use wire::health::PROGRESS_TIMEOUT;
 
 use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;
@@ -31,6 +32,8 @@ const SHORT_BYTES_MAX: usize = 1 << 20;
 /// How long the disks and links may need for all long blocks under way. Clients wait for about
 /// three times as long.
 const WORK_MAX: Duration = Duration::from_secs(10);
+/// How long they are assumed to need if no write has shown it lately. That is rather slow for a disk.
+const ASSUMED_DRAIN_TIME: Duration = Duration::from_secs(2);
 
 /// The memory for the blocks of a gateway's uploads.
 pub(crate) struct UploadMemory {
@@ -73,6 +76,7 @@ struct LongUsage {
     writing: usize,
     /// How long the disks and links need for `bytes_max`, up to [`WORK_MAX`].
     drain_time: Duration,
+    measured_at: Instant,
 }
 
 /// Counts a body among the new ones of its payer, whose first blocks may have twice the memory's
@@ -99,11 +103,16 @@ pub(crate) struct LongGrant {
 impl UploadMemory {
     /// Creates the budgets from the bytes for long blocks and for slow clients.
     pub(crate) fn new(long_bytes: usize, slow_bytes: usize) -> Self {
-        // Until a write is measured, the disks are taken to be rather slow.
-        let drain_time = WORK_MAX / 5;
+        let (drain_time, measured_at) = (ASSUMED_DRAIN_TIME, Instant::now());
         let long = LongBlocks {
             bytes_max: long_bytes,
-            usage: Mutex::new(LongUsage { limit: long_bytes, granted: 0, writing: 0, drain_time }),
+            usage: Mutex::new(LongUsage {
+                limit: long_bytes,
+                granted: 0,
+                writing: 0,
+                drain_time,
+                measured_at,
+            }),
             admissions: Mutex::default(),
             turns: Mutex::default(),
             next: tokio::sync::Mutex::default(),
@@ -152,7 +161,7 @@ impl UploadMemory {
         };
 
         let memory = self.reserve_for_parked(payer, bytes).await;
-        let expires_at = Instant::now() + blocks.usage.lock().drain_time;
+        let expires_at = Instant::now() + blocks.usage.lock().current_drain_time();
         (memory, Some(Admission { _permit, expires_at }))
     }
 
@@ -212,6 +221,16 @@ impl LongBlocks {
     }
 }
 
+impl LongUsage {
+    /// Returns `drain_time`. An idle gateway forgets a long one, which may have come from a pause.
+    fn current_drain_time(&mut self) -> Duration {
+        if self.writing == 0 && self.measured_at.elapsed() > PROGRESS_TIMEOUT {
+            self.drain_time = self.drain_time.min(ASSUMED_DRAIN_TIME);
+        }
+        self.drain_time
+    }
+}
+
 impl BlockMemory {
     /// Records that a block of `bytes` is written from now on, until this is dropped.
     pub(crate) fn begin_write(&mut self, bytes: usize) {
@@ -239,6 +258,7 @@ impl Drop for LongGrant {
             // A few writes show only the latency, and one may have ended early.
             let longest = if work >= usage.limit / 2 { WORK_MAX } else { usage.drain_time };
             usage.drain_time = drain_time.clamp(usage.drain_time / 2, longest);
+            usage.measured_at = Instant::now();
 
             // By Little's law, the rate is the work under way divided by the time that it takes.
             let rate = usage.writing as u128 * 1000 / since.elapsed().as_millis().max(1);
@@ -301,6 +321,15 @@ mod tests {
             granted_after(&memory, &["a"], seconds).await;
             assert_eq!(memory.long.usage.lock().drain_time.as_secs(), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_gateway_forgets_a_pause() {
+        let memory = UploadMemory::new(BLOCK, 0);
+        granted_after(&memory, &["a"], 12).await;
+        assert_eq!(memory.long.usage.lock().current_drain_time(), WORK_MAX);
+        sleep(2 * PROGRESS_TIMEOUT).await;
+        assert_eq!(memory.long.usage.lock().current_drain_time(), ASSUMED_DRAIN_TIME);
     }
 
     #[tokio::test]

@@ -3,10 +3,12 @@
 import json
 import os
 import shutil
+import subprocess
 
 import pytest
 
 from harness.console import WAIT_S, Page
+from harness.ports import free_ports
 
 
 @pytest.fixture
@@ -37,7 +39,10 @@ def browser(tmp_path):
         options.add_argument(f"--{word}")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
 
-    browser = webdriver.Chrome(options, webdriver.ChromeService(driver))
+    # Selenium would choose a port that any connection may take meanwhile, or has taken for IPv6.
+    [port] = free_ports(1)
+    service = webdriver.ChromeService(driver, port=port, log_output=subprocess.STDOUT)
+    browser = webdriver.Chrome(options, service)
     browser.set_page_load_timeout(WAIT_S)
     browser.set_script_timeout(WAIT_S)
     yield browser

@@ -18,7 +18,7 @@ from harness.iam import Caller, with_alt
 from harness.raw import Raw
 from harness.targets import Webhook
 
-pytest_plugins = ["harness.browser"]
+pytest_plugins = ["harness.browser", "harness.minio"]
 
 
 def pytest_collection_modifyitems(config, items):

@@ -17,10 +17,10 @@ import urllib.parse
 
 import pytest
 
-from deploy.test_minio_mode import Minio
 from deploy.test_moving import ROOT, minio, secret_of  # noqa: F401
 from harness import server as servers
 from harness.iam import OK, Caller, allow, document, outcome, s3_arn, trust
+from harness.minio import DropIn
 from harness.raw import Raw
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
@@ -264,7 +264,7 @@ class Store:
 @pytest.fixture
 def stores(minio, tmp_path):  # noqa: F811
     """MinIO, and the server in its place."""
-    server = Minio(tmp_path / "ours", MINIO_ACCESS_KEY=ROOT[0], MINIO_SECRET_KEY=ROOT[1])
+    server = DropIn(tmp_path / "ours", MINIO_ACCESS_KEY=ROOT[0], MINIO_SECRET_KEY=ROOT[1])
     try:
         server.start()
         minio.mc(f"alias set ours {server.endpoint} {' '.join(ROOT)} --api S3v4")

@@ -1,7 +1,6 @@
 """The drop-in mode for MinIO without Docker, and what stays as on AWS without it."""
 
 import hashlib
-import json
 import os
 import socket
 import ssl
@@ -10,10 +9,10 @@ import urllib.request
 
 import pytest
 
-from harness import server as servers
 from harness.authority import Authority
 from harness.clients import error_of, fresh_name
 from harness.iam import OK, Caller, allow, deny, document, outcome, s3_arn, trust
+from harness.minio import DropIn
 from harness.programs import program
 from harness.raw import Raw
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
@@ -24,33 +23,11 @@ ORIGIN = ("Origin", "http://app.test")
 PREFLIGHT = [ORIGIN, ("Access-Control-Request-Method", "PUT")]
 HTML = [("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")]
 ADD_USER = "/minio/admin/v3/add-user?accessKey="
-OLD_CREDENTIALS = {"MINIO_ACCESS_KEY": ROOT_ACCESS_KEY, "MINIO_SECRET_KEY": ROOT_SECRET_KEY}
-
-
-class Minio(servers.Server):
-    """The program under the name `minio`, with MinIO's flags and no settings of ours."""
-
-    def __init__(self, directory, *flags, **environment):
-        super().__init__(directory)
-        self.flags = flags
-        self.environment = {"HOME": str(directory), **OLD_CREDENTIALS, **environment}
-        for name in ("minio", "mc"):
-            (self.directory / name).symlink_to(servers.binary())
-
-    def launch(self, environment=None):
-        words = [self.directory / "minio", "--quiet", "server", self.data]
-        words += ["--address", "127.0.0.1:0", *self.flags]
-        with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
-            self.process = subprocess.Popen(words, stdout=out, stderr=log, env=self.environment)
-        return self
-
-    def endpoints(self):
-        return json.loads((self.data / "endpoints.json").read_text())
 
 
 @pytest.fixture(scope="module")
 def minio(tmp_path_factory):
-    server = Minio(
+    server = DropIn(
         tmp_path_factory.mktemp("minio"),
         *("--ftp", "address=:8021"),
         MINIO_REGION_NAME="eu-west-2",
@@ -69,7 +46,7 @@ def make_minio(tmp_path):
     made = []
 
     def make(*flags, **environment):
-        made.append(Minio(tmp_path / f"minio-{len(made)}", *flags, **environment))
+        made.append(DropIn(tmp_path / f"minio-{len(made)}", *flags, **environment))
         return made[-1]
 
     yield make

@@ -116,7 +116,7 @@ impl GatewayConfig {
     }
 }
 
-/// The drop-in mode for MinIO. Some calls of `mc admin` are answered, and new buckets accept public
+/// The drop-in mode for MinIO. The everyday calls of `mc admin` are answered, and new buckets accept public
 /// policies.
 #[derive(Debug, Clone)]
 pub struct MinioMode {
@@ -124,6 +124,15 @@ pub struct MinioMode {
     pub root_access_key: String,
     /// Its secret key, with which `mc admin` encrypts requests.
     pub root_secret_key: Secret,
+    /// Where `mc admin info` finds the disks.
+    pub datanodes: Arc<dyn DatanodeList>,
+}
+
+/// Lists the datanodes of the cluster for a gateway, which cannot ask SCM itself.
+#[async_trait::async_trait]
+pub trait DatanodeList: std::fmt::Debug + Send + Sync {
+    /// Returns all datanodes as SCM knows them now.
+    async fn list(&self) -> Result<Vec<wire::operator::DatanodeInfo>, client::service::CallError>;
 }
 
 /// Where the web console is.

@@ -55,7 +55,7 @@ mod web_token;
 pub use access::gateway::Gateway;
 pub use bucket::basics::minio_bucket_documents;
 pub use bucket::config::offline::normalize_bucket_document;
-pub use config::{ConsoleLocation, GatewayConfig, MinioMode};
+pub use config::{ConsoleLocation, DatanodeList, GatewayConfig, MinioMode};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
 #[doc(hidden)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use admin::Readiness;
 use anyhow::{Context, bail};
 use client::failover::OmClient;
-use client::service::{CallError, OmService, call_om};
+use client::service::{CallError, OmService, ScmService, call_om, call_scm};
 use client::session::Session;
-use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, MinioMode};
+use gateway::{AccessLog, DatanodeList, Gateway, GatewayConfig, KeyService, MinioMode};
 use platform::open_files;
 use platform::worker::{Progress, Spec, Worker};
 use wire::names::BucketName;
@@ -16,7 +16,7 @@ use wire::om::{
     Authority, CreateBucket, KeyOrigin, NewBucketOptions, PutUser, Rejection, RetainAccessKeys,
     Secret, SignV2, SignedV2, UserId, UserInfo,
 };
-use wire::operator::GetGroup;
+use wire::operator::{DatanodeInfo, GetGroup, ListDatanodes};
 use wire::status::{Failure, Status};
 
 use crate::config::Config;
@@ -64,6 +64,7 @@ pub(crate) async fn open_gateway(
         minio: config.is_minio().then(|| MinioMode {
             root_access_key: root.access_key.clone(),
             root_secret_key: Secret(root.secret_key.clone()),
+            datanodes: Arc::new(ScmDatanodes(roles.scm.clone())),
         }),
         first_account: Some(root_user(cluster).id),
         reserved_buckets: config.buckets.clone(),
@@ -74,6 +75,22 @@ pub(crate) async fn open_gateway(
     config.hooks.0.configure_gateway(&mut settings, &mut om);
     let gateway = Gateway::new(settings, om, roles.datanodes.clone());
     gateway.await.context("start the gateway")
+}
+
+/// The datanodes that SCM knows.
+struct ScmDatanodes(Arc<dyn ScmService>);
+
+impl std::fmt::Debug for ScmDatanodes {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("ScmDatanodes")
+    }
+}
+
+#[async_trait::async_trait]
+impl DatanodeList for ScmDatanodes {
+    async fn list(&self) -> Result<Vec<DatanodeInfo>, CallError> {
+        Ok(call_scm(&*self.0, ListDatanodes {}).await?)
+    }
 }
 
 /// Opens a session with OM. Retries until enough nodes for a majority are up.

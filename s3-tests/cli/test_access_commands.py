@@ -67,12 +67,12 @@ def test_one_command_gives_an_app_one_prefix_and_nothing_else(tmp_path):
             app.reads(other),
             outcome(s3.delete_object, Bucket="builds", Key="nightly/1"),
             outcome(s3.list_objects_v2, Bucket="builds", Prefix="nightly/"),
-            outcome(s3.list_buckets),
             outcome(s3.create_bucket, Bucket="its-own"),
             outcome(s3.delete_public_access_block, Bucket="builds"),
             outcome(app.iam.create_access_key, UserName="ci"),
         ]
         assert attempts == [DENIED] * len(attempts)
+        assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["builds"]
         assert app.admin("GET", "status").status == 403
 
         listed = admin(server, "key", "list")

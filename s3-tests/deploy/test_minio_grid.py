@@ -20,7 +20,7 @@ import pytest
 from deploy.test_moving import ROOT, minio, secret_of  # noqa: F401
 from harness import server as servers
 from harness.iam import OK, Caller, allow, document, outcome, s3_arn, trust
-from harness.minio import DropIn
+from harness.minio import DropIn, own_session
 from harness.raw import Raw
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
@@ -28,7 +28,18 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 SEED = int(os.environ.get("FERROZONE_GRID_SEED", "1"))
 POLICIES_PER_KIND = 24
 REQUESTS_PER_POLICY = 40
-KINDS = ["anonymous", "signed", "user", "inline", "group", "session", "service account"]
+# MinIO's own ways to set a policy. Here they may refuse at most 1 % of the requests in addition.
+NATIVE_KINDS = [
+    "user",
+    "group",
+    "own session",
+    "root's session",
+    "service account",
+    "root's account",
+]
+# These policies must also allow a request by AWS's rules, or have been translated.
+OTHER_KINDS = ["anonymous", "signed", "inline", "role's session", "moved account"]
+KINDS = NATIVE_KINDS + OTHER_KINDS
 ELEMENTS = ["Deny", "NotAction", "NotResource", "Condition"]
 FOLDERS = ["open/", "secret/", "home/alice/", "é/"]
 TAGS = {"secret/": "class=secret", "open/": "class=open", "é/": "Class=open"}
@@ -225,6 +236,14 @@ class Store:
     def user(self, name):
         return Caller(self.server, name, secret_of(name))
 
+    def derived(self, parent, text, is_session, name):
+        """Returns a session or a service account of a user or the root, with this policy."""
+        if is_session:
+            return own_session(self.root if parent == ROOT[0] else self.user(parent), Policy=text)
+        keys = f"--access-key {name} --secret-key {secret_of(name)} --policy policy.json"
+        self.mc(f"admin user svcacct add @ {parent} {keys}", text)
+        return self.user(name)
+
     def create_policy(self, name, text):
         """Makes the call of `mc admin policy create`, and returns whether it succeeds."""
         target = f"/minio/admin/v3/add-canned-policy?name={name}"
@@ -309,19 +328,17 @@ def rounds(theirs, ours, draw, tmp_path):
     """Sets up one policy after the other. Yields its kind, its text, and the two callers."""
     both = (theirs, ours)
     for name, text in import_service_accounts(theirs, ours, draw, tmp_path):
-        yield "service account", text, [store.user(name) for store in both]
+        yield "moved account", text, [store.user(name) for store in both]
 
     everything = document(allow("s3:*", s3_arn("*")))
-    ours.root.iam.create_group(GroupName="team")
     for store in both:
         for name in ("alice", "bert", "carol", "dave"):
             store.mc(f"admin user add @ {name} {secret_of(name)}")
         assert all(store.create_policy(name, everything) for name in ("own", "inline", "shared"))
         store.mc("admin policy attach @ own --user alice")
     theirs.mc("admin policy attach @ inline --user bert")
-    theirs.mc("admin group add @ team carol")
-    ours.root.iam.add_user_to_group(GroupName="team", UserName="carol")
     for store in both:
+        store.mc("admin group add @ team carol")
         store.mc("admin policy attach @ shared --group team")
     role = ours.root.new_role(trust(ours.user("alice").arn), allow("s3:*"), name="alice")
 
@@ -335,8 +352,19 @@ def rounds(theirs, ours, draw, tmp_path):
             is_stored = all(store.create_policy(policy, text) for store in both)
             return [store.user(user) for store in both] if is_stored else None
 
-        if kind == "session" and "NotAction" in text:
+        if kind != "inline" and "NotAction" in text:
             return None
+        if kind in NATIVE_KINDS:
+            if not all(store.create_policy("probe", text) for store in both):
+                return None
+            # The parent has a generated policy too, in half of the rounds.
+            own = draw.choice([everything, new_policy(draw)])
+            if not all(store.create_policy("own", own) for store in both):
+                return None
+            name = f"key-{draw.getrandbits(32)}"
+            parent = ROOT[0] if "root" in kind else "alice"
+            return [store.derived(parent, text, "session" in kind, name) for store in both]
+
         inline = dict(UserName="bert", PolicyName="own", PolicyDocument=text)
         if not theirs.create_policy("inline", text):
             return None
@@ -364,7 +392,7 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
             assert store.allows(store.root, folder, request), (store.server.endpoint, request)
             assert not store.allows(None, folder, request), (store.server.endpoint, request)
 
-    draw, counts, only_here = random.Random(SEED), collections.Counter(), []
+    draw, counts, only_here, only_there = random.Random(SEED), collections.Counter(), [], []
     for kind, text, callers in rounds(*stores, draw, tmp_path):
         counts.update(word for word in ELEMENTS if word in text)
         for folder, request in draw.sample(REQUESTS, REQUESTS_PER_POLICY):
@@ -376,6 +404,8 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
             counts[kind, answers] += 1
             if answers == (False, True):
                 only_here.append(f"{kind}: {request} under {text}")
+            if answers == (True, False) and kind in NATIVE_KINDS:
+                only_there.append(f"{kind}: {request} under {text}")
             if kind == "anonymous" and request[:2] == ("DELETE", "/grid?policy="):
                 assert all(store.put_bucket_policy(text) for store in stores)
 
@@ -385,8 +415,10 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
         print(f"{kind:16}", *(f"{counts[kind, column]:12}" for column in columns))
     print("policies with", {word: counts[word] for word in ELEMENTS})
     assert all(counts[word] for word in ELEMENTS)
-    both, only_there, neither, _ = (sum(counts[kind, it] for kind in KINDS) for it in columns)
+    both, refused_here, neither, _ = (sum(counts[kind, it] for kind in KINDS) for it in columns)
 
     assert not only_here, "\n".join([f"{len(only_here)} requests:", *only_here[:40]])
-    total = both + only_there + neither
+    native = sum(counts[kind, column] for kind in NATIVE_KINDS for column in columns)
+    assert len(only_there) <= native / 100, "\n".join([f"{len(only_there)} requests:", *only_there])
+    total = both + refused_here + neither
     assert total >= 2000 and both >= total / 3 and neither >= total / 3

@@ -12,7 +12,7 @@ import pytest
 from harness.authority import Authority
 from harness.clients import error_of, fresh_name
 from harness.iam import OK, Caller, allow, deny, document, outcome, s3_arn, trust
-from harness.minio import DropIn
+from harness.minio import DropIn, own_session
 from harness.programs import program
 from harness.raw import Raw
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
@@ -192,12 +192,16 @@ def test_only_the_root_user_may_call_the_admin_api(minio):
         root.new_user(allow("*")),
         root.new_account(),
         root.session(),
+        own_session(root),
         Caller(minio, other_key["AccessKeyId"], other_key["SecretAccessKey"]),
     ]
     for method, target in [
         ("PUT", ADD_USER + "planted"),
         ("PUT", "/minio/admin/v3/add-canned-policy?name=planted"),
         ("POST", "/minio/admin/v3/idp/builtin/policy/attach"),
+        ("PUT", "/minio/admin/v3/add-service-account"),
+        ("PUT", "/minio/admin/v3/set-bucket-quota?bucket=made"),
+        ("PUT", "/minio/admin/v3/update-group-members"),
     ]:
         assert unsigned(minio, method, target, [("Content-Length", "0")]).status == 403
         for caller in others:
@@ -221,15 +225,20 @@ def test_bad_calls_of_the_admin_api_are_refused(minio):
         (ADD_USER + "app", bytes(17_000), "MaxMessageLengthExceeded"),
         (ADD_USER, bytes(100), "ValidationError"),
         (create + "p", b"{", "MalformedPolicyDocument"),
-        (create + "p", document(allow("s3:NoSuchAction")).encode(), "MalformedPolicyDocument"),
+        (create + "p", document(deny("s3:NoSuchAction")).encode(), "MalformedPolicyDocument"),
+        (create + "p", document(deny("s3:*", "bucket/*")).encode(), "MalformedPolicyDocument"),
+        (create + "p", b'{"Statement": []}', "MalformedPolicyDocument"),
+        (create + "p", b'{"Statement": {"Effect": "Allow"}}', "MalformedPolicyDocument"),
         (create + "a%0Ab", valid, "ValidationError"),
         (create + "minio-readonly", valid, "ValidationError"),
-        (create + "p", document(allow("admin:*")).encode(), "ValidationError"),
+        ("/minio/admin/v3/update-group-members", b"[", "ValidationError"),
+        ("/minio/admin/v3/set-bucket-quota?bucket=made", b'{"size": -1}', "ValidationError"),
+        ("/minio/admin/v3/set-bucket-quota?bucket=made", b'{"rate": 1}', "NotImplemented"),
     ]:
         assert raw.request("PUT", target, body=body).code == code, (target, body[:50])
 
 
-def attach_translated(minio, user, *statements):
+def attach_as_mc(minio, user, *statements):
     """Creates a policy as `mc` does, and gives it to a user."""
     root, name = Caller(minio), fresh_name()
     target = f"/minio/admin/v3/add-canned-policy?name={name}"
@@ -243,7 +252,7 @@ def attach_translated(minio, user, *statements):
 def test_a_denial_covers_versions_as_on_minio(minio):
     bucket, user = Caller(minio).new_bucket(), Caller(minio).new_user()
     denial = {**allow("s3:GetObject", s3_arn(f"{bucket}/k")), "Effect": "Deny"}
-    attach_translated(minio, user, allow("s3:*"), denial)
+    attach_as_mc(minio, user, allow("s3:*"), denial)
     assert user.writes(bucket) == OK
     assert outcome(user.s3.get_object, Bucket=bucket, Key="k", VersionId="null") == DENIED
 
@@ -253,7 +262,7 @@ def test_a_denial_covers_what_minio_lacks(minio):
     assert user.admin("GET", "status").status == 200
 
     denials = [allow("s3:*", s3_arn(f"{bucket}/*")), allow("admin:*")]
-    attach_translated(minio, user, *({**denial, "Effect": "Deny"} for denial in denials))
+    attach_as_mc(minio, user, *({**denial, "Effect": "Deny"} for denial in denials))
     assert outcome(user.s3.put_object_acl, Bucket=bucket, Key="k", ACL="private") == DENIED
     assert user.admin("GET", "status").status == 403
 
@@ -261,7 +270,7 @@ def test_a_denial_covers_what_minio_lacks(minio):
 def test_an_upload_needs_no_permission_for_an_acl_that_grants_nothing(minio):
     root = Caller(minio)
     bucket, user = root.new_bucket(), root.new_user()
-    attach_translated(minio, user, allow("s3:*"))
+    attach_as_mc(minio, user, allow("s3:PutObject"))
     for acl in ("private", "bucket-owner-full-control", "public-read"):
         assert user.writes(bucket, ACL=acl) == OK
 
@@ -391,11 +400,9 @@ def test_mc_makes_a_user_with_a_policy(minio, mc, tmp_path):
         (f"policy create local {name.upper()} {tmp_path}/policy.json", "more than case"),
         (f"user add local {ROOT_ACCESS_KEY} other-password", "already exists"),
         ("user add local short-secret short", "8 to 256 bytes"),
-        (f"policy attach local missing --user {name}", "cannot be found"),
-        ("policy attach local readwrite --user missing", "cannot be found"),
-        ("user list local", "`ferrozone admin user`"),
-        (f"user svcacct add local {name}", "`ferrozone admin key`"),
-        (f"policy detach local {name} --user {name}", "`ferrozone admin policy`"),
+        (f"policy attach local missing --user {name}", "policy does not exist"),
+        ("policy attach local readwrite --user missing", "user does not exist"),
+        ("config get local api", "This server is Ferrozone"),
     ]:
         assert message in mc(f"admin {words}", code=1)
 

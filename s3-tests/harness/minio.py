@@ -7,12 +7,19 @@ variables. It then runs twice: against the drop-in mode, and as a slow test agai
 import json
 import os
 import subprocess
+import urllib.parse
+import xml.etree.ElementTree as xml
 
 import pytest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from harness import server as servers
+from harness.iam import Caller
 from harness.ports import free_ports
 from harness.programs import program
+from harness.raw import Raw
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from harness.waiting import wait_until
 
@@ -118,6 +125,29 @@ class Mc:
         """Runs a command with `--json`, and returns the value of each line."""
         lines = self(f"--json {command}", document).splitlines()
         return [json.loads(line) for line in lines if line.startswith("{")]
+
+
+def assume_own_rights(caller, **parameters):
+    """Sends MinIO's AssumeRole, which SDKs refuse to send without a role. Returns the response."""
+    body = urllib.parse.urlencode({"Action": "AssumeRole", "Version": "2011-06-15", **parameters})
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    request = AWSRequest("POST", caller.server.endpoint + "/", headers, body)
+    keys = Credentials(caller.access_key, caller.secret_key, caller.token)
+    SigV4Auth(keys, "sts", servers.REGION).add_auth(request)
+
+    url = urllib.parse.urlsplit(caller.server.endpoint)
+    raw = Raw((url.hostname, url.port))
+    headers = [("Host", raw.host), ("Content-Length", str(len(body))), *request.headers.items()]
+    return raw.send("POST", "/", headers, body.encode())
+
+
+def own_session(caller, **parameters):
+    """Returns the caller with the keys of MinIO's AssumeRole."""
+    response = assume_own_rights(caller, **parameters)
+    assert response.status == 200, response.body
+    result = xml.fromstring(response.body)
+    names = ("AccessKeyId", "SecretAccessKey", "SessionToken")
+    return Caller(caller.server, *(result.findtext(f".//{{*}}{name}") for name in names))
 
 
 BOTH = [

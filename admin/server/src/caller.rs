@@ -68,6 +68,7 @@ impl AdminCaller {
             return Ok(());
         }
         let reason = match identity.iam() {
+            Some(principal) if principal.is_s3_only => "these credentials are valid for S3 only",
             Some(principal) if !principal.may_administer => {
                 "a session has no admin actions if an IAM user or role began it or has changed its \
                  provider, or if one of its managed session policies names none"

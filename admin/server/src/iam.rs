@@ -177,7 +177,8 @@ async fn list_accounts(context: &AdminContext, request: ListAccounts) -> ApiResu
 fn new_key(account: &UserId, expires_ms: Option<u64>) -> (NewAccessKey, KeyEdit) {
     let (access_key, secret_key) = new_key_pair("AKIA");
     let secret = KeySecret::Plain(secret_key.clone());
-    let edit = KeyEdit::Add { access_key: access_key.clone(), secret, expires_ms };
+    let edit =
+        KeyEdit::Add { access_key: access_key.clone(), secret, expires_ms, service_account: None };
     let account = account_id(&account.0);
     let key = NewAccessKey {
         access_key,
@@ -211,7 +212,7 @@ async fn import_account(context: &AdminContext, request: ImportAccount) -> ApiRe
 
     let add = |RootKey { access_key, secret_key, expires_ms }| {
         let secret = KeySecret::Plain(secret_key);
-        AccountEdit::Key(KeyEdit::Add { access_key, secret, expires_ms })
+        AccountEdit::Key(KeyEdit::Add { access_key, secret, expires_ms, service_account: None })
     };
     let edits = [AccountEdit::Import { name, email }].into_iter().chain(keys.into_iter().map(add));
     edit_account(context, account, edits.collect()).await
@@ -452,7 +453,12 @@ async fn create_bucket_if_missing(
 
 async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResult<()> {
     let ImportAccessKey { account, user, access_key, secret_key, expires_ms } = request;
-    let add = KeyEdit::Add { access_key, secret: KeySecret::Plain(secret_key), expires_ms };
+    let add = KeyEdit::Add {
+        access_key,
+        secret: KeySecret::Plain(secret_key),
+        expires_ms,
+        service_account: None,
+    };
     let account = account_of(context, &account).await?;
     edit_user(context, account, user, vec![Edit::CreateIfMissing, Edit::Key(add)]).await.map(drop)
 }
@@ -472,7 +478,7 @@ async fn compare_key(
         signed => signed.map_err(ApiError::om)?,
     };
 
-    let is_user = signed.credential.is_some_and(|it| it.principal.kind == om::PrincipalKind::User);
+    let is_user = signed.credential.is_some_and(|it| it.principal.kind != om::PrincipalKind::Root);
     let is_compared = is_user || signed.user.id != context.root_user;
     Ok(match is_compared {
         true if signed.signature == expected => KeyComparison::SameSecret,

@@ -4,7 +4,6 @@ use admin_api::{
     CreateBucket, CreateVolume, DeleteBucket, DeleteVolume, GetBucket, GetVolume, ListBuckets,
     ListVolumes, Page, Reason, SetBucketQuota, SetVolume,
 };
-use wire::names::BucketName;
 use wire::operator::{
     self, CreateNamespaceBucket, DeleteNamespaceBucket, ListNamespaceBuckets, NamespaceBucket,
     VolumeInfo,
@@ -46,21 +45,10 @@ async fn create_volume(context: &AdminContext, request: CreateVolume) -> ApiResu
 async fn get_volume(context: &AdminContext, request: GetVolume) -> ApiResult<VolumeInfo> {
     let name = request.volume;
     let page = context
-        .om(operator::ListVolumes { owner: None, after: just_before(&name), max: 1 })
+        .om(operator::ListVolumes { owner: None, after: name.just_before(), max: 1 })
         .await?;
     let found = page.into_iter().find(|volume| volume.name == name.as_str());
     found.ok_or_else(|| ApiError::NotFound(Reason::NoSuchVolume, format!("volume {name}")))
-}
-
-/// Returns a text so close below `name` that a list after it begins with `name`, if that exists.
-/// This works because no name contains a tilde or a byte above it.
-fn just_before(name: &BucketName) -> String {
-    let mut bytes = name.as_str().as_bytes().to_vec();
-    if let Some(last) = bytes.last_mut() {
-        *last -= 1;
-    }
-    bytes.push(b'~');
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 async fn set_volume(context: &AdminContext, request: SetVolume) -> ApiResult<()> {
@@ -93,7 +81,7 @@ async fn create_bucket(context: &AdminContext, request: CreateBucket) -> ApiResu
 async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<NamespaceBucket> {
     let GetBucket { volume, bucket: name } = request;
     let request =
-        ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
+        ListNamespaceBuckets { volume: volume.clone(), after: name.just_before(), max: 1 };
     let found = context.om(request).await?.into_iter().find(|bucket| bucket.name == name);
     found.ok_or_else(|| {
         ApiError::NotFound(Reason::NoSuchBucket, format!("bucket {name} in volume {volume}"))

@@ -341,7 +341,8 @@ async fn member(
         let _ = call_om(om, NoteKeyUse { uses: vec![(access_key.to_owned(), now_ms)] }).await;
     }
 
-    let permissions = Permissions::of(&credential, |it| Policy::parse_identity(&it.document).ok());
+    let permissions =
+        Permissions::of(&credential, |it| Policy::parse_stored(&it.document, it.dialect).ok());
     let identity = UserIdentity::new(access_key, found.user, Some(credential.principal));
     AdminCaller::Member(Box::new((identity, permissions)))
 }

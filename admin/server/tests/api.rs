@@ -336,6 +336,7 @@ impl OmService for FakeServices {
             Q::ListEntities(_) => OmReply::ListEntities(Default::default()),
             Q::ChangeEntities(_) => OmReply::ChangeEntities(None),
             Q::GetAccessKeys(_) => OmReply::GetAccessKeys(vec![om::AccessKeyInfo {
+                service_account: None,
                 access_key: "AK".into(),
                 user: Some("app".into()),
                 is_active: true,

@@ -123,12 +123,30 @@ fn portable(policy: &str, account: &str) -> String {
     policy.replace(&format!("::{account}:"), &format!("::{ACCOUNT_VARIABLE}:"))
 }
 
+/// Returns the text of a policy. One with MinIO's meaning is translated, because a file has no
+/// dialects and the same text could allow more. If that fails, it denies everything.
+fn in_aws_terms(document: &PolicyDocument) -> String {
+    if document.meaning.dialect != wire::om::PolicyDialect::MinioOnly {
+        return document.text.clone();
+    }
+    let denial = |action| serde_json::json!({"Effect": "Deny", "Action": action, "Resource": "*"});
+    let translated = || {
+        let found = auth::minio::translate(&serde_json::from_str(&document.text).ok()?).ok()?;
+        // A policy needs a statement, and no action of `kms:` exists here.
+        let needs_denial = found.denies_admin || found.statements.is_empty();
+        let action = if found.denies_admin { "admin:*" } else { "kms:*" };
+        auth::minio::identity_policy(&found.statements, needs_denial.then(|| denial(action))).ok()
+    };
+    translated().unwrap_or_else(|| serde_json::json!({"Statement": denial("*")}).to_string())
+}
+
 /// Returns the fields of an entity that differ from the defaults.
 fn entity_fields(
     entity: &Entity,
     inventory: &Inventory,
 ) -> anyhow::Result<Vec<(&'static str, Value)>> {
-    let policy = |document: &PolicyDocument| Value::from(portable(&document.text, &entity.account));
+    let policy =
+        |document: &PolicyDocument| Value::from(portable(&in_aws_terms(document), &entity.account));
 
     let (mut grants, mut inline) = (Vec::new(), Table::new());
     for (name, document) in &entity.inline_policies {

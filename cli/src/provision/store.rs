@@ -93,6 +93,12 @@ impl<'a> Store<'a> {
             }
         }
 
+        // A file cannot declare a service account, and as a plain key it would have more rights.
+        keys.retain(|_, (_, key)| key.service_account.is_none());
+        for entity in &mut entities {
+            entity.access_keys.retain(|id| keys.contains_key(id));
+        }
+
         let buckets = all_buckets(self.api).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
         let targets = self.api.call(ListTargets {}).await?;

@@ -29,8 +29,8 @@ use std::sync::Arc;
 
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ActionScope, ListingArguments,
-    ObjectAccessInfo, Ownership, Permissions, Requester, ServiceCall, VerdictReason,
-    WriteArguments,
+    ObjectAccessInfo, Ownership, Permissions, RequestProperties, Requester, ServiceCall,
+    VerdictReason, WriteArguments,
 };
 use client::service::CallError;
 use quick_cache::sync::Cache;
@@ -307,11 +307,11 @@ impl RequestContext {
     async fn authorize_head(&self) -> Result<(), S3Error> {
         let required_actions = self.operation.required_actions;
         if required_actions.iter().any(|required| required.resource == ResourceRole::Service) {
-            // ListBuckets shows users of the console what they may use.
-            let is_filtered = self.connection.is_console && self.target.bucket.is_none();
+            // ListBuckets may show a caller some buckets all the same.
+            let is_filtered = self.target.bucket.is_none();
             return match self.authorize_service_afresh().await {
                 Err(refusal) if is_filtered && refusal.code == "AccessDenied" => {
-                    self.user().map(drop)
+                    self.sees_own_buckets().then_some(()).ok_or(refusal)
                 }
                 outcome => outcome,
             };
@@ -358,12 +358,42 @@ impl RequestContext {
         refuse_undecided(self.check_action(&required, self.target().ok(), None, true, &rules)?)
     }
 
-    /// Returns whether the caller's policies may allow something in a bucket.
+    /// Returns whether a caller who may not list all buckets gets those that it may use. AWS
+    /// refuses such a caller, so this holds only where no client of AWS can expect that.
+    pub(crate) fn sees_own_buckets(&self) -> bool {
+        let Some(signer) = self.caller.signer() else { return false };
+        let requester = Requester::User(&signer.identity);
+        let query = AccessQuery::of_service(requester, Action::ListAllMyBuckets, self.conditions());
+        let rules = AccessRules { permissions: Some(&signer.permissions), ..Default::default() };
+        self.connection.is_console
+            || self.gateway.config.minio.is_some()
+            || (signer.has_grants && !auth::is_denied_explicitly(&query, &rules))
+    }
+
+    /// Returns whether the caller's own policies let it list or locate a bucket of its account. In
+    /// the console it is enough that they may allow something there.
     pub(crate) fn may_use(&self, bucket: &BucketName) -> bool {
         let Some(signer) = self.caller.signer() else { return false };
         let requester = Requester::User(&signer.identity);
-        let query = AccessQuery::of_service(requester, Action::ListBucket, self.conditions());
-        signer.permissions.concern(&AccessQuery { bucket: Some(bucket.as_str()), ..query })
+        let query = |action| AccessQuery {
+            bucket: Some(bucket.as_str()),
+            listing: ListingArguments { prefix: Some(""), delimiter: Some("/"), max_keys: None },
+            // The parameters of ListBuckets say nothing about a listing of keys.
+            ..AccessQuery::of_service(
+                requester,
+                action,
+                RequestProperties { head: None, ..self.conditions() },
+            )
+        };
+        if self.connection.is_console {
+            return signer.permissions.concern(&query(Action::ListBucket));
+        }
+
+        let (owner, permissions) = (Some(&*signer.identity.user_id), Some(&signer.permissions));
+        let rules = AccessRules { owner, permissions, ..Default::default() };
+        [Action::ListBucket, Action::GetBucketLocation].into_iter().any(|action| {
+            matches!(auth::authorize(&query(action), &rules), AccessVerdict::Allowed(_))
+        })
     }
 
     /// Returns the request's bucket if the caller may perform the operation on it. This is for
@@ -660,6 +690,15 @@ impl RequestContext {
         };
 
         let verdict = match auth::authorize(&query, rules) {
+            // MinIO needs no permission for the tags of an upload. A denial holds all the same.
+            AccessVerdict::Denied(_)
+                if required.is_about_new_object()
+                    && required.action == Action::PutObjectTagging
+                    && self.gateway.config.minio.is_some()
+                    && !auth::is_denied_explicitly(&query, rules) =>
+            {
+                return Ok(false);
+            }
             // The bucket has no ACLs, so the header sets none.
             AccessVerdict::Denied(
                 VerdictReason::NoRule
@@ -719,6 +758,14 @@ impl RequestContext {
         owner: &str,
         rules: &BucketRules,
     ) -> bool {
+        // MinIO tells everybody who could have used the object.
+        if self.gateway.config.minio.is_some() {
+            let missing = Some(ObjectAccessInfo::MISSING);
+            if self.evaluate(subject, missing, true, &rules.of_owner(owner)) == Ok(false) {
+                return true;
+            }
+        }
+
         let signer = self.caller.signer();
         let query = AccessQuery {
             requester: self.caller.requester(signer.as_deref()),

@@ -3,6 +3,7 @@
 //! Not here: finding the signer of a request (see `authentication`), what the policies allow
 //! (auth).
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,6 +39,8 @@ pub(crate) struct Signer {
     pub(crate) identity: Arc<UserIdentity>,
     /// The policies of an IAM user or role. A root has none.
     pub(crate) permissions: Permissions,
+    /// Whether one of them is a grant for a bucket, as `ferrozone admin key create` makes them.
+    pub(crate) has_grants: bool,
     /// What calls to OM say that they rely on.
     pub(crate) authority: Authority,
     /// Its approximate size in bytes.
@@ -66,10 +69,12 @@ impl Signer {
 /// The text of a policy, and the dialect in which it is read.
 type PolicyKey = (String, PolicyDialect);
 
+/// A parsed policy, and whether it is a grant for a bucket. None if it is not understood.
+type ParsedPolicy = Option<(Policy, bool)>;
+
 /// Makes signers. Many users have the same policy, so each text is parsed once.
 pub(crate) struct Signers {
-    /// None for a policy that is not understood.
-    policies: Arc<ByteCache<PolicyKey, Option<Policy>>>,
+    policies: Arc<ByteCache<PolicyKey, ParsedPolicy>>,
     /// The server's dialect.
     dialect: PolicyDialect,
     /// The turns to parse policies.
@@ -104,6 +109,7 @@ impl Signers {
                 credential.as_ref().map(|credential| credential.principal.clone()),
             )),
             permissions: Permissions::default(),
+            has_grants: false,
             authority: Authority { access_key: access_key.to_owned(), access_version },
             bytes: SIGNER_BYTES,
             expires_ms: None,
@@ -129,13 +135,22 @@ impl Signers {
             move |policy: &EffectivePolicy| (policy.document.clone(), policy.dialect.max(dialect));
         let is_cached = policies().all(|policy| self.policies.get(&key(policy)).is_some());
         let cache = self.policies.clone();
-        let parse =
-            move || Permissions::of(&credential, |policy| parse_cached(&cache, key(policy)));
-        signer.permissions = match is_cached {
+        let parse = move || {
+            let has_grants = Cell::new(false);
+            let permissions = Permissions::of(&credential, |policy| {
+                let (policy, is_grant) = parse_cached(&cache, key(policy))?;
+                has_grants.set(has_grants.get() || is_grant);
+                Some(policy)
+            });
+            (permissions, has_grants.get())
+        };
+        (signer.permissions, signer.has_grants) = match is_cached {
             true => parse(),
             false => {
                 let payer = Payer::user(&signer.identity.user_id);
-                self.parse_in_turn(&payer, parse).await.unwrap_or_else(Permissions::none)
+                self.parse_in_turn(&payer, parse)
+                    .await
+                    .unwrap_or_else(|| (Permissions::none(), false))
             }
         };
         signer
@@ -183,11 +198,11 @@ impl Signers {
     }
 }
 
-fn parse_cached(cache: &ByteCache<PolicyKey, Option<Policy>>, key: PolicyKey) -> Option<Policy> {
+fn parse_cached(cache: &ByteCache<PolicyKey, ParsedPolicy>, key: PolicyKey) -> ParsedPolicy {
     cache.get(&key).unwrap_or_else(|| {
         let (bound, dialect) = (BucketGrant::bound_policy(&key.0), &key.1);
         let text = bound.as_ref().unwrap_or(&key.0);
-        let policy = Policy::parse_identity(text).ok().and_then(|it| it.in_dialect(*dialect, text));
+        let policy = Policy::parse_stored(text, *dialect).ok().map(|it| (it, bound.is_some()));
         let bytes = (COMPILED_SIZE + 1) * text.len();
         cache.insert(key, policy.clone(), bytes);
         policy

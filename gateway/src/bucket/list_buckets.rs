@@ -15,8 +15,8 @@ use crate::protocol::xml::XmlWriter;
 /// Number of buckets to request from OM in one call.
 const PAGE: u32 = 1000;
 
-/// Lists the buckets of the caller's account. A user of the console who may not do that sees those
-/// that its policies concern.
+/// Lists the buckets of the caller's account. Some callers who may not do that see those that
+/// they may use.
 pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let owner = context.owner()?;
 
@@ -43,31 +43,46 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
     let is_elsewhere = region.is_some_and(|region| region != context.gateway.config.region);
 
     let mut buckets = Vec::new();
-    let mut is_truncated = false;
+    let (mut is_truncated, mut refusal) = (false, None);
     while !is_elsewhere && buckets.len() < maximum {
         let max = PAGE.min((maximum - buckets.len()) as u32);
         let list = |authority| {
             let (owner, prefix, after) = (owner.id.clone(), prefix.clone(), after.clone());
             context.gateway.session.call(ListBuckets { owner, prefix, after, max, authority })
         };
-        let mut page = context.with_authority(list).await??;
+        let page = context.with_authority(list).await??;
         is_truncated = page.is_truncated;
         if let Some(last) = page.buckets.last() {
             after = last.name.as_str().to_owned();
         }
 
         // OM has just confirmed the caller's policies.
-        match context.authorize_service() {
-            Ok(()) => {}
-            Err(_) if context.connection.is_console => {
-                page.buckets.retain(|bucket| context.may_use(&bucket.name))
-            }
-            Err(refusal) => return Err(refusal),
+        refusal = context.authorize_service().err();
+        if let Some(refusal) = refusal.as_ref().filter(|_| !context.sees_own_buckets()) {
+            return Err(refusal.clone());
         }
-        buckets.extend(page.buckets);
+        for bucket in page.buckets {
+            if refusal.is_none() || context.may_use(&bucket.name) {
+                buckets.push(bucket);
+            }
+            tokio::task::consume_budget().await;
+        }
         if !is_truncated {
             break;
         }
+    }
+
+    // As on MinIO, a caller who may use no bucket at all is refused.
+    let is_whole = context
+        .query
+        .iter()
+        .all(|parameter| parameter.name != "prefix" && parameter.name != "continuation-token");
+    if let Some(refusal) = refusal
+        && buckets.is_empty()
+        && is_whole
+        && !context.connection.is_console
+    {
+        return Err(refusal);
     }
 
     let mut xml = XmlWriter::of("ListAllMyBucketsResult");

@@ -426,6 +426,7 @@ impl IamCall<'_> {
                 access_key: access_key.clone(),
                 secret: KeySecret::Plain(secret.clone()),
                 expires_ms: None,
+                service_account: None,
             },
             Verb::UpdateKey => match form.required("Status")? {
                 status @ ("Active" | "Inactive") => {

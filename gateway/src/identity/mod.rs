@@ -7,7 +7,7 @@
 //! * `form`: the parameters. `call`: the caller, and its permission.
 //! * `operations`: the table of IAM's operations. `iam` performs them, and `xml` writes entities.
 //! * `sts`: temporary credentials.
-//! * `minio`: three calls of MinIO's admin API, which change the same entities.
+//! * `minio`: MinIO's admin API, which changes the same entities, and its AssumeRole.
 //!
 //! Invariants:
 //! * The signature covers the body. Nothing in a signed body counts before it was verified.
@@ -95,6 +95,12 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
             None => authenticate_form(context, service, &digest).await?,
         };
         let call = IdentityCall::new(context, service, &caller, &form)?;
+        let is_s3_only = caller.identity().is_some_and(|identity| identity.is_s3_only());
+        if is_s3_only && (service, call.action) != (IdentityService::Sts, "GetCallerIdentity") {
+            return Err(S3Error::access_denied_openly(
+                "Service accounts and sessions without a role are valid for S3 only.",
+            ));
+        }
         let outcome = match service {
             IdentityService::Iam => iam::perform(&call).await,
             IdentityService::Sts => sts::perform(&call).await,

@@ -17,6 +17,7 @@ use wire::om::{
 
 use super::call::{CallTarget, ConditionValues, IdentityCall, parse_for};
 use super::form::{invalid, policy_of_arn};
+use super::minio;
 use crate::access::permission::AttemptError;
 use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
@@ -25,12 +26,12 @@ use crate::protocol::xml::XmlWriter;
 use crate::web_token::{WebToken, WebTokenError};
 
 /// Minimum duration of a session in seconds, as on AWS.
-const SESSION_MIN_S: u32 = 900;
+pub(super) const SESSION_MIN_S: u32 = 900;
 /// Default and maximum duration of GetSessionToken for an IAM user in seconds, as on AWS.
 const USER_SESSION_DEFAULT_S: u32 = 12 * 3600;
-const USER_SESSION_MAX_S: u32 = 36 * 3600;
+pub(super) const USER_SESSION_MAX_S: u32 = 36 * 3600;
 /// Maximum size of an inline session policy in bytes, as on AWS.
-const SESSION_POLICY_BYTES_MAX: usize = 2048;
+pub(super) const SESSION_POLICY_BYTES_MAX: usize = 2048;
 /// The lengths that the name of a session may have.
 const SESSION_NAME_BYTES: RangeInclusive<usize> = 2..=64;
 /// Maximum size of a provider's token in bytes, as on AWS.
@@ -66,13 +67,16 @@ pub(super) async fn perform(call: &IdentityCall<'_>) -> Outcome {
             xml.text("Account", &identity.account_id);
         })),
         "GetSessionToken" => get_session_token(call).await,
+        "AssumeRole" if minio::session::names_no_role(call).await? => {
+            minio::session::begin(call).await
+        }
         "AssumeRole" => assume_role(call).await,
         other => Err(S3Error::not_implemented(other).into()),
     }
 }
 
 /// Returns the signed caller as the source of a token.
-fn source_of(call: &IdentityCall<'_>) -> Result<TokenSource, S3Error> {
+pub(super) fn source_of(call: &IdentityCall<'_>) -> Result<TokenSource, S3Error> {
     let signer = call.signer()?;
     Ok(TokenSource::Credentials {
         access_key: signer.identity.access_key.clone(),
@@ -113,7 +117,7 @@ async fn get_session_token(call: &IdentityCall<'_>) -> Outcome {
 }
 
 /// Makes temporary credentials for the session with this ARN, and logs who gets them.
-async fn issue(
+pub(super) async fn issue(
     call: &IdentityCall<'_>,
     request: IssueToken,
     session: &str,
@@ -337,7 +341,7 @@ impl<'a> RoleSession<'a> {
     }
 }
 
-fn write_credentials(xml: &mut XmlWriter, credentials: &TemporaryCredentials) {
+pub(super) fn write_credentials(xml: &mut XmlWriter, credentials: &TemporaryCredentials) {
     xml.open("Credentials");
     xml.text("AccessKeyId", &credentials.access_key);
     xml.text("SecretAccessKey", &credentials.secret.0);

@@ -189,6 +189,22 @@ fn authorize_account(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> Acc
     }
 }
 
+/// Returns whether a rule denies the action or may turn out to, as opposed to no rule allowing it.
+pub fn is_denied_explicitly(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> bool {
+    let owner = rules.owner.or(question.requester.user_id());
+    let is_denied_by_own =
+        [question.bucket].into_iter().chain(rules.source.map(Some)).any(|bucket| {
+            let question = &AccessQuery { bucket, ..*question };
+            let context = PolicyContext::new(question, owner);
+            rules.permissions.is_some_and(|own| own.find_denial(&context) != Ok(false))
+        });
+    let is_denied_by_bucket = rules.policy.is_some_and(|policy| {
+        let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
+        policy.find(Effect::Deny, &PolicyContext::new(question, owner)) != PolicyMatch::Nothing
+    });
+    rules.is_blocked || rules.has_unknown_rule || is_denied_by_own || is_denied_by_bucket
+}
+
 /// Returns whether the requester may learn that an object does not exist. To others a missing
 /// object must look like one that they may not read. This is the permission to list the bucket with
 /// the key as prefix.

@@ -33,9 +33,15 @@ impl UserIdentity {
         }
     }
 
-    /// Returns the IAM user or role that signs, or None if the account's root does.
+    /// Returns the IAM user or role that signs, or None if the account's root does. A root whom
+    /// policies limit counts as a user.
     pub fn iam(&self) -> Option<&Principal> {
         self.principal.as_ref().filter(|principal| principal.kind != PrincipalKind::Root)
+    }
+
+    /// Returns whether it may make no call of IAM, STS or the admin API.
+    pub fn is_s3_only(&self) -> bool {
+        self.principal.as_ref().is_some_and(|principal| principal.is_s3_only)
     }
 
     /// Returns whether the credentials are temporary.
@@ -46,9 +52,9 @@ impl UserIdentity {
     /// Returns the name for people: that of the user or role, or for a root that of the account.
     pub fn name(&self) -> &str {
         match self.iam() {
-            Some(principal) => &principal.name,
-            None if self.display_name.is_empty() => &self.user_id,
-            None => &self.display_name,
+            Some(principal) if principal.kind != PrincipalKind::LimitedRoot => &principal.name,
+            _ if self.display_name.is_empty() => &self.user_id,
+            _ => &self.display_name,
         }
     }
 

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use wire::om::{Credential, Edit, EffectivePolicy, EntityChange, PolicyDialect};
+use wire::om::{Credential, Edit, EffectivePolicy, EntityChange, KeyEdit, PolicyDialect};
 
 use crate::action::Action;
 use crate::policy::{Batch, Effect, Policy, PolicyContext, PolicyError, PolicyMatch};
@@ -61,8 +61,7 @@ pub(crate) enum OwnVerdict {
 }
 
 impl Permissions {
-    /// Returns the permissions of a credential. `parse` is [`Policy::parse_identity`] with
-    /// [`Policy::in_dialect`], or a cache of them.
+    /// Returns the permissions of a credential. `parse` is [`Policy::parse_stored`], or a cache of it.
     pub fn of(credential: &Credential, parse: impl Fn(&EffectivePolicy) -> Option<Policy>) -> Self {
         let mut has_unknown_rule = false;
         let mut list = |sources: &[EffectivePolicy]| {
@@ -180,7 +179,7 @@ pub fn authorize_call(call: &ServiceCall<'_>, permissions: &Permissions) -> Acce
         return AccessVerdict::Denied(VerdictReason::NoRule);
     };
     let Some(principal) = user.iam() else { return AccessVerdict::Allowed(VerdictReason::Root) };
-    if call.is_admin_action() && !principal.may_administer {
+    if principal.is_s3_only || (call.is_admin_action() && !principal.may_administer) {
         return AccessVerdict::Denied(VerdictReason::NoIdentityPolicy);
     }
 
@@ -203,6 +202,9 @@ pub fn authorize_assumption(
     trust: &Policy,
     account: &str,
 ) -> AccessVerdict {
+    if call.requester.user().is_some_and(|user| user.is_s3_only()) {
+        return AccessVerdict::Denied(VerdictReason::NoIdentityPolicy);
+    }
     let question = question_of(call);
     let context = PolicyContext::of_call(&question, call, account);
 
@@ -251,10 +253,19 @@ pub fn check_documents(
             Edit::PutInlinePolicy { document, .. }
             | Edit::AddVersion { document, .. }
             | Edit::SetDocument(document) => {
-                document.names_admin_actions =
-                    Policy::parse_identity(&document.text)?.names_admin_actions();
                 document.meaning.dialect = document.meaning.dialect.max(dialect);
+                document.names_admin_actions =
+                    Policy::parse_stored(&document.text, document.meaning.dialect)?
+                        .names_admin_actions();
                 document.meaning.principals.clear();
+            }
+            Edit::Key(
+                KeyEdit::Add { service_account: Some(service_account), .. }
+                | KeyEdit::SetServiceAccount { service_account, .. },
+            ) => {
+                if let Some(policy) = &service_account.policy {
+                    Policy::parse_stored(policy, PolicyDialect::MinioOnly)?;
+                }
             }
             Edit::SetTrustPolicy(document) => {
                 Policy::parse_new_trust(&document.text)?;

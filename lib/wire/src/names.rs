@@ -44,6 +44,17 @@ pub const S3_VOLUME: &str = "s3v";
 pub struct BucketName(Arc<str>);
 
 impl BucketName {
+    /// Returns a text so close below the name that a list after it begins with the name, if that
+    /// exists. This works because no name contains a tilde or a byte above it.
+    pub fn just_before(&self) -> String {
+        let mut bytes = self.as_str().as_bytes().to_vec();
+        if let Some(last) = bytes.last_mut() {
+            *last -= 1;
+        }
+        bytes.push(b'~');
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
     /// Checks `name` against S3's rules for general purpose buckets. It has 3 to 63 characters of
     /// a-z, 0-9, `.` and `-`, and begins and ends with a letter or digit. It does not contain `..`,
     /// `.-` or `-.`, is not an IPv4 address, and has no reserved prefix or suffix.

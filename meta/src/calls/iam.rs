@@ -351,8 +351,11 @@ fn origin_of(om: &Om, view: &ReadView, source: &TokenSource) -> Result<SessionOr
                     role_ids: Vec::new(),
                 });
             };
-            let TokenClaims { origin, role_ids, session, .. } =
+            let TokenClaims { origin, role_ids, session, dialect, .. } =
                 om.sealer().open_token(&om.token_name(access_key), token)?;
+            if dialect == wire::om::PolicyDialect::MinioOnly {
+                return Err(Rejection::InvalidToken.into());
+            }
             Ok(SessionOrigin { origin, role_ids, obtained_by: session.obtained_by })
         }
     }

@@ -1033,6 +1033,8 @@ pub(crate) struct KeyDetails {
     pub(crate) is_active: bool,
     pub(crate) created_ms: UnixMs,
     pub(crate) expires_ms: Option<UnixMs>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service_account: Option<wire::om::ServiceAccount>,
 }
 
 /// The settings of an account.

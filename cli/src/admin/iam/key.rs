@@ -294,7 +294,10 @@ pub(super) fn list_text(keys: &[AccessKeyInfo], now_ms: UnixMs) -> String {
         };
         vec![
             key.access_key.clone(),
-            key.user.clone().unwrap_or_else(|| "(root)".to_owned()),
+            match (key.user.as_deref().unwrap_or("(root)"), &key.service_account) {
+                (user, Some(_)) => format!("{user}, service account"),
+                (user, None) => user.to_owned(),
+            },
             state.to_owned(),
             ago(key.created_ms, now_ms),
             key.expires_ms.map_or_else(|| "never".to_owned(), |ms| until(ms, now_ms)),

@@ -97,11 +97,12 @@ fn author_of(
     bucket: &AuthorizedBucket,
 ) -> Result<Option<RuleAuthor>, S3Error> {
     let identity = &context.user()?.identity;
-    let is_owner = identity.iam().is_none() && identity.user_id == bucket.info.owner.id.0;
+    let member = identity.iam().filter(|it| it.kind != wire::om::PrincipalKind::LimitedRoot);
+    let is_owner = member.is_none() && identity.user_id == bucket.info.owner.id.0;
     Ok((!is_owner).then(|| RuleAuthor {
         account: UserId(identity.user_id.clone()),
-        id: identity.iam().map(|principal| principal.id.clone()),
-        session: identity.iam().and_then(|principal| principal.session.clone()),
+        id: member.map(|principal| principal.id.clone()),
+        session: member.and_then(|principal| principal.session.clone()),
         address: context.connection.address,
         is_secure: context.connection.is_secure,
     }))

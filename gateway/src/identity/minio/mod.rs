@@ -1,89 +1,63 @@
-//! The three calls of MinIO's admin API that start-up scripts make: `mc admin user add`,
-//! `mc admin policy create` and `mc admin policy attach`. They exist only with `--compat minio`.
+//! The everyday calls of MinIO's admin API, and its AssumeRole. They exist only with
+//! `--compat minio`.
 //!
-//! A user of MinIO becomes an IAM user with one access key of the same name.
+//! * `users`: users and groups. A user of MinIO is an IAM user with an access key of the same name.
+//! * `policies`: managed policies, the ready-made ones, and their attachments.
+//! * `service_accounts`: further keys of a user, which a policy can limit.
+//! * `server`: the state of the cluster, and quotas.
+//! * `session`: temporary credentials without a role. `payload`: encrypted bodies.
 //!
 //! Invariants:
-//! * Only the root user may call. That is checked before a body is read or a key is derived.
+//! * Only the root user may call the admin API. That is checked before a body is read or a key is
+//!   derived.
 //! * A call is one change of IAM's entities, with the same checks of documents and the same rules.
 //! * MinIO's names have case and IAM's do not, so two names of MinIO never share an entity.
 //!
 //! Not here: the reasons (docs/design/0036).
 
 mod payload;
+mod policies;
+mod server;
+mod service_accounts;
+pub(super) mod session;
+mod users;
 
-use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::sync::Arc;
 
-use auth::minio::{Translation, identity_policy, translate};
-use http::{Method, StatusCode};
-use serde::Deserialize;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::Value;
 use wire::om::{
-    ChangeEntities, Edit, Entity, EntityChange, EntityKind, GetEntity, IAM_POLICY_BYTES_MAX,
-    IamErrorKind, KeyEdit, KeySecret, PolicyDialect, PolicyRef, Rejection, Secret, UserId,
+    AccessKeyInfo, ChangeEntities, Edit, Entity, EntityChange, EntityKind, EntitySelection,
+    GetAccessKeys, GetEntity, IamErrorKind, ListEntities, OmCall, PolicyDialect, Rejection, UserId,
     account_id,
 };
 
 use super::call::parse_apart;
-use super::form::{checked_name, invalid, no_such};
+use super::form::{checked_name, invalid};
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::config::MinioMode;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::response::{self, HandlerResult, Response, ResponseBody};
 use crate::protocol::target::RequestTarget;
 
-/// The policy `readonly` of MinIO. Unlike our policy of that name, it does not allow listing.
-const READ_ONLY: &str = concat!(
-    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
-    r#""Action":["s3:GetBucketLocation","s3:GetObject"],"Resource":"*"}]}"#
-);
-
-/// The policy `writeonly` of MinIO. Unlike ours, it does not allow to list or abort an upload.
-const WRITE_ONLY: &str = concat!(
-    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
-    r#""Action":"s3:PutObject","Resource":"*"}]}"#
-);
+/// Number of entities that are read from OM in one call.
+const PAGE: u32 = 100;
 
 /// The command that replaces a call, by a part of the call's name. The first match counts.
 const COMMANDS: &[(&str, &str)] = &[
-    ("service-account", "ferrozone admin key"),
-    ("access-key", "ferrozone admin key"),
-    ("polic", "ferrozone admin policy"),
-    ("user", "ferrozone admin user"),
-    ("group", "ferrozone admin group"),
-    ("quota", "ferrozone bucket quota"),
+    ("idp", "ferrozone admin role"),
+    ("config", "ferrozone server --help"),
     ("heal", "ferrozone admin repair"),
     ("trace", "ferrozone top"),
+    ("remote-target", "ferrozone admin target"),
+    ("replication", "ferrozone admin target"),
+    ("kms", "ferrozone admin encryption-key"),
+    ("usage", "ferrozone du"),
     ("info", "ferrozone admin status"),
 ];
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct NewUser {
-    secret_key: Secret,
-    status: UserStatus,
-    /// Clients before 2019 attach a policy in the same call.
-    #[serde(default)]
-    policy: String,
-}
-
-#[derive(Deserialize, PartialEq)]
-#[serde(rename_all = "lowercase")]
-enum UserStatus {
-    Enabled,
-    Disabled,
-}
-
-#[derive(Deserialize)]
-struct Attachment {
-    policies: Vec<String>,
-    user: Option<String>,
-    group: Option<String>,
-}
 
 /// Returns the name of the call, if the path is one of MinIO's admin API.
 pub(crate) fn call_name(target: &RequestTarget) -> Option<&str> {
@@ -96,34 +70,95 @@ pub(crate) fn call_name(target: &RequestTarget) -> Option<&str> {
 
 /// Answers a call of MinIO's admin API.
 pub(crate) async fn handle(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
-    let name = call_name(&context.target).unwrap_or_default();
     let call = |operation| {
         context.update_log_fields(|log| log.operation = Some(operation));
         RootCall::authorize(context)
     };
 
-    let status = match (&context.parts.method, name) {
-        (&Method::PUT, "add-user") => call("MinioAddUser")?.add_user(body).await?,
-        (&Method::PUT, "add-canned-policy") => {
-            call("MinioCreatePolicy")?.create_policy(body).await?
+    match (context.parts.method.as_str(), call_name(&context.target).unwrap_or_default()) {
+        ("PUT", "add-user") => call("MinioAddUser")?.add_user(body).await,
+        ("GET", "user-info") => call("MinioGetUser")?.get_user().await,
+        ("GET", "list-users") => call("MinioListUsers")?.list_users().await,
+        ("PUT", "set-user-status") => call("MinioSetUserStatus")?.set_user_status().await,
+        ("DELETE", "remove-user") => call("MinioRemoveUser")?.remove_user().await,
+
+        ("PUT", "update-group-members") => call("MinioUpdateGroup")?.update_group(body).await,
+        ("GET", "group") => call("MinioGetGroup")?.get_group().await,
+        ("GET", "groups") => call("MinioListGroups")?.list_groups().await,
+        ("PUT", "set-group-status") => call("MinioSetGroupStatus")?.set_group_status().await,
+
+        ("PUT", "add-canned-policy") => call("MinioCreatePolicy")?.create_policy(body).await,
+        ("GET", "info-canned-policy") => call("MinioGetPolicy")?.get_policy().await,
+        ("GET", "list-canned-policies") => call("MinioListPolicies")?.list_policies().await,
+        ("DELETE", "remove-canned-policy") => call("MinioRemovePolicy")?.remove_policy().await,
+        ("POST", "idp/builtin/policy/attach") => call("MinioAttachPolicy")?.attach(body).await,
+        ("POST", "idp/builtin/policy/detach") => call("MinioDetachPolicy")?.detach(body).await,
+        ("PUT", "set-user-or-group-policy") => call("MinioSetPolicies")?.set_policies().await,
+        ("GET", "idp/builtin/policy-entities") => {
+            call("MinioListAttachments")?.list_attachments().await
         }
-        (&Method::POST, "idp/builtin/policy/attach") => {
-            call("MinioAttachPolicy")?.attach_policies(body).await?
+
+        ("PUT", "add-service-account") => {
+            call("MinioAddServiceAccount")?.add_service_account(body).await
         }
-        _ => return Err(not_implemented(name)),
-    };
-    Ok(response::empty(status))
+        ("GET", "info-service-account" | "info-access-key") => {
+            call("MinioGetServiceAccount")?.get_service_account().await
+        }
+        ("GET", "list-service-accounts") => {
+            call("MinioListServiceAccounts")?.list_service_accounts().await
+        }
+        ("GET", "list-access-keys-bulk") => call("MinioListAccessKeys")?.list_access_keys().await,
+        ("POST", "update-service-account") => {
+            call("MinioUpdateServiceAccount")?.update_service_account(body).await
+        }
+        ("DELETE", "delete-service-account") => {
+            call("MinioRemoveServiceAccount")?.remove_service_account().await
+        }
+
+        ("GET", "info") => call("MinioGetServerInfo")?.server_info().await,
+        ("GET", "get-bucket-quota") => call("MinioGetBucketQuota")?.get_quota().await,
+        ("PUT", "set-bucket-quota") => call("MinioSetBucketQuota")?.set_quota(body).await,
+        (_, name) => Err(not_implemented(name)),
+    }
 }
 
 fn not_implemented(name: &str) -> S3Error {
     let found = COMMANDS.iter().find(|(part, _)| name.contains(part));
     let command = found.map_or("ferrozone admin", |(_, command)| command);
     let message = format!(
-        "This server is Ferrozone. Of `mc admin` it has only `user add`, `policy create` and \
-         `policy attach`. Use `{command}` in place of the call {}.",
+        "This server is Ferrozone. Of `mc admin` it has only `info` and the commands for users, \
+         groups, policies and access keys. See `{command}` in place of the call {}.",
         clip(name)
     );
     S3Error::new("NotImplemented", StatusCode::NOT_IMPLEMENTED, message)
+}
+
+/// Returns MinIO's error for a missing entity. Programs test for these codes and messages.
+fn no_such(kind: EntityKind) -> S3Error {
+    match kind {
+        EntityKind::Group => {
+            S3Error::not_found("XMinioAdminNoSuchGroup", "The specified group does not exist.")
+        }
+        EntityKind::Policy => {
+            S3Error::not_found("XMinioAdminNoSuchPolicy", "The canned policy does not exist.")
+        }
+        _ => S3Error::not_found("XMinioAdminNoSuchUser", "The specified user does not exist."),
+    }
+}
+
+fn done() -> Response {
+    response::empty(StatusCode::OK)
+}
+
+fn json_response(value: &Value) -> Response {
+    let mut response = Response::new(ResponseBody::Whole(value.to_string().into()));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
+    // The parser's message could repeat a password.
+    serde_json::from_slice(body).map_err(|_| invalid("The body lacks the call's fields."))
 }
 
 /// A call that the root user has signed.
@@ -153,93 +188,38 @@ impl<'a> RootCall<'a> {
         }
     }
 
-    /// Creates a user, or gives an existing one a new secret key.
-    async fn add_user(&self, body: BodySource) -> Result<StatusCode, S3Error> {
-        let name = self.name("accessKey")?;
-        let NewUser { secret_key, status, policy } = self.read_encrypted(body).await?;
-        if !policy.is_empty() {
-            return Err(invalid("Attach the policy with `mc admin policy attach`."));
-        }
-        let known = self.find(EntityKind::User, name).await?;
-
-        let access_key = name.to_owned();
-        let mut edits = vec![Edit::CreateIfMissing];
-        if known.as_ref().is_some_and(|user| user.access_keys.contains(&access_key)) {
-            edits.push(Edit::Key(KeyEdit::Delete { access_key: access_key.clone() }));
-        }
-        edits.push(Edit::Key(KeyEdit::Add {
-            access_key: access_key.clone(),
-            secret: KeySecret::Plain(secret_key),
-            expires_ms: None,
-        }));
-        if status == UserStatus::Disabled {
-            edits.push(Edit::Key(KeyEdit::SetActive { access_key, is_active: false }));
-        }
-
-        self.change(EntityKind::User, name, edits).await.map(|()| StatusCode::OK)
-    }
-
-    /// Creates a managed policy, or replaces its document.
-    async fn create_policy(&self, body: BodySource) -> Result<StatusCode, S3Error> {
-        let name = self.name("name")?;
-        let body = read_whole(self.context, body, IAM_POLICY_BYTES_MAX).await?;
-        let text = std::str::from_utf8(&body).map_err(|_| invalid("The policy is not UTF-8."))?;
-        let name = stored_name(name)?;
-        self.find(EntityKind::Policy, &name).await?;
-
-        let text = text.to_owned();
-        let (document, losses) = parse_apart(self.context, &self.context.caller, move || {
-            auth::Policy::parse_identity(&text).map(|_| translated(&text))
-        })
-        .await??;
-        for loss in losses {
-            tracing::warn!(policy = name, "stored a policy that allows less than in MinIO: {loss}");
-        }
-
-        let edits = vec![Edit::CreateIfMissing, Edit::SetDocument(document.into())];
-        self.change(EntityKind::Policy, &name, edits).await.map(|()| StatusCode::OK)
-    }
-
-    /// Attaches policies to a user or group. Those that it has already stay.
-    async fn attach_policies(&self, body: BodySource) -> Result<StatusCode, S3Error> {
-        let Attachment { policies, user, group } = self.read_encrypted(body).await?;
-        let (kind, name) = match (&user, &group) {
-            (Some(user), None) => (EntityKind::User, checked_name("user", user)?),
-            (None, Some(group)) => (EntityKind::Group, checked_name("group", group)?),
-            _ => return Err(invalid("Name either a user or a group.")),
-        };
-        self.find(kind, name).await?.ok_or_else(|| no_such(kind.name(), name))?;
-
-        let mut edits = Vec::new();
-        for policy in &policies {
-            let own = stored_name(checked_name("policy", policy)?)?;
-            let canned = canned_policy(policy);
-            if self.find(EntityKind::Policy, &own).await?.is_some() || canned.is_empty() {
-                edits.push(Edit::Attach(PolicyRef::named(&own)));
-            } else {
-                edits.extend(canned);
-            }
-        }
-
-        // With 200, the client would expect an encrypted summary.
-        self.change(kind, name, edits).await.map(|()| StatusCode::NO_CONTENT)
-    }
-
     fn name(&self, parameter: &str) -> Result<&'a str, S3Error> {
         checked_name(parameter, self.context.query.get(parameter).unwrap_or_default())
     }
 
+    /// Returns the names in a parameter that may be given several times.
+    fn names(&self, parameter: &str) -> Result<Vec<&'a str>, S3Error> {
+        let given = self.context.query.iter().filter(|other| other.name == parameter);
+        given.map(|given| checked_name(parameter, &given.value)).collect()
+    }
+
+    async fn read_json<T: DeserializeOwned>(&self, body: BodySource) -> Result<T, S3Error> {
+        parse_json(&read_whole(self.context, body, payload::BODY_BYTES_MAX).await?)
+    }
+
     async fn read_encrypted<T: DeserializeOwned>(&self, body: BodySource) -> Result<T, S3Error> {
         let body = read_whole(self.context, body, payload::BODY_BYTES_MAX).await?;
-        let plain = payload::decrypt(&body, &self.mode.root_secret_key).await?;
-        // The parser's message could repeat a password.
-        serde_json::from_slice(&plain).map_err(|_| invalid("The body lacks the call's fields."))
+        parse_json(&payload::decrypt(&body, &self.mode.root_secret_key).await?)
+    }
+
+    async fn encrypted_response(&self, value: &Value) -> HandlerResult {
+        let body = payload::encrypt(value.to_string().into(), &self.mode.root_secret_key).await?;
+        Ok(Response::new(ResponseBody::Whole(body.into())))
+    }
+
+    async fn om<C: OmCall>(&self, request: C) -> Result<C::Reply, S3Error> {
+        Ok(self.context.gateway.session.call(request).await?)
     }
 
     /// Finds an entity. Fails if its name has another case, because MinIO would take it for a
     /// different one.
     async fn find(&self, kind: EntityKind, name: &str) -> Result<Option<Box<Entity>>, S3Error> {
-        match self.context.gateway.session.call(GetEntity::of(&self.account, kind, name)).await? {
+        match self.om(GetEntity::of(&self.account, kind, name)).await? {
             Some(other) if other.name != name => {
                 let (kind, other) = (kind.name(), other.name);
                 let message =
@@ -250,13 +230,46 @@ impl<'a> RootCall<'a> {
         }
     }
 
+    async fn existing(&self, kind: EntityKind, name: &str) -> Result<Box<Entity>, S3Error> {
+        self.find(kind, name).await?.ok_or_else(|| no_such(kind))
+    }
+
+    /// Calls `visit` with each entity of a selection. MinIO's listings have no pages.
+    async fn for_each(
+        &self,
+        selection: EntitySelection,
+        mut visit: impl FnMut(Entity),
+    ) -> Result<(), S3Error> {
+        let mut next = Some(String::new());
+        while let Some(after) = next {
+            let (account, selection) = (account_id(&self.account.0), selection.clone());
+            let path_prefix = String::new();
+            let page =
+                self.om(ListEntities { account, selection, path_prefix, after, max: PAGE }).await?;
+            page.entities.into_iter().for_each(&mut visit);
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    /// Reads access keys. None: those of the root.
+    async fn keys(&self, access_keys: Option<Vec<String>>) -> Result<Vec<AccessKeyInfo>, S3Error> {
+        self.om(GetAccessKeys { account: self.account.clone(), access_keys }).await
+    }
+
     async fn change(&self, kind: EntityKind, name: &str, edits: Vec<Edit>) -> Result<(), S3Error> {
-        let mut changes = vec![EntityChange { kind, name: name.to_owned(), edits }];
-        let arn = kind.arn(&account_id(&self.account.0), "/", name);
-        self.context.update_log_fields(|log| log.resource = Some(arn));
-        super::log_changes(self.context, &changes[0]);
+        self.change_all(vec![EntityChange { kind, name: name.to_owned(), edits }]).await
+    }
+
+    /// Makes all changes or none. The first one names the call in the logs.
+    async fn change_all(&self, mut changes: Vec<EntityChange>) -> Result<(), S3Error> {
+        if let Some(first) = changes.first() {
+            let arn = first.kind.arn(&account_id(&self.account.0), "/", &first.name);
+            self.context.update_log_fields(|log| log.resource = Some(arn));
+            super::log_changes(self.context, first);
+        }
         let changes = parse_apart(self.context, &self.context.caller, move || {
-            auth::check_documents(&mut changes, PolicyDialect::Minio).map(|()| changes)
+            auth::check_documents(&mut changes, PolicyDialect::MinioOnly).map(|()| changes)
         })
         .await?;
 
@@ -272,49 +285,5 @@ impl<'a> RootCall<'a> {
         };
         self.context.with_authority(send).await??;
         Ok(())
-    }
-}
-
-/// Returns the document that means here what `text` means in MinIO, and what it allows less.
-fn translated(text: &str) -> Result<(String, BTreeSet<String>), S3Error> {
-    let refuse = |error: &dyn Display| invalid(format!("The policy cannot be used here: {error}."));
-    let policy = serde_json::from_str(text).map_err(|error| refuse(&error))?;
-    let Translation { statements, denies_admin, losses } =
-        translate(&policy).map_err(|error| refuse(&error))?;
-    if statements.is_empty() && !denies_admin {
-        return Err(refuse(&"it has no effect on S3. Use `ferrozone admin policy`"));
-    }
-
-    let denial = json!({"Effect": "Deny", "Action": "admin:*", "Resource": "*"});
-    let document = identity_policy(&statements, denies_admin.then_some(denial));
-    Ok((document.map_err(|error| refuse(&error))?, losses))
-}
-
-/// Returns the name under which a script's own policy is stored. MinIO lets it replace a ready-made
-/// one. Ours cannot be replaced, and must not be attached in its place.
-fn stored_name(name: &str) -> Result<String, S3Error> {
-    let is_ready_made =
-        |name: &str| PolicyRef::named(name).is_built_in || !canned_policy(name).is_empty();
-    if let Some(other) = name.strip_prefix("minio-").filter(|other| is_ready_made(other)) {
-        return Err(invalid(format!("The name {name} is reserved for the policy {other}.")));
-    }
-    Ok(if is_ready_made(name) { format!("minio-{name}") } else { name.to_owned() })
-}
-
-/// Returns the edits that give the rights of one of MinIO's ready-made policies. There are none for
-/// any other name.
-fn canned_policy(name: &str) -> Vec<Edit> {
-    let attach = |name| Edit::Attach(PolicyRef::named(name));
-    let inline = |text: &str| Edit::PutInlinePolicy {
-        name: format!("minio-{name}"),
-        document: text.to_owned().into(),
-    };
-    match name {
-        "readwrite" => vec![attach("AmazonS3FullAccess")],
-        "readonly" => vec![inline(READ_ONLY)],
-        "writeonly" => vec![inline(WRITE_ONLY)],
-        "diagnostics" => vec![attach("admin-monitoring")],
-        "consoleAdmin" => vec![attach("AdministratorAccess"), attach("admin-full")],
-        _ => Vec::new(),
     }
 }

@@ -1,11 +1,11 @@
-//! Decrypts the bodies that `mc admin` encrypts with the caller's secret key.
+//! The bodies that `mc admin` and its server encrypt with the caller's secret key.
 //!
 //! ```text
 //!   salt (32) | algorithm (1) | nonce (8) | ciphertext | tag (16)
 //! ```
 //!
-//! The format divides a long text into fragments. Only bodies of one fragment are accepted, because
-//! they hold a password or a few names.
+//! The format divides a long text into fragments. A request must have only one, because it holds a
+//! password, a few names or a short policy.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use ring::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -37,18 +37,33 @@ static DERIVATION: Semaphore = Semaphore::const_new(1);
 
 /// Returns the plain text of a body. Call this only for an authorized caller, since it is costly.
 pub(super) async fn decrypt(body: &[u8], secret: &Secret) -> Result<Vec<u8>, S3Error> {
-    let permit = DERIVATION.acquire().await.expect("the semaphore is never closed");
     let (body, secret) = (body.to_vec(), secret.clone());
-
-    // The thread keeps the permit, because it goes on if the client disconnects.
-    let task = platform::task::spawn_bulk(move || {
-        let _permit = permit;
-        open(&body, secret.0.as_bytes())
-    });
-    let failed = |_| S3Error::internal("The request could not be decrypted. Please try again.");
-    task.await.map_err(failed)?.ok_or_else(|| {
+    in_turn(move || open(&body, secret.0.as_bytes())).await?.ok_or_else(|| {
         S3Error::invalid_request("The body is not encrypted with the caller's secret key.")
     })
+}
+
+/// Returns the body for a text that is not empty. It is as costly as [`decrypt`].
+pub(super) async fn encrypt(plain: Vec<u8>, secret: &Secret) -> Result<Vec<u8>, S3Error> {
+    let (secret, salt, nonce) = (secret.clone(), wire::random::array(), wire::random::array());
+    in_turn(move || seal(&plain, secret.0.as_bytes(), &salt, &nonce)).await?.ok_or_else(failure)
+}
+
+fn failure() -> S3Error {
+    S3Error::internal("The body could not be encrypted or decrypted. Please try again.")
+}
+
+/// Runs work that derives a key on another thread.
+async fn in_turn<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, S3Error> {
+    // The thread keeps the permit, because it goes on if the client disconnects.
+    let permit = DERIVATION.acquire().await.expect("the semaphore is never closed");
+    let task = platform::task::spawn_bulk(move || {
+        let _permit = permit;
+        work()
+    });
+    task.await.map_err(|_| failure())
 }
 
 fn open(body: &[u8], secret: &[u8]) -> Option<Vec<u8>> {
@@ -57,14 +72,45 @@ fn open(body: &[u8], secret: &[u8]) -> Option<Vec<u8>> {
     let (prefix, sealed) = rest.split_at_checked(NONCE_BYTES)?;
 
     let key = derive_key(*algorithm, secret, salt)?;
+    let (nonce, associated) = fragment(&key, prefix, 1, true)?;
+    key.open_in_place(nonce, associated, &mut sealed.to_vec()).ok().map(|plain| plain.to_vec())
+}
+
+fn seal(
+    plain: &[u8],
+    secret: &[u8],
+    salt: &[u8; SALT_BYTES],
+    prefix: &[u8; NONCE_BYTES],
+) -> Option<Vec<u8>> {
+    let key = derive_key(ARGON2_AES, secret, salt)?;
+    let mut body = [&salt[..], &[ARGON2_AES], prefix].concat();
+
+    let fragments = plain.chunks(FRAGMENT_BYTES);
+    let count = u32::try_from(fragments.len()).ok()?;
+    for (number, text) in (1..).zip(fragments) {
+        let (nonce, associated) = fragment(&key, prefix, number, number == count)?;
+        let mut sealed = text.to_vec();
+        key.seal_in_place_append_tag(nonce, associated, &mut sealed).ok()?;
+        body.append(&mut sealed);
+    }
+    Some(body)
+}
+
+/// Returns the nonce and the associated data of a fragment. The first one has the number 1.
+fn fragment(
+    key: &LessSafeKey,
+    prefix: &[u8],
+    number: u32,
+    is_last: bool,
+) -> Option<(Nonce, Aad<Vec<u8>>)> {
     let nonce = |number: u32| {
         Nonce::try_assume_unique_for_key(&[prefix, &number.to_le_bytes()].concat()).ok()
     };
 
     // The tag of an empty text with the number 0 is part of each fragment's associated data.
     let tag = key.seal_in_place_separate_tag(nonce(0)?, Aad::empty(), &mut []).ok()?;
-    let associated = Aad::from([&[LAST_FRAGMENT], tag.as_ref()].concat());
-    key.open_in_place(nonce(1)?, associated, &mut sealed.to_vec()).ok().map(|plain| plain.to_vec())
+    let flag = if is_last { LAST_FRAGMENT } else { 0 };
+    Some((nonce(number)?, Aad::from([&[flag], tag.as_ref()].concat())))
 }
 
 fn derive_key(algorithm: u8, secret: &[u8], salt: &[u8]) -> Option<LessSafeKey> {

@@ -50,6 +50,8 @@ pub struct Policy {
     statements: Arc<[Statement]>,
     /// The same statements in MinIO's reading, if the policy has that dialect.
     minio: Option<Arc<[MinioStatement]>>,
+    /// Whether only `minio` has the actions and the resources.
+    is_minio_only: bool,
     is_public: bool,
     /// See [`Self::for_batch`].
     batch: Batch,
@@ -81,6 +83,17 @@ impl Policy {
         Self::of_kind(document.trim_start().as_bytes(), PolicyKind::Identity)
     }
 
+    /// Like [`Self::parse_identity`], in the dialect that is stored with the policy.
+    pub fn parse_stored(document: &str, dialect: PolicyDialect) -> Result<Self, PolicyError> {
+        if dialect == PolicyDialect::MinioOnly {
+            let (for_aws, statements) = minio::only::parse(document)?;
+            let minio = Some(statements.into());
+            return Ok(Self { minio, is_minio_only: true, ..Self::parse_identity(&for_aws)? });
+        }
+        let policy = Self::parse_identity(document)?.in_dialect(dialect, document);
+        policy.ok_or_else(|| PolicyError::new("This policy contains invalid Json"))
+    }
+
     /// Like [`Self::parse`], for the trust policy of a role.
     pub fn parse_trust(document: &str) -> Result<Self, PolicyError> {
         Self::of_kind(document.trim_start().as_bytes(), PolicyKind::Trust)
@@ -104,16 +117,18 @@ impl Policy {
             bucket: bucket.to_owned(),
             statements: statements.into(),
             minio: None,
+            is_minio_only: false,
             is_public,
             batch: Batch::default(),
         })
     }
 
-    /// Returns the policy in a dialect. `document` is the text that it was parsed from.
+    /// Returns the policy in a dialect. `document` is the text that it was parsed from. AWS's
+    /// reading always stays.
     pub fn in_dialect(self, dialect: PolicyDialect, document: &str) -> Option<Self> {
         Some(match dialect {
             PolicyDialect::Aws => self,
-            PolicyDialect::Minio => {
+            PolicyDialect::Minio | PolicyDialect::MinioOnly => {
                 Self { minio: Some(minio::parse(document.trim_start().as_bytes())?.into()), ..self }
             }
         })
@@ -228,8 +243,15 @@ impl Policy {
     /// Returns whether one of the policies may allow something in the question's bucket.
     pub(crate) fn any_concerns_bucket(policies: &[Self], context: &PolicyContext<'_>) -> bool {
         let work = WorkBudget::default();
-        let mut statements = policies.iter().flat_map(|policy| policy.statements.iter());
-        statements.any(|statement| statement.concerns_bucket(context, &work))
+        policies.iter().any(|policy| {
+            let mut statements = policy.statements.iter();
+            match policy.minio.as_ref().filter(|_| policy.is_minio_only) {
+                Some(minio) => minio.iter().zip(statements).any(|(statement, on_aws)| {
+                    on_aws.effect == Effect::Allow && statement.concerns_bucket(context, &work)
+                }),
+                None => statements.any(|statement| statement.concerns_bucket(context, &work)),
+            }
+        })
     }
 
     /// `number` is the position of this policy among those that share the batch.
@@ -244,6 +266,14 @@ impl Policy {
         let is_denial = effect == Effect::Deny;
         let is_bucket_denial = is_denial && !self.bucket.is_empty();
         let context = &PolicyContext { is_denial, is_bucket_denial, ..*context };
+
+        if let Some(minio) = &self.minio
+            && self.is_minio_only
+            && context.call.is_none()
+        {
+            let found = minio::find(minio, &self.statements, effect, context, work);
+            return if work.is_exceeded() { PolicyMatch::TooCostly } else { found };
+        }
 
         let mut found = PolicyMatch::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {

@@ -28,6 +28,7 @@ fn user(own: &[&str], of_session: &[&str]) -> (UserIdentity, Permissions) {
     };
     let credential = Credential {
         principal: Principal {
+            is_s3_only: false,
             kind: PrincipalKind::User,
             id: "AIDA1".into(),
             name: "ci".into(),

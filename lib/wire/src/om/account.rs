@@ -19,6 +19,10 @@ use crate::random;
 
 /// Maximum number of access keys of a user, or of an account's root. AWS allows two.
 pub const KEYS_PER_USER_MAX: usize = 10;
+/// Maximum number of service accounts of a user or root. One command must be able to delete all.
+pub const SERVICE_ACCOUNTS_MAX: usize = 200;
+/// Maximum size of the policy of a service account in bytes, as on MinIO.
+pub const SERVICE_ACCOUNT_POLICY_BYTES_MAX: usize = 4096;
 /// Minimum time in milliseconds between two records of an access key's use.
 pub const KEY_USE_INTERVAL_MS: u64 = 15 * 60 * 1000;
 /// Maximum number of access keys in one [`NoteKeyUse`].
@@ -147,6 +151,23 @@ pub struct AccessKeyInfo {
     pub expires_ms: Option<UnixMs>,
     /// When it last signed a request. Uses in the 15 minutes after that time are not recorded.
     pub last_used_ms: Option<UnixMs>,
+    /// Set if the key is a service account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<ServiceAccount>,
+}
+
+/// What makes an access key a service account, as MinIO has them. Such a key is valid for S3 only.
+/// It never does more than its user may do now, and works only while that user has an active key
+/// that is no service account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ServiceAccount {
+    /// A policy that must allow each request too. It is read by MinIO's rules.
+    pub policy: Option<String>,
+    /// A name for people.
+    pub name: String,
+    /// What it is for.
+    pub description: String,
 }
 
 /// Reads access keys of an account. Keys that are unknown, belong to another account or come from
@@ -194,6 +215,18 @@ pub enum KeyEdit {
         secret: KeySecret,
         /// When it expires, if it does.
         expires_ms: Option<UnixMs>,
+        /// Set if the key is a service account.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        service_account: Option<ServiceAccount>,
+    },
+    /// Changes a service account. Its secret and its status stay.
+    SetServiceAccount {
+        /// The access key id.
+        access_key: String,
+        /// When it expires, if it does.
+        expires_ms: Option<UnixMs>,
+        /// Its policy and its names.
+        service_account: ServiceAccount,
     },
     /// Enables or disables a key.
     SetActive {
@@ -213,7 +246,11 @@ impl KeyEdit {
     /// Says what it does, for the log. The text has no secret.
     pub fn summary(&self) -> String {
         match self {
-            Self::Add { access_key, .. } => format!("add key {access_key}"),
+            Self::Add { access_key, service_account: None, .. } => format!("add key {access_key}"),
+            Self::Add { access_key, .. } => format!("add service account {access_key}"),
+            Self::SetServiceAccount { access_key, .. } => {
+                format!("change service account {access_key}")
+            }
             Self::SetActive { access_key, is_active: true } => format!("enable key {access_key}"),
             Self::SetActive { access_key, .. } => format!("disable key {access_key}"),
             Self::Delete { access_key } => format!("delete key {access_key}"),

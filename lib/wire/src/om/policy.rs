@@ -31,6 +31,9 @@ pub enum PolicyDialect {
     Aws,
     /// Those of AWS and of MinIO. The policy allows a request only if both would.
     Minio,
+    /// Those of MinIO, for a policy that came through one of MinIO's own APIs. Only its conditions
+    /// on headers and the query must also hold by AWS's rules. It allows nothing outside S3.
+    MinioOnly,
 }
 
 impl PolicyDialect {

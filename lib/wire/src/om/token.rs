@@ -56,7 +56,8 @@ pub struct IssueToken {
     pub policy: Option<String>,
     /// The managed session policies, from the role's account.
     pub managed_policies: Vec<PolicyRef>,
-    /// The dialect of the session policies.
+    /// The dialect of the session policies. `MinioOnly` asks for a session of MinIO's AssumeRole,
+    /// which has no role and is valid for S3 only.
     #[serde(default, skip_serializing_if = "PolicyDialect::is_aws")]
     pub dialect: PolicyDialect,
 }

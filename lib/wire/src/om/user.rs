@@ -182,6 +182,9 @@ pub enum PrincipalKind {
     User,
     /// The session of a role.
     Role,
+    /// A service account of the root, or its session of MinIO's AssumeRole. It has the root's id and
+    /// ARN, but is judged like a user with the policy `AmazonS3FullAccess`.
+    LimitedRoot,
 }
 
 /// Who in an account signs a request.
@@ -202,6 +205,10 @@ pub struct Principal {
     /// Whether admin actions in its policies count. They do not count in a session that an IAM user
     /// or another role began, because whoever may create keys could begin one too.
     pub may_administer: bool,
+    /// Whether it may make no call of IAM, STS or the admin API, whatever its policies say. This is
+    /// set for service accounts and for sessions of MinIO's AssumeRole.
+    #[serde(default)]
+    pub is_s3_only: bool,
 }
 
 /// What a session token says about its session.

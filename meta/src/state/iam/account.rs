@@ -11,14 +11,14 @@ use wire::names::BucketName;
 use wire::om::{
     ACCESS_DOCUMENTS, ANONYMOUS_ID, Account, AccountEdit, AccountQuota, BLOCKED,
     BucketIntervention, ChangeAccount, ENCRYPTION, EntityCounts, IamErrorKind, InterveneInBucket,
-    KEYS_PER_USER_MAX, ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS,
-    TAKEN_OVER, UserId, UserInfo, WATCHED, account_id,
+    ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS, TAKEN_OVER, UserId,
+    UserInfo, WATCHED, account_id,
 };
 use wire::upgrade::FeatureLevel;
 
 use super::keys;
 use super::rows::{self, account_key, id_key, no_such, refuse};
-use super::rules::{at_most, check_name, invalid};
+use super::rules::{check_name, invalid};
 use crate::state::command::Apply;
 use crate::state::schema::{
     ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, USAGE, UsageRow, UserRow, access_row_key,
@@ -138,7 +138,6 @@ impl Apply for ChangeAccount {
                 }
                 AccountEdit::Key(edit) => {
                     keys::edit(txn, &account, None, &mut row.root_keys, edit)?;
-                    at_most(row.root_keys.len(), KEYS_PER_USER_MAX, "access keys for a root")?;
                 }
                 AccountEdit::Delete => return delete(txn, &user, &row),
             }

@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::om::{
     ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind, IamErrorKind,
-    POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection, SESSION_DEFAULT_S,
-    UserId, account_id, id_of_bytes,
+    KEYS_PER_USER_MAX, POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection,
+    SESSION_DEFAULT_S, UserId, account_id, id_of_bytes,
 };
 
 use super::admin::{self, AdminActions, only_for_root};
@@ -107,7 +107,7 @@ impl Editor<'_, '_, '_> {
     fn apply(mut self, change: EntityChange, id: String) -> Result<Option<EntityRow>, StateError> {
         let EntityChange { kind, name, edits } = change;
         let mut edits = edits.into_iter().peekable();
-        self.check_size()?;
+        self.check_size(0)?;
 
         // Find or create the entity.
         let known = rows::by_name(self.txn, self.number, kind, &name)?;
@@ -134,8 +134,8 @@ impl Editor<'_, '_, '_> {
             if is_deleted {
                 return Err(invalid("No edit can follow the deletion of an entity."));
             }
-            self.check_size()?;
             is_deleted = matches!(edit, Edit::Delete | Edit::Purge);
+            self.check_size(if is_deleted { row.entity.access_keys.len() } else { 0 })?;
             self.edit(&mut row, edit)?;
             rules::check_counts(&row)?;
         }
@@ -165,8 +165,10 @@ impl Editor<'_, '_, '_> {
         Ok(Some(row))
     }
 
-    fn check_size(&self) -> Result<(), StateError> {
-        if self.txn.rows_written() + EDIT_ROWS_MAX <= COMMAND_ROWS_MAX {
+    /// Refuses the next edit unless its rows fit into the command. It deletes this many keys.
+    fn check_size(&self, keys: usize) -> Result<(), StateError> {
+        let of_service_accounts = 2 * keys.saturating_sub(KEYS_PER_USER_MAX);
+        if self.txn.rows_written() + EDIT_ROWS_MAX + of_service_accounts <= COMMAND_ROWS_MAX {
             return Ok(());
         }
         Err(refuse(IamErrorKind::LimitExceeded, "The call changes too much at once. Split it."))

@@ -4,16 +4,20 @@
 
 use consensus::{Rows, StoreError};
 use wire::om::{
-    AccessKeyInfo, GetAccessKeys, IamErrorKind, KeyEdit, KeyOrigin, KeySecret, NoteKeyUse, UserId,
+    AccessKeyInfo, GetAccessKeys, IamErrorKind, KEYS_PER_USER_MAX, KeyEdit, KeyOrigin, KeySecret,
+    NoteKeyUse, SERVICE_ACCOUNT_POLICY_BYTES_MAX, SERVICE_ACCOUNTS_MAX, ServiceAccount, UserId,
 };
 
 use super::rows::{self, no_such, refuse};
-use super::rules::invalid;
+use super::rules::{at_most, invalid};
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USED, AccessKeyRow, KeyDetails, access_row_key,
 };
 use crate::state::{RowsExt, StateError, Txn};
+
+/// Maximum size in bytes of the name of a service account, and of its description.
+const LABEL_BYTES_MAX: usize = 256;
 
 /// Changes a key of a user, or of the account's root if `user_id` is None. `owned` is the list of
 /// its keys, which the caller writes.
@@ -31,7 +35,7 @@ pub(super) fn edit(
     };
 
     match edit {
-        KeyEdit::Add { access_key, secret, expires_ms } => {
+        KeyEdit::Add { access_key, secret, expires_ms, service_account } => {
             let KeySecret::Sealed { nonce, sealed } = secret else {
                 return Err(invalid("The secret was not sealed."));
             };
@@ -41,9 +45,17 @@ pub(super) fn edit(
                 return Err(refuse(IamErrorKind::EntityAlreadyExists, message));
             }
 
+            check_room(txn, owned, user_id.is_none(), service_account.is_some())?;
+            service_account.iter().try_for_each(check_service_account)?;
+
             let user_id = user_id.map(str::to_owned);
-            let details =
-                KeyDetails { user_id, is_active: true, created_ms: txn.now_ms, expires_ms };
+            let details = KeyDetails {
+                user_id,
+                is_active: true,
+                created_ms: txn.now_ms,
+                expires_ms,
+                service_account,
+            };
             let row = AccessKeyRow {
                 user: account.clone(),
                 nonce,
@@ -64,12 +76,63 @@ pub(super) fn edit(
             let details = row.details.clone().map(|details| KeyDetails { is_active, ..details });
             txn.put(ACCESS, &row_key, &AccessKeyRow { access_version, details, ..row })?;
         }
+        KeyEdit::SetServiceAccount { access_key, expires_ms, service_account } => {
+            position(&access_key)?;
+            check_service_account(&service_account)?;
+            let row_key = access_row_key(ACCESS_KEY, &access_key);
+            let missing = || no_such("service account", &access_key);
+            let mut row: AccessKeyRow = txn.row(ACCESS, &row_key)?.ok_or_else(missing)?;
+            let details = row.details.as_mut().filter(|old| old.service_account.is_some());
+            let details = details.ok_or_else(missing)?;
+            (details.expires_ms, details.service_account) = (expires_ms, Some(service_account));
+            txn.put(ACCESS, &row_key, &AccessKeyRow { access_version, ..row })?;
+        }
         KeyEdit::Delete { access_key } => {
             owned.remove(position(&access_key)?);
             delete(txn, &access_key)?;
         }
     }
     Ok(())
+}
+
+/// Refuses one more key or service account if its owner has too many.
+fn check_room(
+    rows: &impl Rows,
+    owned: &[String],
+    is_root: bool,
+    is_service_account: bool,
+) -> Result<(), StateError> {
+    let ordinary = ordinary_keys(rows, owned)?.len();
+    match (is_service_account, is_root) {
+        (true, _) => at_most(owned.len() - ordinary + 1, SERVICE_ACCOUNTS_MAX, "service accounts"),
+        (false, true) => at_most(ordinary + 1, KEYS_PER_USER_MAX, "access keys for a root"),
+        (false, false) => at_most(ordinary + 1, KEYS_PER_USER_MAX, "access keys for a user"),
+    }
+}
+
+fn check_service_account(account: &ServiceAccount) -> Result<(), StateError> {
+    let is_label = |text: &str| text.len() <= LABEL_BYTES_MAX && !text.contains(char::is_control);
+    if !is_label(&account.name) || !is_label(&account.description) {
+        return Err(invalid(
+            "The name and the description of a service account have at most 256 bytes each, and no \
+             control characters.",
+        ));
+    }
+    let bytes = account.policy.as_ref().map_or(0, String::len);
+    at_most(bytes, SERVICE_ACCOUNT_POLICY_BYTES_MAX, "bytes in the policy of a service account")
+}
+
+/// Returns those of the keys that are no service accounts.
+pub(super) fn ordinary_keys(
+    rows: &impl Rows,
+    access_keys: &[String],
+) -> Result<Vec<KeyDetails>, StoreError> {
+    let mut found = Vec::new();
+    for access_key in access_keys {
+        let row = rows.row::<AccessKeyRow>(ACCESS, &access_row_key(ACCESS_KEY, access_key))?;
+        found.extend(row.and_then(|row| row.details).filter(|it| it.service_account.is_none()));
+    }
+    Ok(found)
 }
 
 /// Deletes the rows of a key.
@@ -105,6 +168,7 @@ pub(crate) fn describe(
             created_ms: details.created_ms,
             expires_ms: details.expires_ms,
             last_used_ms: last_used(rows, &access_key)?,
+            service_account: details.service_account,
             access_key,
         });
     }

@@ -5,6 +5,7 @@
 //!   that was assumed for it, and their accounts. All are named by ids that are never used again.
 //! * [`Credential::dependencies`] names a row for each of these, so that a gateway's cache of the
 //!   answer ends with them too.
+//! * A service account keeps its policy in every session, and can begin none with a role.
 //! * A session has admin actions only if nothing that it depends on was, or can be, changed by an
 //!   IAM user or role.
 
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::om::{
     Credential, EffectivePolicy, Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyRef,
-    Principal, PrincipalKind, Rejection, Secret, TokenSession, UserId, account_id, built_in_policy,
+    Principal, PrincipalKind, Rejection, Secret, ServiceAccount, TokenSession, UserId, account_id,
+    built_in_policy,
 };
 
 use super::{account, admin, keys, rows};
@@ -105,13 +107,56 @@ pub(crate) fn of_key(
         return Err(gone());
     }
 
-    let mut credential = match &details.user_id {
-        Some(id) => of_entity(rows, &rows::by_id(rows, id)?.ok_or_else(gone)?)?,
+    let user = details.user_id.as_ref().map(|id| rows::by_id(rows, id)?.ok_or_else(gone));
+    let user = user.transpose()?;
+    let mut credential = match &user {
+        Some(user) => of_entity(rows, user)?,
         None => of_root(&account.id, access_key),
     };
     credential.expires_ms = details.expires_ms;
     credential.last_used_ms = keys::last_used(rows, access_key)?;
+    if let Some(service_account) = &details.service_account {
+        limit_to_service_account(rows, &mut credential, service_account, user.as_ref())?;
+    }
     Ok((key, Signer { account, credential: Some(credential) }))
+}
+
+/// Turns the credential of a parent into that of its service account. `user` is None for the root.
+fn limit_to_service_account(
+    rows: &impl Rows,
+    credential: &mut Credential,
+    service_account: &ServiceAccount,
+    user: Option<&EntityRow>,
+) -> Result<(), StateError> {
+    // A user has no status of its own. It is disabled once none of its own keys works.
+    if let Some(user) = user {
+        let own = keys::ordinary_keys(rows, &user.entity.access_keys)?.into_iter();
+        let ends = own.filter(|key| key.is_active).map(|key| key.expires_ms.unwrap_or(UnixMs::MAX));
+        let end_ms = ends.max().ok_or_else(gone)?.min(credential.expires_ms.unwrap_or(UnixMs::MAX));
+        credential.expires_ms = (end_ms < UnixMs::MAX).then_some(end_ms);
+    }
+
+    limit_to_s3(credential);
+    credential.session_policies.extend(service_account.policy.iter().map(|document| {
+        EffectivePolicy {
+            origin: "the policy of the service account".to_owned(),
+            document: document.clone(),
+            dialect: PolicyDialect::MinioOnly,
+        }
+    }));
+    Ok(())
+}
+
+/// Takes all rights outside S3 from a credential. A root becomes subject to policies, so that no
+/// exception for roots applies to it.
+fn limit_to_s3(credential: &mut Credential) {
+    let principal = &mut credential.principal;
+    (principal.is_s3_only, principal.may_administer) = (true, false);
+    if principal.kind == PrincipalKind::Root {
+        principal.kind = PrincipalKind::LimitedRoot;
+        let origin = "the rights of the account's root in S3".to_owned();
+        credential.policies = vec![effective(origin, built_in_document("AmazonS3FullAccess"))];
+    }
 }
 
 /// Returns the ARN of the user or root who has a long-term key.
@@ -132,7 +177,16 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
             if key.nonce != *nonce {
                 return Err(gone());
             }
-            let credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
+            let mut credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
+
+            // Either of two session policies would allow a request, and a role would have neither.
+            let has_policies = claims.policy.is_some() || !claims.managed_policies.is_empty();
+            if credential.principal.is_s3_only && (has_policies || !claims.role_ids.is_empty()) {
+                return Err(gone());
+            }
+            if claims.dialect == PolicyDialect::MinioOnly {
+                limit_to_s3(&mut credential);
+            }
             may_administer &= credential.principal.kind == PrincipalKind::Root;
             let dependencies = credential.dependencies.clone();
             (Some((account, credential)), dependencies)
@@ -158,7 +212,7 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
         document: document.clone(),
         dialect: claims.dialect,
     });
-    credential.session_policies = inline.collect();
+    credential.session_policies.extend(inline);
     for policy in &claims.managed_policies {
         let (name, mut document) = match policy {
             SessionPolicy::BuiltIn(name) => (name.clone(), built_in_document(name)),
@@ -191,6 +245,7 @@ fn of_root(account: &UserId, access_key: &str) -> Credential {
         tags: Default::default(),
         session: None,
         may_administer: true,
+        is_s3_only: false,
     };
     credential(principal, Vec::new(), Dependency::Key(access_key).encode())
 }
@@ -202,9 +257,7 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
 
     // Groups often share policies. Each is read once, and each document counts once.
     let name_of = |policy: &PolicyRef| (policy.is_built_in, policy.name.clone());
-    let text_of = |policy: &EffectivePolicy| {
-        (policy.document.clone(), policy.dialect == PolicyDialect::Minio)
-    };
+    let text_of = |policy: &EffectivePolicy| (policy.document.clone(), policy.dialect);
     let mut known: BTreeSet<_> = policies.iter().map(text_of).collect();
     let mut read: BTreeSet<_> = entity.attached_policies.iter().map(name_of).collect();
     for mut group in rows::groups(rows, row)? {
@@ -232,6 +285,7 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
         tags: entity.tags.clone(),
         session: None,
         may_administer: true,
+        is_s3_only: false,
     };
     let dependencies = [&entity.id, &entity.account].map(|id| Dependency::Id(id).encode());
     Ok(credential(principal, policies, dependencies.concat()))

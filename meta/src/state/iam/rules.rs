@@ -98,6 +98,8 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
     };
     let checked = check(&row).and_then(|()| check_counts(&row));
     let checked = checked.and_then(|()| at_most(entity.tags.len(), TAGS_MAX, "tags"));
+    let keys = entity.access_keys.len();
+    let checked = checked.and_then(|()| at_most(keys, KEYS_PER_USER_MAX, "access keys for a user"));
     checked.map_err(|error| match error {
         StateError::Reject(rejection) => rejection.to_string(),
         StateError::Fault(error) => error.to_string(),
@@ -108,8 +110,7 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
 /// that the next one has a bounded amount of work.
 pub(super) fn check_counts(row: &EntityRow) -> Result<(), StateError> {
     at_most(row.entity.attached_policies.len(), ATTACHMENTS_MAX, "attached policies")?;
-    at_most(row.group_ids.len(), ATTACHMENTS_MAX, "groups for a user")?;
-    at_most(row.entity.access_keys.len(), KEYS_PER_USER_MAX, "access keys for a user")
+    at_most(row.group_ids.len(), ATTACHMENTS_MAX, "groups for a user")
 }
 
 fn check_documents(entity: &Entity) -> Result<(), StateError> {

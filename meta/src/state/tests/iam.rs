@@ -44,7 +44,12 @@ fn reviewed(access_version: u64, command: EditEntities) -> EditEntities {
 
 fn add_key(access_key: &str) -> KeyEdit {
     let secret = KeySecret::Sealed { nonce: [1; 12], sealed: ByteBuf::from([2]) };
-    KeyEdit::Add { access_key: access_key.to_owned(), secret, expires_ms: Some(9) }
+    KeyEdit::Add {
+        access_key: access_key.to_owned(),
+        secret,
+        expires_ms: Some(9),
+        service_account: None,
+    }
 }
 
 fn document() -> PolicyDocument {

@@ -77,6 +77,19 @@ const DIFFERENT: [(Action, &str, Option<&str>); 16] = [
 /// The actions that MinIO accepts in a policy, but that allow no request there.
 const WITHOUT_EFFECT: &str = "s3:HeadBucket";
 
+/// The actions of MinIO that decide no request here.
+const ONLY_IN_MINIO: &str = "s3:DeleteBucketCors s3:ForceDeleteBucket s3:GetObjectVersionForReplication \
+    s3:HeadBucket s3:ListenBucketNotification s3:ListenNotification s3:PutObjectFanOut \
+    s3:ReplicateDelete s3:ReplicateTags s3:ResetBucketReplicationState s3:RestoreObject";
+
+/// Returns whether a pattern names an action that exists here or in MinIO.
+pub(super) fn exists(pattern: &str) -> bool {
+    let ours = Action::ALL.iter().map(|action| action.name());
+    let theirs = DIFFERENT.iter().map(|(_, name, _)| *name).chain(ONLY_IN_MINIO.split(' '));
+    ["admin:", "kms:", "sts:"].iter().any(|service| pattern.starts_with(service))
+        || ours.chain(theirs).any(|name| like(pattern, name))
+}
+
 /// Returns whether MinIO has the requests that an action decides.
 pub(crate) fn is_of_minio(action: Action) -> bool {
     SAME.contains(&action) || DIFFERENT.iter().any(|(other, ..)| *other == action)

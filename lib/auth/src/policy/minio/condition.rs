@@ -32,6 +32,9 @@ const ALWAYS: [&str; 8] = [
     "s3:authtype",
     "s3:signatureversion",
 ];
+/// The keys that say who asks, or how old the signature is.
+const OF_IDENTITY: [&str; 4] =
+    ["aws:principaltype", "aws:userid", "aws:username", "s3:signatureage"];
 /// The keys that are the header or parameter with their name.
 const HEADERS: [&str; 7] = [
     "s3:x-amz-content-sha256",
@@ -109,6 +112,14 @@ impl MinioCondition {
             }
             _ => return as_on_aws(),
         })
+    }
+
+    /// Returns whether its key comes from the server or has only one reading. MinIO takes the others
+    /// from any header or parameter, even one without an effect, so a caller could fake them.
+    pub(super) fn is_verified(&self) -> bool {
+        let key = self.key.to_ascii_lowercase();
+        (ALWAYS.contains(&key.as_str()) || OF_IDENTITY.contains(&key.as_str()))
+            && !self.wanted.iter().any(|text| super::has_unverified_variable(text))
     }
 
     fn is_wanted(

@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! * This reading only takes away. A policy allows what it allows in both readings, and denies what
-//!   it denies in either. So the raw headers that it looks at can never open anything.
+//!   it denies in either. So the raw headers that it looks at can never open anything. For a policy
+//!   from MinIO's own APIs (see `only`), this holds for each condition on headers or the query.
 //! * It concerns only requests of S3, because MinIO has no IAM API and another admin API.
 //!
 //! Not here: translations that also keep what only MinIO allows (see `crate::minio`).
@@ -13,9 +14,11 @@
 pub(crate) mod actions;
 mod condition;
 mod glob;
+pub(super) mod only;
 
 use self::actions::ActionPatterns;
 use self::condition::{MinioCondition, substitute};
+use super::PolicyMatch;
 use super::json::Json;
 use super::key::PolicyContext;
 use super::statement::{ConditionMatch, Effect, S3_ARN, Statement};
@@ -41,6 +44,35 @@ pub(super) fn parse(document: &[u8]) -> Option<Vec<MinioStatement>> {
         Json::List(statements) => statements.iter().map(MinioStatement::parse).collect(),
         statement => vec![MinioStatement::parse(statement)],
     })
+}
+
+/// Finds the first statement with this effect that applies to a request, in a policy that `only` has
+/// parsed.
+pub(super) fn find(
+    statements: &[MinioStatement],
+    on_aws: &[Statement],
+    effect: Effect,
+    context: &PolicyContext<'_>,
+    work: &WorkBudget,
+) -> PolicyMatch {
+    let mut found = PolicyMatch::Nothing;
+    for (position, (statement, on_aws)) in statements.iter().zip(on_aws).enumerate() {
+        if on_aws.effect == effect {
+            match statement.applies_alone(on_aws, context, work) {
+                ConditionMatch::Yes => return PolicyMatch::Statement(position),
+                ConditionMatch::Unknown => found = PolicyMatch::Unknown,
+                ConditionMatch::No => {}
+            }
+        }
+    }
+    found
+}
+
+/// Returns whether a text has another variable than the name of the user.
+fn has_unverified_variable(text: &str) -> bool {
+    text.split("${")
+        .skip(1)
+        .any(|rest| !rest.starts_with("aws:username}") && !rest.starts_with("aws:userid}"))
 }
 
 fn elements(json: Option<&Json>) -> &[(String, Json)] {
@@ -129,6 +161,49 @@ impl MinioStatement {
             }
         }
         result
+    }
+
+    /// Like [`Self::applies`], for a policy of a user that has no other reading.
+    fn applies_alone(
+        &self,
+        on_aws: &Statement,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> ConditionMatch {
+        if !self.actions.contains(context.question.action)
+            || !self.names_resource(false, context, work)
+        {
+            return ConditionMatch::No;
+        }
+
+        // If one reading has this result, the other one does not count.
+        let stricter = Some(on_aws.effect == Effect::Deny);
+        let mut result = ConditionMatch::Yes;
+        for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
+            let mut holds = condition.holds(on_aws, context, work);
+            if holds != stricter && !condition.is_verified() {
+                let other = (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work));
+                holds = if other == stricter { other } else { holds.and(other) };
+            }
+            match holds {
+                Some(true) => {}
+                Some(false) => return ConditionMatch::No,
+                None => result = ConditionMatch::Unknown,
+            }
+        }
+        result
+    }
+
+    /// Returns whether it names an action, and the question's bucket or an object in it.
+    pub(super) fn concerns_bucket(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
+        let bucket = context.question.bucket.unwrap_or("");
+        let concerns = |path: &String| {
+            let path = substitute(path, context, work);
+            glob::matches(path.split('/').next().unwrap_or(""), bucket, work)
+        };
+        let in_bucket = ActionSet::of(|action| action.scope() != ActionScope::Service);
+        !self.actions.intersection(in_bucket).is_empty()
+            && self.paths.iter().any(concerns) != self.has_not_resource
     }
 
     fn names_resource(

@@ -1,0 +1,79 @@
+//! MinIO's AssumeRole, which has no role. The session has the caller's own rights in S3, limited by
+//! its policy. Catalogs of Iceberg and similar programs use it to hand out keys for one table.
+//!
+//! Invariants:
+//! * An ARN of a role in an account of this store is never ignored, even if the role is gone. Its
+//!   caller relies on the role's limits.
+//! * Only a long-term key that is no service account can begin such a session.
+
+use auth::Policy;
+use wire::om::{EntityKind, FindUsers, IssueToken, PolicyDialect, SESSION_DEFAULT_S, UserName};
+
+use crate::access::permission::AttemptError;
+use crate::identity::call::{IdentityCall, parse_apart};
+use crate::identity::form::invalid;
+use crate::identity::sts::{self, SESSION_MIN_S, SESSION_POLICY_BYTES_MAX, USER_SESSION_MAX_S};
+use crate::protocol::error::S3Error;
+use crate::protocol::response::Response;
+
+/// Maximum duration in seconds that a caller may ask for, as on MinIO.
+const ASKED_MAX_S: u32 = 365 * 24 * 3600;
+
+/// Returns whether a call of AssumeRole is meant as MinIO's. Clients that insist on a `RoleArn` are
+/// given an invented one there.
+pub(in crate::identity) async fn names_no_role(
+    call: &IdentityCall<'_>,
+) -> Result<bool, AttemptError> {
+    if call.context.gateway.config.minio.is_none() {
+        return Ok(false);
+    }
+    let arn = call.form.get("RoleArn").unwrap_or_default().trim().to_ascii_lowercase();
+    let Some((account, _)) = EntityKind::Role.split_arn(&arn) else { return Ok(true) };
+
+    let names = vec![UserName::Principal(account.to_owned())];
+    Ok(call.om(FindUsers { names }).await?.iter().all(Option::is_none))
+}
+
+/// Answers with credentials that stand for the caller itself. This needs no permission.
+pub(in crate::identity) async fn begin(call: &IdentityCall<'_>) -> Result<Response, AttemptError> {
+    let (form, identity) = (call.form, call.signer()?.identity.clone());
+    form.refuse(&["PolicyArns"])?;
+    if identity.is_temporary() {
+        let message = "Temporary credentials cannot call AssumeRole without a role.";
+        return Err(S3Error::access_denied_openly(message).into());
+    }
+
+    // An empty policy is refused, and never taken for none.
+    let policy = form.get("Policy").map(str::to_owned);
+    if let Some(text) = policy.clone() {
+        if text.len() > SESSION_POLICY_BYTES_MAX {
+            return Err(invalid("Policy must have at most 2048 characters.").into());
+        }
+        let parse = move || Policy::parse_stored(&text, PolicyDialect::MinioOnly);
+        parse_apart(call.context, call.caller, parse).await?;
+    }
+
+    // A longer session is shortened. The answer tells the client when to renew it.
+    let asked_s = form.number("DurationSeconds", SESSION_MIN_S..=ASKED_MAX_S)?;
+    let duration_s = asked_s.unwrap_or(SESSION_DEFAULT_S).min(USER_SESSION_MAX_S);
+
+    let issued_ms = call.context.received_ms;
+    let request = IssueToken {
+        source: sts::source_of(call)?,
+        role_id: None,
+        session_name: String::new(),
+        issued_ms,
+        expires_ms: issued_ms + u64::from(duration_s) * 1000,
+        policy,
+        managed_policies: Vec::new(),
+        dialect: PolicyDialect::MinioOnly,
+    };
+    let credentials = sts::issue(call, request, &identity.arn()).await?;
+    Ok(call.respond(|xml| {
+        sts::write_credentials(xml, &credentials);
+        xml.open("AssumedRoleUser");
+        xml.text("Arn", &identity.arn());
+        xml.text("AssumedRoleId", &identity.unique_id());
+        xml.close("AssumedRoleUser");
+    }))
+}

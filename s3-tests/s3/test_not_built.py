@@ -5,7 +5,7 @@ store nothing.
 import pytest
 
 from harness.checksums import md5
-from harness.clients import keys_of
+from harness.clients import keys_of, refusal
 
 UNSET = {
     "policy": "NoSuchBucketPolicy",
@@ -122,3 +122,22 @@ def test_harmless_forms_are_accepted(raw, s3, bucket):
 def test_methods_without_an_operation(raw, method, path):
     answer = raw.request(method, path)
     assert answer.status in (400, 403, 405, 501), answer
+
+
+def test_a_request_to_s3_control_is_not_taken_for_one_to_a_bucket(root):
+    # No DNS knows its host ACCOUNT.ENDPOINT, so the server is also the proxy.
+    control, bucket = root.client("s3control", proxies={"http": root.server.endpoint}), "v20180820"
+    resource = {"AccountId": root.account, "ResourceArn": "arn:aws:s3:::photos"}
+    key = f"tags/{resource['ResourceArn']}"
+    root.s3.create_bucket(Bucket=bucket)
+    root.s3.put_object(Bucket=bucket, Key=key, Body=b"kept")
+
+    # Terraform's provider goes on with S3's own operations after this answer.
+    not_allowed = (405, "MethodNotAllowed")
+    assert refusal(control.list_tags_for_resource, **resource) == not_allowed
+    assert refusal(control.untag_resource, **resource, TagKeys=["a"]) == not_allowed
+    assert refusal(control.get_public_access_block, AccountId=root.account)[0] == 501
+
+    assert root.s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"kept"
+    root.s3.delete_object(Bucket=bucket, Key=key)
+    root.s3.delete_bucket(Bucket=bucket)

@@ -27,6 +27,7 @@ pub(crate) mod range;
 pub(crate) mod read_conditions;
 pub(crate) mod replication;
 pub(crate) mod response;
+pub(crate) mod s3_control;
 pub(crate) mod tags;
 pub(crate) mod target;
 pub(crate) mod website;

@@ -23,9 +23,9 @@ use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::payer::Payer;
 use crate::protocol::arguments::Arguments;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::head;
 use crate::protocol::query::Query;
 use crate::protocol::target::RequestTarget;
+use crate::protocol::{head, s3_control};
 use crate::routes::{self, Route, RouteScope};
 use crate::service::exchange::Exchange;
 
@@ -45,6 +45,7 @@ impl FromRequestParts<Arc<Gateway>> for ParsedUri {
         if parts.version == Version::HTTP_11 && !parts.headers.contains_key(HOST) {
             return Err(S3Error::invalid_request("Missing required header for this request: Host"));
         }
+        s3_control::refuse(parts)?;
 
         let target = RequestTarget::of(parts, &gateway.config.domains)?;
         let exchange = Exchange::of(&parts.extensions);

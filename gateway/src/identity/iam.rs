@@ -17,9 +17,10 @@ use auth::principals;
 use wire::om::{
     ATTACHMENTS_MAX, AccessKeyInfo, AccountEdit, BUILT_IN_POLICIES, BuiltInPolicy, ChangeAccount,
     ChangeEntities, Edit, Entity, EntityChange, EntityKind, EntityPage, EntitySelection,
-    GetAccessKeys, GetAccount, GetEntity, IAM_POLICY_BYTES_MAX, KEYS_PER_USER_MAX, KeyEdit,
-    KeySecret, ListEntities, POLICY_VERSIONS_MAX, PolicyVersion, PrincipalKind, ROLE_SESSION_MAX_S,
-    SESSION_DEFAULT_S, UserId, built_in_policy, new_key_pair, provider_name,
+    GetAccessKeys, GetAccount, GetEntity, IAM_POLICY_BYTES_MAX, IamErrorKind, KEYS_PER_USER_MAX,
+    KeyEdit, KeySecret, ListEntities, POLICY_VERSIONS_MAX, PolicyVersion, PrincipalKind,
+    ROLE_SESSION_MAX_S, Rejection, SESSION_DEFAULT_S, UserId, built_in_policy, new_key_pair,
+    provider_name,
 };
 
 use super::call::{CallTarget, ConditionValues, IdentityCall, malformed, parse_apart};
@@ -68,6 +69,10 @@ pub(super) async fn perform(call: &IdentityCall<'_>) -> Outcome {
     match verb {
         Verb::List => iam.list().await,
         Verb::Summarize => iam.summarize().await,
+        Verb::ListDevices => {
+            iam.authorize(call.action, "*", None)?;
+            iam.respond_with_none("VirtualMFADevices")
+        }
         Verb::Create => iam.create().await,
         _ => iam.on_entity().await,
     }
@@ -360,10 +365,11 @@ impl IamCall<'_> {
             | Verb::ListInline
             | Verb::ListAttached
             | Verb::ListGroups
-            | Verb::ListProfiles
             | Verb::GetVersion
             | Verb::ListVersions
             | Verb::ListAttachments => self.read(&entity).await,
+            Verb::ListAbsent(name) => self.respond_with_none(name),
+            Verb::UseAbsent(what) => Err(has_no(&arn, what).into()),
             _ => self.edit(&entity).await,
         }
     }
@@ -380,7 +386,13 @@ impl IamCall<'_> {
         let is_optional = self.kind == EntityKind::User
             && matches!(
                 self.verb,
-                Verb::Get | Verb::CreateKey | Verb::UpdateKey | Verb::DeleteKey | Verb::ListKeys
+                Verb::Get
+                    | Verb::CreateKey
+                    | Verb::UpdateKey
+                    | Verb::DeleteKey
+                    | Verb::ListKeys
+                    | Verb::ListAbsent(_)
+                    | Verb::UseAbsent(_)
             );
         match self.signer.identity.iam() {
             _ if !is_optional || form.get(&parameter).is_some() => {
@@ -399,8 +411,11 @@ impl IamCall<'_> {
             return Err(no_such("access key", self.call.form.name("AccessKeyId")?).into());
         }
         self.call.log_resource(&self.signer.identity.arn());
-        if self.verb != Verb::Get {
-            return self.on_keys(None).await;
+        match self.verb {
+            Verb::Get => {}
+            Verb::ListAbsent(name) => return self.respond_with_none(name),
+            Verb::UseAbsent(what) => return Err(has_no(&self.signer.identity.arn(), what).into()),
+            _ => return self.on_keys(None).await,
         }
 
         Ok(self.call.respond(|out| {
@@ -489,6 +504,10 @@ impl IamCall<'_> {
         }))
     }
 
+    fn respond_with_none(&self, name: &str) -> Outcome {
+        self.respond_with_page::<()>(name, &[], |_, _| {})
+    }
+
     fn version_number(&self) -> Result<u32, S3Error> {
         let id = self.call.form.required("VersionId")?;
         let number = id.strip_prefix('v').and_then(|digits| digits.parse().ok());
@@ -551,9 +570,6 @@ impl IamCall<'_> {
                     groups.extend(self.find(EntityKind::Group, name).await?);
                 }
                 self.respond_with_page("Groups", &groups, xml::fields)?
-            }
-            (Verb::ListProfiles, _) => {
-                self.respond_with_page::<()>("InstanceProfiles", &[], |_, _| {})?
             }
             (Verb::GetVersion, _) => {
                 let number = self.version_number()?;
@@ -683,6 +699,11 @@ impl IamCall<'_> {
         self.authorize(self.call.action, &arn, Some(entity))?;
         Ok(vec![Edit::Rename(name.to_owned()), Edit::SetPath(path.to_owned())])
     }
+}
+
+/// Returns the error for a thing that no entity has here, such as a login profile.
+fn has_no(arn: &str, what: &str) -> S3Error {
+    Rejection::Iam(IamErrorKind::NoSuchEntity, format!("{arn} has no {what}.")).into()
 }
 
 fn write_last_use(out: &mut XmlWriter, key: &AccessKeyInfo) {

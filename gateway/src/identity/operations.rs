@@ -9,6 +9,8 @@ pub(super) enum Verb {
     // These have no single entity.
     List,
     Summarize,
+    /// There are no devices for multi-factor authentication.
+    ListDevices,
 
     Get,
     ListTags,
@@ -18,8 +20,11 @@ pub(super) enum Verb {
     ListGroups,
     ListKeys,
     GetKeyUse,
-    /// There are no instance profiles. Terraform asks for those of a role before it deletes it.
-    ListProfiles,
+    /// Answers with an empty list of this name, because no entity has such things here. Terraform
+    /// asks for them before it deletes a user or role.
+    ListAbsent(&'static str),
+    /// Answers that the entity has no such thing.
+    UseAbsent(&'static str),
     GetVersion,
     ListVersions,
     ListAttachments,
@@ -70,6 +75,26 @@ const OPERATIONS: &[(&str, EntityKind, Verb)] = &[
     ("UpdateAccessKey", User, Verb::UpdateKey),
     ("DeleteAccessKey", User, Verb::DeleteKey),
     ("GetAccessKeyLastUsed", User, Verb::GetKeyUse),
+    ("GetLoginProfile", User, Verb::UseAbsent("login profile")),
+    ("UpdateLoginProfile", User, Verb::UseAbsent("login profile")),
+    ("DeleteLoginProfile", User, Verb::UseAbsent("login profile")),
+    ("ListSSHPublicKeys", User, Verb::ListAbsent("SSHPublicKeys")),
+    ("GetSSHPublicKey", User, Verb::UseAbsent("SSH public key")),
+    ("UpdateSSHPublicKey", User, Verb::UseAbsent("SSH public key")),
+    ("DeleteSSHPublicKey", User, Verb::UseAbsent("SSH public key")),
+    ("ListSigningCertificates", User, Verb::ListAbsent("Certificates")),
+    ("UpdateSigningCertificate", User, Verb::UseAbsent("signing certificate")),
+    ("DeleteSigningCertificate", User, Verb::UseAbsent("signing certificate")),
+    ("ListServiceSpecificCredentials", User, Verb::ListAbsent("ServiceSpecificCredentials")),
+    ("UpdateServiceSpecificCredential", User, Verb::UseAbsent("service-specific credential")),
+    ("ResetServiceSpecificCredential", User, Verb::UseAbsent("service-specific credential")),
+    ("DeleteServiceSpecificCredential", User, Verb::UseAbsent("service-specific credential")),
+    ("ListVirtualMFADevices", User, Verb::ListDevices),
+    ("ListMFADevices", User, Verb::ListAbsent("MFADevices")),
+    ("ResyncMFADevice", User, Verb::UseAbsent("MFA device")),
+    ("DeactivateMFADevice", User, Verb::UseAbsent("MFA device")),
+    ("DeleteUserPermissionsBoundary", User, Verb::UseAbsent("permissions boundary")),
+    ("DeleteRolePermissionsBoundary", Role, Verb::UseAbsent("permissions boundary")),
     ("CreateGroup", Group, Verb::Create),
     ("GetGroup", Group, Verb::Get),
     ("ListGroups", Group, Verb::List),
@@ -101,7 +126,7 @@ const OPERATIONS: &[(&str, EntityKind, Verb)] = &[
     ("AttachRolePolicy", Role, Verb::Attach),
     ("DetachRolePolicy", Role, Verb::Detach),
     ("ListAttachedRolePolicies", Role, Verb::ListAttached),
-    ("ListInstanceProfilesForRole", Role, Verb::ListProfiles),
+    ("ListInstanceProfilesForRole", Role, Verb::ListAbsent("InstanceProfiles")),
     ("CreatePolicy", Policy, Verb::Create),
     ("GetPolicy", Policy, Verb::Get),
     ("ListPolicies", Policy, Verb::List),

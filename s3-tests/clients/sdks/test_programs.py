@@ -104,9 +104,7 @@ terraform {
   }
 }
 provider "aws" {
-  s3_use_path_style           = true
-  skip_credentials_validation = true
-  skip_requesting_account_id  = true
+  s3_use_path_style = true
 }
 resource "aws_s3_bucket" "b" {
   bucket        = "BUCKET"
@@ -163,8 +161,9 @@ resource "aws_s3_object" "b" {
 IDENTITIES = """
 data "aws_caller_identity" "own" {}
 resource "aws_iam_user" "app" {
-  name = "BUCKET"
-  tags = { team = "web" }
+  name          = "BUCKET"
+  force_destroy = true
+  tags          = { team = "web" }
 }
 resource "aws_iam_access_key" "app" { user = aws_iam_user.app.name }
 resource "aws_iam_policy" "read" {
@@ -201,23 +200,35 @@ resource "aws_iam_role_policy_attachment" "reader" {
 """
 
 
-def test_terraform_provider(from_conda, program, root, s3, tmp_path):
+def test_terraform_provider(from_conda, conda, environment, root, s3, tmp_path):
     """Reads every setting of a bucket at each run, and must then find nothing to change."""
+    # No DNS knows the host ACCOUNT.ENDPOINT of S3 Control, so the server is also the proxy for it.
+    environment = {**environment, "HTTP_PROXY": environment["AWS_ENDPOINT_URL"]}
+
+    def tofu(*words):
+        run(environment, str(conda / "bin/tofu"), *words, cwd=tmp_path)
+
     bucket = fresh_name()
-    (tmp_path / "main.tf").write_text((BUCKET + IDENTITIES).replace("BUCKET", bucket))
+    resources = (BUCKET + IDENTITIES).replace("BUCKET", bucket)
+    (tmp_path / "main.tf").write_text(resources)
     mirror = (
         f"provider_installation {{ filesystem_mirror {{ path = "
         f'"{from_conda("terraform")}/plugins" }} }}'
     )
     (tmp_path / ".tofurc").write_text(mirror)
-    program("tofu", "init", "-input=false", cwd=tmp_path)
-    program("tofu", "apply", "-auto-approve", cwd=tmp_path)
+    tofu("init", "-input=false")
+    tofu("apply", "-auto-approve")
     assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "team", "Value": "web"}]
     app = root.new_key(bucket)
     assert app.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
-    root.iam.delete_access_key(UserName=bucket, AccessKeyId=app.access_key)
-    program("tofu", "plan", "-detailed-exitcode", cwd=tmp_path)
-    program("tofu", "destroy", "-auto-approve", cwd=tmp_path)
+    tofu("plan", "-detailed-exitcode")
+
+    (tmp_path / "main.tf").write_text(resources.replace('team = "web"', 'cost = "low"'))
+    tofu("apply", "-auto-approve")
+    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "cost", "Value": "low"}]
+
+    # Only `force_destroy` deletes the key that the provider has not created.
+    tofu("destroy", "-auto-approve")
     assert refusal(s3.head_bucket, Bucket=bucket)[0] == 404
     assert refusal(root.iam.get_user, UserName=bucket)[0] == 404
 

@@ -236,8 +236,8 @@ const ROUTES: &[Route] = routes! {
         POST => IdentityServices [] identity::handle, before_authentication;
     }
     Service "Action" {
-        GET => IdentityServices [] not_built;
-        POST => IdentityServices [] not_built;
+        GET => IdentityServices [] identity::handle, before_authentication;
+        POST => IdentityServices [] identity::handle, before_authentication;
     }
     Bucket "" {
         GET when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing}
@@ -623,6 +623,11 @@ pub(crate) fn find(
 
 /// Returns the sub-resource in `query`, or an empty string.
 fn subresource(method: &Method, scope: RouteScope, query: &Query) -> Result<&'static str, S3Error> {
+    // The other parameters of such a request are not S3's.
+    if scope == RouteScope::Service && query.has("Action") {
+        return Ok("Action");
+    }
+
     let mut found = "";
     for parameter in query.iter().filter(|parameter| !parameter.name.is_empty()) {
         let name = parameter.name.as_str();

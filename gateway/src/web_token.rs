@@ -34,6 +34,10 @@ pub struct WebToken {
     pub audience: String,
     /// Its other claims that are a text, a number, a truth value or a list of these, as texts.
     pub claims: Vec<(String, Vec<String>)>,
+    /// The keys and values of its session tags.
+    pub tags: Vec<(String, String)>,
+    /// The keys of those that are transitive.
+    pub transitive_tag_keys: Vec<String>,
 }
 
 /// Why a token is refused. The texts are whole sentences for the caller, and name no address.

@@ -73,8 +73,9 @@ impl WebTokenVerifier for WebIdentity {
         is_of_first_account: bool,
     ) -> Result<WebToken, WebTokenError> {
         let verified = self.0.verify(token, issuer, client_ids, account, is_of_first_account).await;
-        let Token { subject, audience, claims } = verified.map_err(refusal)?;
-        Ok(WebToken { subject, audience, claims })
+        let Token { subject, audience, claims, tags, transitive_tag_keys } =
+            verified.map_err(refusal)?;
+        Ok(WebToken { subject, audience, claims, tags, transitive_tag_keys })
     }
 }
 

@@ -287,6 +287,20 @@ def test_inline_and_ready_made_policies_of_a_user_are_changed(page, server, admi
     page.sees("s3:GetObject*")
 
 
+def test_an_action_that_does_not_exist_is_pointed_at(page):
+    page.sign_in()
+    page.open("policies")
+    page.click("New policy")
+    fill(page, name=fresh_name(), document=policy("s3:HeadObject", "*"))
+    page.click("Create policy")
+    page.sees("s3:HeadObject in statement 1 is not an action of S3")
+
+    page.click("Edit JSON")
+    fill(page, document=policy("s3:GetObject", "*"))
+    page.click("Save")
+    waits_for_absence(page, "[aria-label=Document] .warning")
+
+
 def test_each_account_has_its_own_users(page, server, admin):
     account, user, bucket = fresh_name(), fresh_name(), fresh_name()
     owner = admin("accounts", name=account)

@@ -147,6 +147,7 @@ def test_a_code_works_only_in_the_sign_in_that_asked_for_it(store):
     for claims, reason in [
         ({"nonce": "other"}, "nonce"),
         ({"nonce": None}, "nonce"),
+        ({"aud": "account", "azp": CLIENT_ID}, "audience"),
         ({"aud": "other"}, "audience"),
         ({"iss": "https://other.test"}, "issuer"),
     ]:

@@ -266,10 +266,10 @@ def test_a_role_is_changed(root):
         ("[]", "first byte"),
         ('{"Statement":' + "[" * 5000, "Json"),
         (document(), "empty"),
-        (document(allow("s3:GetObjekt")), "s3:GetObjekt"),
+        (document(deny("s3:GetObjekt")), "s3:GetObjekt"),
         (document(allow("s3:GetObject", "photos/*")), "photos/*"),
         (document(allow("s3:GetObject", Principal="*")), "Principal"),
-        (document(allow("*", Condition={"StringEquals": {"aws:Nothing": "x"}})), "aws:Nothing"),
+        (document(deny("*", Condition={"StringEquals": {"aws:Nothing": "x"}})), "aws:Nothing"),
         (document({"Effect": "Allow", "Action": "s3:GetObject"}), "Resource"),
         (READ.replace('"Effect"', '"Effect": "Deny", "Effect"'), "Effect"),
         (READ.replace("2012-10-17", "2013-10-17"), "version"),
@@ -314,6 +314,37 @@ def test_a_user_has_ten_keys_groups_and_managed_policies(root):
         lambda: iam.attach_user_policy(**user, PolicyArn=root.new_policy(allow("s3:GetObject"))),
     ):
         assert [outcome(add) for _ in range(11)] == [OK] * 10 + [LIMIT]
+
+
+def test_what_no_user_has_here_is_empty_or_missing(root):
+    """Terraform's `force_destroy` removes all of these before it deletes a user."""
+    user, nobody = root.new_user(), {"UserName": fresh_name()}
+    named = {"UserName": user.name}
+    for operation, element in [
+        ("list_ssh_public_keys", "SSHPublicKeys"),
+        ("list_mfa_devices", "MFADevices"),
+        ("list_signing_certificates", "Certificates"),
+        ("list_service_specific_credentials", "ServiceSpecificCredentials"),
+    ]:
+        call = getattr(root.iam, operation)
+        assert call(**named)[element] == call()[element] == []
+        assert refusal(call, **nobody) == MISSING
+        assert refusal(getattr(user.iam, operation)) == DENIED
+    assert root.iam.list_virtual_mfa_devices()["VirtualMFADevices"] == []
+    assert refusal(user.iam.list_virtual_mfa_devices) == DENIED
+
+    for operation in [
+        "get_login_profile",
+        "delete_login_profile",
+        "delete_ssh_public_key",
+        "delete_signing_certificate",
+        "delete_service_specific_credential",
+        "deactivate_mfa_device",
+        "delete_user_permissions_boundary",
+    ]:
+        call = getattr(root.iam, operation)
+        assert refusal(call, **named) == refusal(call) == MISSING, operation
+        assert refusal(getattr(user.iam, operation), **named) == DENIED, operation
 
 
 def test_what_is_not_built_is_refused_and_not_ignored(root):

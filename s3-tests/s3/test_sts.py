@@ -75,7 +75,6 @@ def test_wrong_signatures_are_refused_in_the_form_of_sts(server):
 def test_what_is_not_built_is_refused_by_name(root, reader):
     error = error_of(root.sts.get_federation_token, Name="somebody")["Error"]
     assert (error["Code"], "GetFederationToken" in error["Message"]) == ("NotImplemented", True)
-    assert refusal(root.assume, reader, Tags=[{"Key": "team", "Value": "web"}]) == NOT_BUILT
     assert refusal(root.assume, reader, SourceIdentity="somebody") == NOT_BUILT
     assert refusal(root.session, SerialNumber="a-device-1", TokenCode="123456") == NOT_BUILT
 
@@ -153,7 +152,7 @@ def test_the_arguments_of_a_session_are_checked(root, reader):
 
 
 def test_a_session_policy_that_cannot_be_used_never_counts_as_none(root, alt_root, reader):
-    for text in ("", " ", "{}", "null", document(), document(allow("s3:Nothing"))):
+    for text in ("", " ", "{}", "null", document(), document(deny("s3:Nothing"))):
         assert refusal(root.assume, reader, Policy=text) == (400, "MalformedPolicyDocument"), text
     foreign = alt_root.new_policy(allow("*"))
     for arn in (built_in("Nothing"), foreign, foreign.replace(alt_root.account, root.account)):
@@ -290,7 +289,6 @@ def test_a_signature_counts_only_for_its_service(raw, bucket):
         ("GET", "/"),
         ("PUT", f"/{bucket}/key"),
         ("POST", f"/{bucket}?delete"),
-        ("POST", "/?Action=GetCallerIdentity"),
     ]:
         answer = raw.request(method, target, signer=sts)
         assert (answer.status, answer.code) == (400, "AuthorizationHeaderMalformed"), answer
@@ -313,6 +311,51 @@ def test_the_signature_covers_the_form(raw):
     # This is how clients of S3 leave the body unsigned.
     answer = raw.request("POST", "/", body=FORM, signer=sts, payload_hash=UNSIGNED)
     assert (answer.status, b"SignatureDoesNotMatch" in answer.body) == (403, True), answer
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_parameters_may_be_in_the_query(root, raw, reader, method):
+    sts = Signer(service="sts")
+    query = {"Action": "AssumeRole", "RoleArn": reader["Arn"], "RoleSessionName": "one", "Tags": ""}
+    target = "/?" + urllib.parse.urlencode(query)
+    # Java's own client accepts HTML, which must not lead it to the console.
+    answer = raw.request(method, target, [("Accept", "text/html")], signer=sts)
+    assert (answer.status, b"/one</Arn>" in answer.body) == (200, True), answer
+    assert answer.headers["cache-control"] == "no-store"
+    answer = raw.request(method, "/?Action=ListRoles", signer=Signer(service="iam"))
+    assert (answer.status, b"<ListRolesResult>" in answer.body) == (200, True), answer
+
+    # The signature is needed, covers the query, and must name the service.
+    signed = raw.signed(method, target, signer=sts)
+    for answer, code in [
+        (raw.send(method, target, [("Host", raw.host)]), b"AccessDenied"),
+        (raw.send(method, target.replace("=one", "=two"), signed), b"SignatureDoesNotMatch"),
+        (raw.request(method, target), b"AuthorizationHeaderMalformed"),
+        (raw.request(method, f"{target}&RoleSessionName=two", signer=sts), b"InvalidArgument"),
+    ]:
+        assert answer.status in (400, 403) and code in answer.body, answer
+
+
+def test_the_query_and_the_form_must_agree(raw):
+    sts = Signer(service="sts")
+    for query, body, status in [
+        ("Action=GetCallerIdentity", b"Version=2011-06-15", 200),
+        ("Action=GetCallerIdentity", FORM, 200),
+        ("Action=GetSessionToken", FORM, 400),
+        ("DurationSeconds=1", b"Action=GetSessionToken", 400),
+    ]:
+        assert raw.request("POST", f"/?{query}", body=body, signer=sts).status == status, query
+
+
+def test_a_call_can_be_presigned(root, raw):
+    for client, operation in [(root.sts, "get_caller_identity"), (root.iam, "get_user")]:
+        link = client.generate_presigned_url(operation, HttpMethod="GET")
+        assert follow(raw, link)[0] == 200
+
+    url = urllib.parse.urlsplit(root.sts.generate_presigned_url("get_session_token"))
+    for body, status in [(b"", 200), (b"DurationSeconds=900", 403)]:
+        headers = [("Host", url.netloc), ("Content-Length", str(len(body)))]
+        assert raw.send("POST", f"/?{url.query}", headers, body).status == status
 
 
 def test_strange_forms_are_refused(raw):

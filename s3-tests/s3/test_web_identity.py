@@ -6,13 +6,14 @@ import sys
 import threading
 import time
 import types
+import urllib.parse
 
 import pytest
 
 from harness import server as servers
 from harness.authority import Authority
 from harness.clients import error_of
-from harness.iam import DENIED, OK, Caller, allow, document, outcome, s3_arn, trust
+from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn, trust
 from harness.issuer import (
     CLIENT_ID,
     DISCOVERY,
@@ -25,12 +26,13 @@ from harness.issuer import (
     trust_web,
 )
 from harness.ports import free_ports
+from harness.raw import Raw
 from harness.running import run
 from harness.waiting import wait_until
 
 INVALID, UNAVAILABLE = "InvalidIdentityToken", "IDPCommunicationError"
 # The server caches what it learns of an issuer, so each test takes one that is still unused.
-ISSUERS = 30
+ISSUERS = 40
 
 
 @pytest.fixture(scope="module")
@@ -116,6 +118,152 @@ def test_a_token_gets_what_its_role_allows(root, issuer):
     assert outcome(assume, root, role, issuer.token(groups=["dev"])) == OK
     assert outcome(assume, root, role, issuer.token(groups=["guests"])) == DENIED
     assert issuer.requests == [DISCOVERY, "keys"]
+
+
+def test_the_authorized_party_counts_as_the_audience(root, issuer):
+    """Keycloak's access tokens name their client only in `azp`."""
+    provider, token = register(root, issuer.url), issuer.token(aud="account", azp=CLIENT_ID)
+    role = root.new_role(trust_web(provider, "aud", CLIENT_ID))
+    answer = root.sts.assume_role_with_web_identity(
+        RoleArn=role["Arn"], RoleSessionName="job", WebIdentityToken=token
+    )
+    assert answer["Audience"] == CLIENT_ID
+
+    assert (
+        outcome(assume, root, root.new_role(trust_web(provider, "aud", "account")), token) == DENIED
+    )
+    of_account = root.new_role(trust_web(provider, "oaud", "account"))
+    assert outcome(assume, root, of_account, token) == OK
+    assert outcome(assume, root, of_account, issuer.token(oaud="account")) == DENIED
+
+    # The token of another registered client does not pass for this one's.
+    root.iam.add_client_id_to_open_id_connect_provider(
+        OpenIDConnectProviderArn=provider, ClientID="other"
+    )
+    assert outcome(assume, root, role, issuer.token(azp="other")) == DENIED
+
+
+def claim_key(issuer, claim):
+    return f"{issuer.url.split('://')[1]}:{claim}"
+
+
+@pytest.mark.parametrize("claim", ["preferred_username", "cognito:username"])
+def test_a_claim_gives_each_person_a_folder(root, issuer, claim):
+    bucket, home = root.new_bucket(), f"home/${{{claim_key(issuer, claim)}}}/*"
+    role = role_for(
+        root,
+        issuer,
+        allow("s3:PutObject", s3_arn(f"{bucket}/{home}")),
+        allow("s3:ListBucket", s3_arn(bucket), Condition={"StringLike": {"s3:prefix": home}}),
+        {"Effect": "Allow", "Action": "s3:GetObject", "NotResource": s3_arn(f"{bucket}/{home}")},
+    )
+
+    def folders_of(claims):
+        """Returns where the person may write, and whether the NotResource allows something."""
+        person = assume(root, role, issuer.token(**claims))
+        names = ["anna", "bert", "anna/private", "", "*"]
+        written = [name for name in names if person.writes(bucket, f"home/{name}/k") == OK]
+        for name in names:
+            listed = outcome(person.s3.list_objects_v2, Bucket=bucket, Prefix=f"home/{name}/")
+            assert (listed == OK) == (name in written), (claims, name)
+        return written, person.reads(bucket) == OK
+
+    assert folders_of({claim: "anna"}) == (["anna", "anna/private"], True)
+    assert folders_of({claim: "*"}) == (["*"], True)
+    assert folders_of({claim: "b?rt"}) == ([], True)
+    for value in None, "", "anna/private", ["anna", "bert"], {"name": "anna"}, "a" * 3000:
+        assert folders_of({claim: value}) == ([], False), value
+    assert folders_of({claim.upper(): "anna"}) == ([], False)
+
+
+def test_conditions_of_a_role_see_the_claims(root, issuer):
+    def of_group(name):
+        return {"ForAnyValue:StringEquals": {claim_key(issuer, "groups"): name}}
+
+    bucket = root.new_bucket()
+    role = role_for(
+        root,
+        issuer,
+        allow("s3:GetObject"),
+        deny("s3:GetObject", Condition=of_group("guests")),
+        allow("s3:PutObject", Condition=of_group("ops")),
+        allow("s3:PutObject", s3_arn(f"{bucket}/${{{claim_key(issuer, 'name')}}}/*")),
+    )
+    many = [f"group number {number}" for number in range(400)]
+    for claims, expected in [
+        ({}, (OK, DENIED)),
+        ({"groups": ["dev", "ops"]}, (OK, OK)),
+        ({"groups": ["guests"]}, (DENIED, DENIED)),
+        ({"Groups": ["guests", "ops"]}, (DENIED, DENIED)),
+        # A claim that is too large for the session gets around no denial.
+        ({"groups": [*many, "guests"]}, (DENIED, DENIED)),
+    ]:
+        person = assume(root, role, issuer.token(name="anna", **claims))
+        assert (person.reads(bucket), person.writes(bucket)) == expected, claims
+        assert person.writes(bucket, "anna/k") == OK
+
+
+def test_a_token_can_have_session_tags(root, issuer):
+    bucket, provider, claim = (
+        root.new_bucket(),
+        register(root, issuer.url),
+        "https://aws.amazon.com/tags",
+    )
+    folder = allow("s3:PutObject", s3_arn(bucket + "/${aws:PrincipalTag/team}/*"))
+    trusted = {**trust_web(provider), "Action": ["sts:AssumeRoleWithWebIdentity", "sts:TagSession"]}
+    trusted["Condition"]["StringLike"] = {"aws:RequestTag/team": "w*"}
+    role, untagged = root.new_role(trusted, folder), root.new_role(trust_web(provider))
+    second = root.new_role(trust(role["Arn"], Action="sts:*"), folder)
+
+    nested = {"principal_tags": {"team": ["web"]}, "transitive_tag_keys": ["team"]}
+    flat = {f"{claim}/principal_tags/team": "web", f"{claim}/transitive_tag_keys": ["team"]}
+    for claims in {claim: nested}, {claim: [nested]}, flat:
+        first = assume(root, role, issuer.token(**claims))
+        for session in first, first.assume(second):
+            assert [session.writes(bucket, f"{team}/k") for team in ("web", "ops")] == [OK, DENIED]
+        assert outcome(assume, root, untagged, issuer.token(**claims)) == DENIED
+
+    for value, code in [
+        ({"principal_tags": {"team": ["ops"]}}, "AccessDenied"),
+        ({"principal_tags": {"team": ["web", "ops"]}}, INVALID),
+        ({"principal_tags": "team"}, INVALID),
+        ("team=web", INVALID),
+        ({"principal_tags": {"team": ["w*"]}}, "ValidationError"),
+    ]:
+        assert refusal(root, role, issuer.token(**{claim: value})).startswith(code), value
+
+
+def test_a_token_in_the_query_reaches_no_log(make_server, tmp_path):
+    with Site() as site:
+        issuer, directory = site.new_issuer(), tmp_path / "log"
+        config = {"oidc_issuers": [{"url": issuer.url}], "s3": {"access_log": str(directory)}}
+        server = make_server(config=config).start()
+        root, raw, token = Caller(server), Raw(server.address), issuer.token()
+        query = urllib.parse.urlencode(
+            {
+                "Action": "AssumeRoleWithWebIdentity",
+                "RoleArn": role_for(root, issuer)["Arn"],
+                "RoleSessionName": "job",
+                "WebIdentityToken": token,
+            }
+        )
+
+        wrong = Caller(server, secret_key="wrong")
+        answers = [
+            raw.send("POST", f"/?{query}", [("Host", raw.host)]),
+            raw.send("GET", f"/?{query}", [("Host", "store.localhost")]),
+            raw.send("GET", f"/?{query}A", [("Host", raw.host)]),
+            raw.send("GET", f"/?{query}&WebIdentityToken={token}", [("Host", raw.host)]),
+            raw.request("GET", f"/?{query}", signer=wrong.signer("sts")),
+        ]
+    assert [answer.status for answer in answers] == [200, 200, 400, 400, 403], answers
+    assert b"<SessionToken>" in answers[0].body
+
+    server.stop()
+    logs = [file.read_text() for file in directory.iterdir()]
+    assert "AssumeRoleWithWebIdentity" in "".join(logs)
+    for text in [server.log(), *logs, *(answer.body.decode() for answer in answers)]:
+        assert not any(part[:30] in text for part in token.split("."))
 
 
 def test_a_trust_policy_must_say_which_customer_of_a_shared_issuer(root):

@@ -171,6 +171,20 @@ impl Endpoint for ChangeEntities {
     type Response = ();
 }
 
+/// Checks the policy of a user, group or role, and stores nothing. The answer has a sentence for each
+/// word that is accepted although the server does not know it.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CheckPolicy {
+    /// The policy's JSON document.
+    pub document: String,
+}
+
+impl Endpoint for CheckPolicy {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/iam/policy-check");
+    type Response = Vec<String>;
+}
+
 /// Lists the ready-made policies.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct ListBuiltInPolicies {}

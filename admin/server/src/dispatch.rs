@@ -136,6 +136,7 @@ async fn authenticate(
         address: address_of(&head),
         time_ms: clock::now_ms(),
         is_secure: head.extensions.get::<SecureTransport>().is_some(),
+        region: context.verifier.region(),
         ..RequestProperties::default()
     };
     let authorize = |caller: &AdminCaller| {

@@ -7,12 +7,13 @@
 //! Not here: the rules of entities (meta).
 
 use admin_api::{
-    BlockBucket, BucketGrant, BuiltInPolicyInfo, ChangeEntities, CompareAccessKey, CreateAccessKey,
-    CreateAccount, DeleteAccessKey, DeleteAccount, GetAccount, GetEntity, ImportAccessKey,
-    ImportAccount, KeyComparison, ListAccessKeys, ListAccounts, ListBuiltInPolicies, ListEntities,
-    NewAccessKey, Page, Reason, RootKey, SetAccessKey, SetAccount, TakeOverBucket,
+    BlockBucket, BucketGrant, BuiltInPolicyInfo, ChangeEntities, CheckPolicy, CompareAccessKey,
+    CreateAccessKey, CreateAccount, DeleteAccessKey, DeleteAccount, GetAccount, GetEntity,
+    ImportAccessKey, ImportAccount, KeyComparison, ListAccessKeys, ListAccounts,
+    ListBuiltInPolicies, ListEntities, NewAccessKey, Page, Reason, RootKey, SetAccessKey,
+    SetAccount, TakeOverBucket,
 };
-use auth::{PolicyError, principals};
+use auth::{Policy, PolicyError, principals};
 use client::service::{CallError, call_om};
 use wire::clock;
 use wire::gateway::{AccessDecision, CheckAccess};
@@ -43,6 +44,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(list_entities),
         Route::new(get_entity),
         Route::new(change_entities),
+        Route::new(check_policy),
         Route::new(list_built_in_policies),
         Route::new(list_keys),
         Route::new(create_key),
@@ -123,15 +125,17 @@ async fn edit_account(
     context.om(om::ChangeAccount { account, edits, actor, authority }).await
 }
 
+fn invalid_policy(error: &PolicyError) -> ApiError {
+    ApiError::BadRequest(format!("the policy is not valid: {}", error.with_details()))
+}
+
 /// Returns the last entity afterwards, or None if it was deleted.
 async fn edit_entities(
     context: &AdminContext,
     account: UserId,
     mut changes: Vec<EntityChange>,
 ) -> ApiResult<Option<Entity>> {
-    let invalid = |error: PolicyError| {
-        ApiError::BadRequest(format!("the policy is not valid: {}", error.with_details()))
-    };
+    let invalid = |error| invalid_policy(&error);
     auth::check_documents(&mut changes, context.policy_dialect()).map_err(invalid)?;
 
     for EntityChange { kind, name, edits } in &mut changes {
@@ -313,6 +317,11 @@ async fn change_entities(context: &AdminContext, request: ChangeEntities) -> Api
     }
     let account = account_of(context, &request.account).await?;
     edit_entities(context, account, request.changes).await.map(drop)
+}
+
+async fn check_policy(_: &AdminContext, request: CheckPolicy) -> ApiResult<Vec<String>> {
+    let policy = Policy::parse_identity(&request.document).map_err(|it| invalid_policy(&it))?;
+    Ok(policy.warnings().map(|warning| warning.to_string()).collect())
 }
 
 async fn list_built_in_policies(

@@ -131,6 +131,11 @@ impl AdminVerifier {
         &self.challenge
     }
 
+    /// Returns the server's region, if this node knows it.
+    pub(crate) fn region(&self) -> Option<&str> {
+        self.root.as_ref().map(|root| root.region.as_str())
+    }
+
     fn check_challenge(&self, given: Option<&str>) -> Result<(), ApiError> {
         match given {
             Some(given) if given == self.challenge => Ok(()),

@@ -622,6 +622,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         r#"{"changes":[{"kind":"user","name":"app","edits":["purge"]}]}"#,
         "om ChangeEntities",
     ),
+    (
+        "POST",
+        "/api/v1/iam/policy-check",
+        "/api/v1/iam/policy-check",
+        r#"{"document":"{\"Statement\":{\"Effect\":\"Allow\",\"Action\":\"admin:*\"}}"}"#,
+        "",
+    ),
     ("GET", "/api/v1/iam/built-in-policies", "/api/v1/iam/built-in-policies", "", ""),
     ("GET", "/api/v1/access-keys", "/api/v1/access-keys", "", "om GetAccessKeys"),
     (

@@ -279,7 +279,13 @@ pub(crate) async fn authenticate(
         }
         SignedContent::Form(service, parts, _) => {
             let (service, settings) = (service.name(), gateway.keys.settings.clone());
-            let settings = SignatureSettings { service, sigv2_presign: false, ..settings };
+            // Signature Version 2 covers neither the service nor the query.
+            let settings = SignatureSettings {
+                service,
+                sigv2_presign: false,
+                sigv2_header: false,
+                ..settings
+            };
             (auth::parse(parts, now_ms, &settings)?, auth::session_token(parts)?.map(Secret), None)
         }
         SignedContent::Policy(form) => {

@@ -165,6 +165,7 @@ impl Gateway {
                 payload: payload.or(checked.user.as_ref().map(|_| "UNSIGNED-PAYLOAD")),
                 referer: checked.headers.get("referer").map(HeaderValue::as_bytes),
                 user_agent: checked.headers.get("user-agent").map(HeaderValue::as_bytes),
+                region: Some(&self.config.region),
                 head: None,
             },
         };

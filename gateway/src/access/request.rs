@@ -295,6 +295,7 @@ impl RequestContext {
                 .then(|| payload.text()),
             referer: self.headers().get(REFERER).map(HeaderValue::as_bytes),
             user_agent: self.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
+            region: Some(&self.gateway.config.region),
             head: Some(&self.parts),
         }
     }

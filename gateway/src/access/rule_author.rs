@@ -76,6 +76,7 @@ async fn may_list(gateway: &Gateway, question: ListingQuestion<'_>) -> Result<bo
             payload: None,
             referer: None,
             user_agent: None,
+            region: Some(&gateway.config.region),
             head: None,
         };
         let query = AccessQuery {

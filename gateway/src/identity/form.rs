@@ -1,6 +1,6 @@
 //! The parameters of a request to IAM or STS, in AWS's query protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use wire::om::{EntityKind, IamErrorKind, PolicyRef, Rejection};
@@ -46,9 +46,14 @@ pub(super) fn policy_of_arn(arn: &str, account: &str) -> Result<PolicyRef, S3Err
 }
 
 impl Form {
-    pub(super) fn parse(body: &[u8]) -> Result<Self, S3Error> {
-        let text = std::str::from_utf8(body).map_err(|_| S3Error::invalid_uri())?;
-        Query::parse(Some(text)).map(Self)
+    /// Decodes the parameters in the raw query and in the body. One may be in both only with the
+    /// same text.
+    pub(super) fn parse(query: &str, body: &[u8]) -> Result<Self, S3Error> {
+        let body = std::str::from_utf8(body).map_err(|_| S3Error::invalid_uri())?;
+        let in_query: BTreeSet<&str> = query.split('&').collect();
+        let in_body = body.split('&').filter(|piece| !in_query.contains(piece));
+        let text = in_body.fold(query.to_owned(), |text, piece| text + "&" + piece);
+        Query::parse(Some(&text)).map(Self)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {

@@ -1,12 +1,12 @@
 //! The APIs of IAM and STS.
 //!
 //! AWS runs them as services of their own. Here they have the address of S3, as on some other
-//! servers. A request is a form, and its signature names the service `iam` or `sts`, so it is valid
-//! for no other service.
+//! servers. A request has its parameters in a form or in the query. Its signature names the service
+//! `iam` or `sts`, so it is valid for no other service.
 //!
 //! * `form`: the parameters. `call`: the caller, and its permission.
 //! * `operations`: the table of IAM's operations. `iam` performs them, and `xml` writes entities.
-//! * `sts`: temporary credentials.
+//! * `sts`: temporary credentials. `session_tags` and `claims`: what policies learn about a session.
 //! * `minio`: MinIO's admin API, which changes the same entities, and its AssumeRole.
 //!
 //! Invariants:
@@ -17,17 +17,19 @@
 //! Not here: the rules of entities (meta), the form of errors (`protocol::response`).
 
 mod call;
+mod claims;
 mod form;
 mod iam;
 pub(crate) mod minio;
 mod operations;
+mod session_tags;
 mod sts;
 mod xml;
 
 use std::sync::Arc;
 
 use client::service::CallError;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, CACHE_CONTROL};
 use http::{HeaderValue, StatusCode};
 use wire::om::{Edit, EntityChange, Rejection};
 
@@ -50,7 +52,10 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// Answers a request to IAM or STS.
 pub(crate) async fn handle(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
-    perform(context, source).await.map_err(in_words_of_iam)
+    let mut response = perform(context, source).await.map_err(in_words_of_iam)?;
+    // A proxy must not keep the credentials in the answer to a GET.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
 }
 
 async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
@@ -58,7 +63,7 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
     let service = service_of(context);
 
     // The logs also say what a caller with a wrong signature has tried.
-    let form = Form::parse(&body);
+    let form = Form::parse(context.parts.uri.query().unwrap_or(""), &body);
     let action = form.as_ref().ok().and_then(|form| form.get("Action"));
     context.update_log_fields(|log| log.operation = action.and_then(operations::name));
 
@@ -124,8 +129,9 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
 
 /// Returns the service that the signature names. A request without one can only be for STS.
 fn service_of(context: &RequestContext) -> IdentityService {
-    let authorization = context.header(AUTHORIZATION.as_str()).unwrap_or("");
-    match authorization.contains("/iam/aws4_request") {
+    let credential = context.header(AUTHORIZATION.as_str());
+    let credential = credential.or(context.query.get("X-Amz-Credential")).unwrap_or("");
+    match credential.contains("/iam/aws4_request") {
         true => IdentityService::Iam,
         false => IdentityService::Sts,
     }

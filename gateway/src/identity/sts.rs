@@ -16,8 +16,10 @@ use wire::om::{
 };
 
 use super::call::{CallTarget, ConditionValues, IdentityCall, parse_for};
+use super::claims;
 use super::form::{invalid, policy_of_arn};
 use super::minio;
+use super::session_tags::SessionTags;
 use crate::access::permission::AttemptError;
 use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
@@ -37,20 +39,18 @@ const SESSION_NAME_BYTES: RangeInclusive<usize> = 2..=64;
 /// Maximum size of a provider's token in bytes, as on AWS.
 const WEB_TOKEN_BYTES_MAX: usize = 20_000;
 /// Parameters of features that do not exist here.
-const NOT_BUILT: &[&str] = &[
-    "ProvidedContexts",
-    "ProviderId",
-    "SerialNumber",
-    "SourceIdentity",
-    "Tags",
-    "TokenCode",
-    "TransitiveTagKeys",
-];
+const NOT_BUILT: &[&str] =
+    &["ProvidedContexts", "ProviderId", "SerialNumber", "SourceIdentity", "TokenCode"];
+/// The parameters of session tags. Only AssumeRole has them.
+const TAG_PARAMETERS: &[&str] = &["Tags", "TransitiveTagKeys"];
 
 type Outcome<T = Response> = Result<T, AttemptError>;
 
 pub(super) async fn perform(call: &IdentityCall<'_>) -> Outcome {
     call.form.refuse(NOT_BUILT)?;
+    if call.action != "AssumeRole" {
+        call.form.refuse(TAG_PARAMETERS)?;
+    }
 
     // Clients do not sign these two.
     match call.action {
@@ -111,6 +111,7 @@ async fn get_session_token(call: &IdentityCall<'_>) -> Outcome {
         policy: None,
         managed_policies: Vec::new(),
         dialect: Default::default(),
+        tags: Vec::new(),
     };
     let credentials = issue(call, request, &identity.arn()).await?;
     Ok(call.respond(|xml| write_credentials(xml, &credentials)))
@@ -141,30 +142,34 @@ async fn assume_role(call: &IdentityCall<'_>) -> Outcome {
     let session = RoleSession::parse(call)?;
     let mut values = ConditionValues::new();
     values.extend(call.form.get("ExternalId").map(|id| ("sts:ExternalId".into(), vec![id.into()])));
-    let role = session.authorize(call, None, values).await?;
+    let tags = SessionTags::of_call(call)?;
+    let role = session.authorize(call, None, &tags, values).await?;
 
     // As on AWS, a role that is assumed by another role has at most an hour.
     let is_chained =
         call.signer()?.identity.iam().is_some_and(|own| own.kind == PrincipalKind::Role);
     let max_s = if is_chained { SESSION_DEFAULT_S } else { role.max_session_s };
-    session.begin(call, &role, source_of(call)?, max_s, |_| {}).await
+    session.begin(call, &role, source_of(call)?, &tags, max_s, |_| {}).await
 }
 
 async fn assume_role_with_web_identity(call: &IdentityCall<'_>) -> Outcome {
     let session = RoleSession::parse(call)?;
     let (provider, token) = verify_web_token(call, session.account).await?;
 
+    let WebToken { subject, audience, claims, tags, transitive_tag_keys } = token;
+    let tags = SessionTags::new(tags, &transitive_tag_keys, Vec::new())?;
+    let kept = claims::kept(&claims);
+
     // Trust policies can test each claim. The verified two come first, so that no other hides them.
-    let WebToken { subject, audience, claims } = token;
     let verified = [("sub", &subject), ("aud", &audience)];
     let verified = verified.map(|(name, value)| (name.to_owned(), vec![value.clone()]));
     let claims = verified.into_iter().chain(claims);
     let values = claims.map(|(name, values)| (format!("{}:{name}", provider.name), values));
     let values = values.collect();
 
-    let identity = WebIdentity { provider: provider.name.clone(), subject, audience };
+    let identity = WebIdentity { provider: provider.name.clone(), subject, audience, claims: kept };
     call.log_details(format!("asked by {identity}"));
-    let role = session.authorize(call, Some(&provider.arn()), values).await?;
+    let role = session.authorize(call, Some(&provider.arn()), &tags, values).await?;
 
     let source = TokenSource::Web { provider_id: provider.id.clone(), identity: identity.clone() };
     let write_identity = |xml: &mut XmlWriter| {
@@ -172,7 +177,7 @@ async fn assume_role_with_web_identity(call: &IdentityCall<'_>) -> Outcome {
         xml.text("Audience", &identity.audience);
         xml.text("Provider", &provider.arn());
     };
-    session.begin(call, &role, source, role.max_session_s, write_identity).await
+    session.begin(call, &role, source, &tags, role.max_session_s, write_identity).await
 }
 
 /// Verifies the request's token against the provider that the role's account has for its issuer.
@@ -257,6 +262,7 @@ impl<'a> RoleSession<'a> {
         &self,
         call: &IdentityCall<'_>,
         provider: Option<&str>,
+        tags: &SessionTags,
         mut values: ConditionValues,
     ) -> Outcome<Entity> {
         let (account, name) = (self.account.to_owned(), self.role_name.to_owned());
@@ -264,6 +270,7 @@ impl<'a> RoleSession<'a> {
         let role = role.filter(|role| role.arn() == self.arn).unwrap_or_default();
 
         values.push(("sts:RoleSessionName".to_owned(), vec![self.name.to_owned()]));
+        values.extend(tags.condition_values());
         for (key, value) in &role.tags {
             let names = ["aws", "iam"].map(|service| format!("{service}:ResourceTag/{key}"));
             values.extend(names.map(|name| (name, vec![value.clone()])));
@@ -277,6 +284,10 @@ impl<'a> RoleSession<'a> {
         let trust = parse_for(call.context, &self.payer(call), parse).await?;
         let target = CallTarget { action: call.action, resource: self.arn, values: &values };
         call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
+        if tags.all().next().is_some() {
+            let target = CallTarget { action: "TagSession", ..target };
+            call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
+        }
         Ok(*role)
     }
 
@@ -286,6 +297,7 @@ impl<'a> RoleSession<'a> {
         call: &IdentityCall<'_>,
         role: &Entity,
         source: TokenSource,
+        tags: &SessionTags,
         max_s: u32,
         write: impl FnOnce(&mut XmlWriter),
     ) -> Outcome {
@@ -309,6 +321,7 @@ impl<'a> RoleSession<'a> {
             parse_for(call.context, &self.payer(call), move || Policy::parse_identity(&text))
                 .await?;
         }
+        let packed_percent = tags.packed_percent(policy.as_deref())?;
         let arns = form.list("PolicyArns", ".arn")?;
         if arns.len() > ATTACHMENTS_MAX {
             return Err(invalid("PolicyArns must have at most 10 members.").into());
@@ -325,6 +338,7 @@ impl<'a> RoleSession<'a> {
             policy,
             managed_policies: managed.collect::<Result<_, _>>()?,
             dialect: call.context.gateway.config.policy_dialect(),
+            tags: tags.all().cloned().collect(),
         };
         let (account, name) = (self.account, self.name);
         let arn = format!("arn:aws:sts::{account}:assumed-role/{}/{name}", role.name);
@@ -336,6 +350,9 @@ impl<'a> RoleSession<'a> {
             xml.text("Arn", &arn);
             xml.text("AssumedRoleId", &format!("{}:{name}", role.id));
             xml.close("AssumedRoleUser");
+            if packed_percent > 0 {
+                xml.number("PackedPolicySize", packed_percent as u64);
+            }
             write(xml);
         }))
     }

@@ -305,6 +305,7 @@ mod tests {
                 "https://a.test/?X-Amz-Signature=0a#top",
                 "https://a.test/?X-Amz-Signature=XXXXXXXX#top",
             ),
+            ("/?WebIdentityToken=a.b.c&RoleArn=r", "/?WebIdentityToken=XXXXXXXX&RoleArn=r"),
             ("/b/signature?prefix=signature", "/b/signature?prefix=signature"),
         ] {
             assert_eq!(String::from_utf8_lossy(&redact::urls(text.as_bytes())), expected);

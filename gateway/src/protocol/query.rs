@@ -14,9 +14,9 @@ use percent_encoding::percent_decode_str;
 
 use crate::protocol::error::S3Error;
 
-/// Maximum number of parameters in a request. AWS documents no limit, and no operation takes more
-/// than a dozen.
-const PARAMETERS_MAX: usize = 128;
+/// Maximum number of parameters in a request. AWS documents no limit. AssumeRole takes the most,
+/// with three for each of 50 session tags.
+const PARAMETERS_MAX: usize = 192;
 
 /// A request's query.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

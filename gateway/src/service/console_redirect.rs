@@ -15,6 +15,7 @@ use crate::protocol::response::{self, Response};
 pub(super) fn of(context: &RequestContext) -> Option<Response> {
     let is_visit = context.parts.method == Method::GET
         && context.target.bucket.is_none()
+        && !context.query.has("Action")
         && matches!(context.caller, Caller::Anonymous(_))
         && context.header(ACCEPT.as_str())?.contains("text/html");
     let console = context.gateway.config.console.as_ref().filter(|_| is_visit)?;

@@ -129,8 +129,9 @@ fn fits_path_style(parts: &Parts) -> bool {
     if path.is_empty() {
         let is_to_sts =
             header(CONTENT_TYPE).is_some_and(|kind| kind.contains("x-www-form-urlencoded"));
-        return (parts.method == Method::GET || (parts.method == Method::POST && is_to_sts))
+        let is_plain = (parts.method == Method::GET || (parts.method == Method::POST && is_to_sts))
             && parameters.all(|name| LIST_BUCKETS_PARAMETERS.contains(&name));
+        return is_plain || query.has("Action");
     }
 
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));

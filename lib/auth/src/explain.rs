@@ -3,12 +3,16 @@
 //!
 //! Not here: the decision (see `authorize`).
 
+use crate::action::Action;
 use crate::authorize::AccessRules;
 use crate::error::clip;
 use crate::permissions::Permissions;
 use crate::policy::Policy;
 use crate::question::{AccessQuery, Requester, ServiceCall};
 use crate::verdict::{AccessVerdict, VerdictReason};
+
+/// Maximum number of unknown words that one explanation points at. Gateways remember explanations.
+const WARNINGS_MAX: usize = 3;
 
 /// Explains the answer that `authorize` gave to a question by these rules.
 pub fn explain(
@@ -28,6 +32,7 @@ pub fn explain(
     };
 
     sentence(who, &what, rules, "the bucket policy", verdict)
+        + &own_warnings(rules.permissions, verdict, Some(question.action))
 }
 
 /// Explains the answer that `authorize_call` or `authorize_assumption` gave.
@@ -40,10 +45,36 @@ pub fn explain_call(
     let who = call.provider.unwrap_or(call.requester.name());
     let what = format!("{} on {}", call.action, clip(call.resource));
     if verdict == AccessVerdict::Denied(VerdictReason::NoRule) && trust.is_some() {
-        return format!("no statement of the trust policy allows {what} to {who}");
+        let warnings = warnings(trust.map(|trust| ("the trust policy", trust)).into_iter(), None);
+        return format!("no statement of the trust policy allows {what} to {who}{warnings}");
     }
     let rules = AccessRules { policy: trust, permissions: Some(permissions), ..Default::default() };
     sentence(who, &what, &rules, "the trust policy", verdict)
+        + &own_warnings(Some(permissions), verdict, None)
+}
+
+/// Points at unknown words in the requester's policies, if a permission is missing there.
+fn own_warnings(
+    permissions: Option<&Permissions>,
+    verdict: AccessVerdict,
+    action: Option<Action>,
+) -> String {
+    let is_of_session = match verdict {
+        AccessVerdict::Denied(VerdictReason::NoIdentityPolicy) => false,
+        AccessVerdict::Denied(VerdictReason::NoSessionPolicy) => true,
+        _ => return String::new(),
+    };
+    warnings(permissions.into_iter().flat_map(|own| own.policies(is_of_session)), action)
+}
+
+/// Returns the end of a sentence with the first warnings that concern an action.
+fn warnings<'a>(
+    policies: impl Iterator<Item = (&'a str, &'a Policy)>,
+    action: Option<Action>,
+) -> String {
+    let all = policies.flat_map(|(origin, policy)| policy.warnings().map(move |it| (origin, it)));
+    let shown = all.filter(|(_, warning)| warning.may_explain(action)).take(WARNINGS_MAX);
+    shown.map(|(origin, warning)| format!("; in {origin}, {warning}")).collect()
 }
 
 /// `policy_name` is what to call the policy of the resource.
@@ -142,7 +173,6 @@ impl<'a> Requester<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::action::Action;
     use crate::authorize::authorize;
     use crate::policy::{Policy, testing};
 

@@ -81,7 +81,7 @@ pub use key::{SecretKey, SigningKey, sign_v2};
 pub use parse::{UnverifiedSignature, parse, session_token};
 pub use payload::{PayloadHash, PayloadMode};
 pub use permissions::{Permissions, authorize_assumption, authorize_call, check_documents};
-pub use policy::{Policy, PolicyError};
+pub use policy::{Policy, PolicyError, PolicyWarning};
 pub use question::{
     AccessQuery, AclArguments, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties,
     Requester, ServiceCall, WriteArguments,

@@ -117,6 +117,12 @@ impl Permissions {
         Some((list.origins.get(policy)?, list.policies.get(policy)?.sid(statement)))
     }
 
+    /// Returns the session policies or the others, each with its origin.
+    pub(crate) fn policies(&self, is_of_session: bool) -> impl Iterator<Item = (&str, &Policy)> {
+        let list = if is_of_session { &self.session } else { &self.identity };
+        list.origins.iter().map(String::as_str).zip(list.policies.iter())
+    }
+
     /// Fails with the reason if a statement denies the request. Otherwise returns whether one may
     /// deny it once the object is known.
     pub(crate) fn find_denial(&self, context: &PolicyContext<'_>) -> Result<bool, VerdictReason> {

@@ -190,6 +190,8 @@ pub struct RequestProperties<'a> {
     pub referer: Option<&'a [u8]>,
     /// The `User-Agent` header.
     pub user_agent: Option<&'a [u8]>,
+    /// The server's region. It is not that of the signature, which the client chooses.
+    pub region: Option<&'a str>,
     /// The request as it was sent. Only MinIO's reading of a policy looks at it.
     pub head: Option<&'a http::request::Parts>,
 }

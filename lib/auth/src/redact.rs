@@ -17,11 +17,14 @@ pub const REDACTED: &str = "XXXXXXXX";
 
 /// Headers, query parameters and form fields that hold credentials. The policy of a form may
 /// contain some of the others.
-const CREDENTIALS: [&str; 9] = [
+const CREDENTIALS: [&str; 12] = [
     "authorization",
     "cookie",
     "policy",
+    "samlassertion",
     "signature",
+    "tokencode",
+    "webidentitytoken",
     "x-amz-copy-source-server-side-encryption-customer-key",
     "x-amz-s3session-token",
     "x-amz-security-token",

@@ -161,7 +161,11 @@ impl SignatureV4 {
         credential.check_day(&timestamp, SignatureLocation::Query)?;
         check_lifetime(request_ms, lifetime_s, now_ms, settings)?;
 
-        let payload = query_payload(parts, &signed_headers, content_sha256.as_deref())?;
+        // Only S3 knows unsigned bodies. For other services the caller puts the digest in the header.
+        let payload = match settings.service {
+            "s3" => query_payload(parts, &signed_headers, content_sha256.as_deref())?,
+            _ => parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?,
+        };
         refuse_unsigned_headers(parts, &signed_names(&signed_headers, SignatureLocation::Query)?)?;
         Ok(SignatureV4::new(
             SignatureScheme::QueryV4,

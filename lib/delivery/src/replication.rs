@@ -201,6 +201,7 @@ impl Replicator {
             policy: None,
             managed_policies: Vec::new(),
             dialect: Default::default(),
+            tags: Vec::new(),
         };
         let issued = match self.context.session.call(request).await {
             Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => None,

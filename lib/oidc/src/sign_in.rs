@@ -138,6 +138,10 @@ impl RelyingParty {
         let id_token = self.exchange(flow, code).await?;
         let client_ids = std::slice::from_ref(&self.settings.client_id);
         let token = self.issuer.verify(&id_token, client_ids, None).await?;
+        // OpenID Connect asks more of an ID token than STS does, for which `azp` is enough.
+        if !token.is_addressed_to(&self.settings.client_id) {
+            return Err(Error::invalid("The issuer's token is for another audience (aud)."));
+        }
         if token.claim("nonce") != Some(&self.derive("nonce", flow)) {
             return Err(Error::invalid("The issuer's token belongs to another sign-in (nonce)."));
         }

@@ -18,6 +18,9 @@ const KEYS_MAX: usize = 100;
 /// By how many seconds the clocks of an issuer and of this machine may differ.
 const CLOCK_SKEW_S: u64 = 60;
 
+/// The claim with AWS's session tags. Issuers without nested claims append the path of each value.
+const TAGS_CLAIM: &str = "https://aws.amazon.com/tags";
+
 const MALFORMED: &str = "The web identity token is not a JWT with an issuer and a signature by \
                          RSA, ECDSA or Ed25519.";
 
@@ -26,13 +29,44 @@ const MALFORMED: &str = "The web identity token is not a JWT with an issuer and 
 pub struct Token {
     /// The claim `sub`.
     pub subject: String,
-    /// The client id for which it was made.
+    /// The client id for which it was made: the claim `azp`, or without that one of `aud`.
     pub audience: String,
-    /// Its other claims that are a text, a number, a truth value or a list of these, as texts.
+    /// Its other claims that are a text, a number, a truth value or a list of these, as texts. As on
+    /// AWS, `oaud` has the values of `aud`.
     pub claims: Vec<(String, Vec<String>)>,
+    /// The keys and values of its session tags.
+    pub tags: Vec<(String, String)>,
+    /// The keys of those that are transitive.
+    pub transitive_tag_keys: Vec<String>,
 }
 
 impl Token {
+    /// Returns whether its claim `aud` has this client id.
+    pub(crate) fn is_addressed_to(&self, client_id: &String) -> bool {
+        self.claims.iter().any(|(name, values)| name == "oaud" && values.contains(client_id))
+    }
+
+    /// Adds the session tags in a claim. `path` is the claim's name after [`TAGS_CLAIM`]. Returns
+    /// None if it is malformed, because a tag that a denial refers to must not get lost.
+    fn add_tags(&mut self, path: &str, claim: &Value) -> Option<()> {
+        match (path, claim) {
+            // Keycloak's mappers can put the object in a list.
+            ("", Value::Array(items)) => items.iter().try_for_each(|it| self.add_tags("", it))?,
+            ("" | "/principal_tags", Value::Object(fields)) => {
+                for (name, value) in fields {
+                    self.add_tags(&format!("{path}/{name}"), value)?;
+                }
+            }
+            ("/transitive_tag_keys", _) => self.transitive_tag_keys.extend(texts(claim)?),
+            _ => {
+                let key = path.strip_prefix("/principal_tags/")?;
+                let [value] = <[String; 1]>::try_from(texts(claim)?).ok()?;
+                self.tags.push((key.to_owned(), value));
+            }
+        }
+        Some(())
+    }
+
     /// Returns the first value of a claim.
     pub(crate) fn claim(&self, name: &str) -> Option<&str> {
         let (_, values) = self.claims.iter().find(|(other, _)| other == name)?;
@@ -85,7 +119,7 @@ impl<'a> Unverified<'a> {
         let mut validation = Validation::new(self.header.alg);
         validation.leeway = CLOCK_SKEW_S;
         validation.validate_nbf = true;
-        validation.set_audience(client_ids);
+        validation.validate_aud = false;
         validation.set_required_spec_claims(&["exp", "aud", "sub"]);
         let claims: Map<String, Value> =
             jsonwebtoken::decode(self.text, key, &validation).map_err(refusal)?.claims;
@@ -99,31 +133,44 @@ impl<'a> Unverified<'a> {
         }
         let audience = audience_of(&claims, client_ids)?;
 
-        // The keys for these two have no case, so a claim `SUB` could pass for the subject.
+        // The keys for these have no case, so a claim `SUB` could pass for the subject.
         let is_other =
-            |name: &str| !["sub", "aud"].iter().any(|own| name.eq_ignore_ascii_case(own));
-        let others = claims.iter().filter(|(name, _)| is_other(name));
-        let claims = others.filter_map(|(name, value)| Some((name.clone(), texts(value)?)));
-        Ok(Token { subject, audience, claims: claims.collect() })
+            |name: &str| !["sub", "aud", "oaud"].iter().any(|own| name.eq_ignore_ascii_case(own));
+        let (tags, transitive_tag_keys) = (Vec::new(), Vec::new());
+        let mut token = Token { subject, audience, claims: Vec::new(), tags, transitive_tag_keys };
+        for (name, value) in &claims {
+            if let Some(path) = name.strip_prefix(TAGS_CLAIM) {
+                token.add_tags(path, value).ok_or_else(|| {
+                    Error::invalid(
+                        "The session tags of the web identity token are malformed. They may have \
+                         principal_tags with one value each, and transitive_tag_keys.",
+                    )
+                })?;
+            } else if name == "aud" || is_other(name) {
+                let name = if name == "aud" { "oaud" } else { name.as_str() };
+                token.claims.extend(texts(value).map(|values| (name.to_owned(), values)));
+            }
+        }
+        Ok(token)
     }
 }
 
-/// Returns the client id for which a token was made. The client that asked for it (`azp`) must be
-/// registered too, and is preferred among several audiences.
+/// Returns the registered client id for which a token was made. As on AWS, that is the client that
+/// asked for it (`azp`), if the token names one.
 fn audience_of(claims: &Map<String, Value>, client_ids: &[String]) -> Result<String, Error> {
-    let mut audiences = claims.get("aud").and_then(texts).unwrap_or_default();
-    audiences.retain(|audience| client_ids.contains(audience));
-
     if let Some(party) = claims.get("azp") {
-        let party = client_ids.iter().find(|id| party == *id).ok_or_else(|| {
+        return client_ids.iter().find(|id| party == *id).cloned().ok_or_else(|| {
             Error::invalid(
                 "The web identity token was given to a client (azp) that is not among the client \
                  ids of the provider.",
             )
-        })?;
-        audiences.sort_by_key(|audience| audience != party);
+        });
     }
-    audiences.into_iter().next().ok_or_else(|| refusal(ErrorKind::InvalidAudience.into()))
+
+    let mut audiences = claims.get("aud").and_then(texts).into_iter().flatten();
+    audiences
+        .find(|audience| client_ids.contains(audience))
+        .ok_or_else(|| refusal(ErrorKind::InvalidAudience.into()))
 }
 
 /// Returns a claim as texts, or None if it is neither a plain value nor a list of them.
@@ -303,20 +350,23 @@ mod tests {
 
         assert_eq!(audience(json!({ "aud": ["x", "b"] })).as_deref(), Some("b"));
         assert_eq!(audience(json!({ "aud": ["a", "b"], "azp": "b" })).as_deref(), Some("b"));
-        assert_eq!(audience(json!({ "aud": "a", "azp": "b" })).as_deref(), Some("a"));
-        assert_eq!(audience(json!({ "aud": "x", "azp": "a" })), None);
+        assert_eq!(audience(json!({ "aud": "a", "azp": "b" })).as_deref(), Some("b"));
+        assert_eq!(audience(json!({ "aud": "x", "azp": "a" })).as_deref(), Some("a"));
         assert_eq!(audience(json!({ "aud": "a", "azp": "x" })), None);
         assert_eq!(audience(json!({ "aud": [] })), None);
     }
 
     #[test]
     fn plain_claims_become_texts_and_none_passes_for_the_subject() {
-        let more = json!({ "SUB": "root", "groups": ["g", 1], "ok": true, "deep": { "a": 1 } });
+        let more = json!({ "SUB": "root", "oaud": "b", "groups": ["g", 1], "ok": true, "deep": { "a": 1 } });
         let (key, token) = signed("EdDSA", more);
         let token = verify(&[&key], &token).unwrap();
 
         let shown =
             token.claims.iter().map(|(name, values)| format!("{name}={}", values.join(",")));
-        assert_eq!(shown.collect::<Vec<_>>(), ["exp=4294967295", "groups=g,1", "iss=i", "ok=true"]);
+        assert_eq!(
+            shown.collect::<Vec<_>>(),
+            ["oaud=a", "exp=4294967295", "groups=g,1", "iss=i", "ok=true"]
+        );
     }
 }

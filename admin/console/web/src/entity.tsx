@@ -21,6 +21,7 @@ import {
   editEntity,
   isSameName,
   policyNames,
+  policyWarnings,
   readEntity,
   readPage,
   routeOf,
@@ -210,6 +211,7 @@ function Policies(props: SectionProps & { builtIn: BuiltInPolicyInfo[] }) {
               </a>{" "}
               <span class="quiet">inline</span>
             </Item>
+            <Warnings key={document.text} of={document.text} />
             {place.setting === setting && (
               <Form
                 place={place}
@@ -385,6 +387,7 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
   return (
     <section aria-label="Document">
       <h3>Document, version {entity.default_version}</h3>
+      <Warnings key={documentOf(entity)} of={documentOf(entity)} />
       {place.setting === "document" ? (
         <Form place={place} loaded={loaded} part={documentOf} onSave={save}>
           <DocumentField stored={documentOf(entity)} />
@@ -398,6 +401,18 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
         </>
       )}
     </section>
+  );
+}
+
+/** Points at the words of a stored policy that have no effect. Its `key` must be the document. */
+function Warnings({ of: document }: { of: string }) {
+  const { value = [] } = useLoaded(() => policyWarnings(document));
+  return (
+    <>
+      {value.map((warning) => (
+        <p class="warning">{warning}.</p>
+      ))}
+    </>
   );
 }
 

@@ -2,7 +2,7 @@
 // API. Without an `account`, a call is about the first one.
 
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
-import type { BuiltInPolicyInfo, ChangeEntities, Entity, EntityKind } from "./admin-api";
+import type { BuiltInPolicyInfo, ChangeEntities, CheckPolicy, Entity, EntityKind } from "./admin-api";
 import { admin } from "./api";
 import type { Route } from "./route";
 
@@ -50,6 +50,11 @@ export async function editEntity(
 ) {
   const request: ChangeEntities = { account, changes: [{ kind, name, edits }] };
   await admin("/api/v1/iam/changes", request);
+}
+
+/** Returns a sentence for each word of a stored policy that the server does not know. */
+export function policyWarnings(document: string): Promise<string[]> {
+  return admin("/api/v1/iam/policy-check", { document } satisfies CheckPolicy);
 }
 
 export function builtInPolicies(): Promise<BuiltInPolicyInfo[]> {

@@ -39,7 +39,9 @@ fn parse_right(text: &str) -> Result<BucketRight, &'static str> {
 pub(super) fn own_permissions(entity: &Entity) -> Vec<String> {
     let inline = entity.inline_policies.iter().map(|(name, document)| {
         let grant = BucketGrant::of_policy(name, &document.text);
-        grant.map_or_else(|| format!("inline policy {name}"), |grant| grant.to_string())
+        let line = grant.map_or_else(|| format!("inline policy {name}"), |grant| grant.to_string());
+        let warnings = super::policy::warnings(&document.text).into_iter();
+        warnings.fold(line, |line, warning| format!("{line}; {warning}"))
     });
     inline.chain(entity.attached_policies.iter().map(|policy| policy_line(&policy.name))).collect()
 }

@@ -73,7 +73,12 @@ impl AccountEntities<'_> {
     }
 
     async fn change(&self, changes: Vec<EntityChange>) -> Result<(), Refusal> {
-        self.api.call(ChangeEntities { account: self.account.clone(), changes }).await
+        let warnings: Vec<String> = changes.iter().flat_map(policy::warnings_of_change).collect();
+        self.api.call(ChangeEntities { account: self.account.clone(), changes }).await?;
+        for warning in warnings {
+            eprintln!("Warning: {warning}.");
+        }
+        Ok(())
     }
 }
 

@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 
 use admin_api::{ListBuiltInPolicies, Refusal};
 use anyhow::Context;
+use auth::Policy;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use wire::om::{Edit, EntityKind, PolicyDocument, PolicyRef, built_in_policy};
+use wire::om::{Edit, EntityChange, EntityKind, PolicyDocument, PolicyRef, built_in_policy};
 
 use super::entity::section;
 use super::{AccountEntities, InAccount};
 use crate::admin::CliContext;
-use crate::show::table;
+use crate::show::{printable, table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -145,12 +146,40 @@ async fn show(
     }
 
     let policy = entities.get(EntityKind::Policy, name).await?;
-    let document = indented(&policy.document().context("the policy has no document")?.text)?;
+    let stored = &policy.document().context("the policy has no document")?.text;
+    let mut document = indented(stored)?;
+    for warning in warnings(stored) {
+        document.push_str(&format!("Warning: {warning}.\n"));
+    }
     let holders = entities.referring_to(&policy).await?;
     let holders: Vec<_> =
         holders.iter().map(|holder| format!("{} {}", holder.kind.name(), holder.name)).collect();
     let text = format!("{}\n\n{document}\n{}", policy.arn(), section("Attached to", &holders));
     context.print(&policy, &text)
+}
+
+/// Returns a sentence for each word of a policy that is accepted although it is not known here.
+pub(super) fn warnings(document: &str) -> Vec<String> {
+    let policy = Policy::parse_identity(document).or_else(|_| Policy::parse_trust(document));
+    policy.iter().flat_map(Policy::warnings).map(|it| printable(&it.to_string())).collect()
+}
+
+/// Returns the [`warnings`] about the documents in a change, each with its place.
+pub(super) fn warnings_of_change(EntityChange { kind, name, edits }: &EntityChange) -> Vec<String> {
+    let mut found = Vec::new();
+    for edit in edits {
+        let (part, document) = match edit {
+            Edit::SetDocument(document) => (String::new(), document),
+            Edit::SetTrustPolicy(document) => ("the trust policy of ".to_owned(), document),
+            Edit::PutInlinePolicy { name, document } => {
+                (format!("the inline policy {name} of "), document)
+            }
+            _ => continue,
+        };
+        let in_place = |warning| format!("in {part}the {} {name}, {warning}", kind.name());
+        found.extend(warnings(&document.text).into_iter().map(in_place));
+    }
+    found
 }
 
 fn indented(document: &str) -> anyhow::Result<String> {

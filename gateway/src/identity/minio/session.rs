@@ -37,7 +37,7 @@ pub(in crate::identity) async fn names_no_role(
 /// Answers with credentials that stand for the caller itself. This needs no permission.
 pub(in crate::identity) async fn begin(call: &IdentityCall<'_>) -> Result<Response, AttemptError> {
     let (form, identity) = (call.form, call.signer()?.identity.clone());
-    form.refuse(&["PolicyArns"])?;
+    form.refuse(&["PolicyArns", "Tags", "TransitiveTagKeys"])?;
     if identity.is_temporary() {
         let message = "Temporary credentials cannot call AssumeRole without a role.";
         return Err(S3Error::access_denied_openly(message).into());
@@ -67,6 +67,7 @@ pub(in crate::identity) async fn begin(call: &IdentityCall<'_>) -> Result<Respon
         policy,
         managed_policies: Vec::new(),
         dialect: PolicyDialect::MinioOnly,
+        tags: Vec::new(),
     };
     let credentials = sts::issue(call, request, &identity.arn()).await?;
     Ok(call.respond(|xml| {

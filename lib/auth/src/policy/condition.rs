@@ -6,6 +6,8 @@
 //! * `ForAllValues` demands it of each value of the key, `ForAnyValue` of at least one. Without a
 //!   value, the first is fulfilled and the second is not. As AWS documents it, an empty text is no
 //!   value for them.
+//! * A condition with an opaque key (see `key`) is fulfilled in a denial and never in a permission,
+//!   whatever its operator is.
 //!
 //! Negation concerns each value, not the result of the set operator. Otherwise
 //! `ForAllValues:StringNotEquals` would be fulfilled by one harmless value among forbidden ones.
@@ -118,7 +120,7 @@ impl Condition {
         }
 
         let refuse = |message| PolicyError::new(message).with_detail(key);
-        let key = ConditionKey::parse(key)
+        let key = ConditionKey::parse_any(key)
             .ok_or_else(|| refuse("Policy has an invalid condition key"))?;
         if key.has_many_values() && set.is_none() && !matches!(kind, ConditionOperator::Null) {
             return Err(refuse(
@@ -144,8 +146,12 @@ impl Condition {
 
     /// Returns whether it cannot be judged yet. See [`ConditionKey::is_unknown`].
     pub(super) fn is_unknown(&self, context: &PolicyContext<'_>) -> bool {
-        self.key.is_unknown(context)
-            || self.test.patterns().flat_map(Pattern::variables).any(|key| key.is_unknown(context))
+        self.keys().any(|key| key.is_unknown(context))
+    }
+
+    /// Returns its key, and those of its variables.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &ConditionKey> {
+        std::iter::once(&self.key).chain(self.test.patterns().flat_map(Pattern::variables))
     }
 
     /// Returns whether the request fulfils it.
@@ -153,6 +159,15 @@ impl Condition {
         if work.is_exceeded() {
             return false;
         }
+        if self.keys().any(|key| key.is_opaque(context, work)) {
+            return context.is_denial;
+        }
+        // As in a resource, a claim must not open the folders of others.
+        let grants_path = self.key.is_path() && self.is_negated == context.is_denial;
+        if grants_path && self.test.patterns().any(|pattern| pattern.has_unsafe_claim(context)) {
+            return context.is_denial;
+        }
+
         // An implied value can cause a denial, but never a permission.
         let implied = self.key.implied_values(context).iter();
         let implied = implied.map(|text| KeyValues::One(ConditionValue::of_text(text)));
@@ -608,8 +623,7 @@ mod tests {
             ),
             ("NullIfExists", "s3:prefix", "true", "Invalid Condition type : NullIfExists"),
             ("ForAnyValue:Null", "s3:prefix", "true", "Invalid Condition type : ForAnyValue:Null"),
-            ("StringEquals", "s3:Prefixes", "a", "Policy has an invalid condition key"),
-            ("StringEquals", "aws:RequestedRegion", "eu", "Policy has an invalid condition key"),
+            ("StringEquals", "prefix", "a", "Policy has an invalid condition key"),
             (
                 "StringEquals",
                 "s3:RequestObjectTagKeys",
@@ -639,7 +653,7 @@ mod tests {
             (
                 "StringLike",
                 "s3:prefix",
-                "${aws:x}",
+                "${x}",
                 "Invalid value in Conditions for operator StringLike",
             ),
             ("IpAddress", "aws:SourceIp", "10.0.0.0/33", "Invalid IP address in Conditions"),

@@ -12,14 +12,19 @@
 //! `aws:PrincipalAccount` has two spellings, and a condition may use either. A variable has the
 //! first.
 //!
+//! The value of some keys cannot be told: that of a key which is not known here, and that of a claim
+//! which was too large for its session. Such a key is *opaque*. It is not missing, because a missing
+//! key fulfils negated operators.
+//!
 //! Not here: how values are compared (see `condition`).
 
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, DataKeyHolder, EntityKind, Permission, PrincipalKind, RetentionMode,
-    WriteCondition, account_id,
+    WebIdentity, WriteCondition, account_id,
 };
 
 use super::value::ConditionValue;
+use super::work::WorkBudget;
 use crate::action::{Action, ActionSet};
 use crate::question::{AccessQuery, Requester, ServiceCall};
 use crate::verified::SignatureScheme;
@@ -29,6 +34,8 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 const MAX_KEYS_DEFAULT: u32 = 1000;
 /// Steps of work that it takes to compute the id of an account.
 const ACCOUNT_ID_STEPS: usize = 128;
+/// Steps of work that it takes to look at one claim of a session.
+const CLAIM_STEPS: usize = 8;
 
 /// Keys that never have a value.
 const ABSENT: [&str; 30] = [
@@ -65,8 +72,13 @@ const ABSENT: [&str; 30] = [
 ];
 
 /// Keys that only calls of IAM and STS have.
-const OF_CALLS: [&str; 4] =
-    ["aws:tagkeys", "iam:policyarn", "sts:externalid", "sts:rolesessionname"];
+const OF_CALLS: [&str; 5] = [
+    "aws:tagkeys",
+    "iam:policyarn",
+    "sts:externalid",
+    "sts:rolesessionname",
+    "sts:transitivetagkeys",
+];
 /// Families of such keys, with a tag's key at the end.
 const TAGS_OF_CALLS: [&str; 3] = ["aws:requesttag", "aws:resourcetag", "iam:resourcetag"];
 
@@ -185,6 +197,9 @@ pub(super) struct ConditionKey {
 enum RequestAttribute {
     /// Something that no request has.
     Nothing,
+    /// A key with this name, which is not known here.
+    Unsupported(String),
+    Region,
     Address,
     SecureTransport,
     TlsVersion,
@@ -293,6 +308,7 @@ impl ConditionKey {
             "aws:principalservicename" => everywhere(RequestAttribute::ServiceName),
             "aws:principaltype" => everywhere(RequestAttribute::UserType),
             "aws:referer" => everywhere(RequestAttribute::Referer),
+            "aws:requestedregion" => everywhere(RequestAttribute::Region),
             "aws:resourceaccount" | "s3:resourceaccount" => everywhere(RequestAttribute::Owner),
             "aws:securetransport" => everywhere(RequestAttribute::SecureTransport),
             "aws:sourceaccount" => everywhere(RequestAttribute::SourceAccount),
@@ -379,6 +395,46 @@ impl ConditionKey {
         };
 
         Some(Self { attribute, actions, is_origin: ORIGINS.contains(&lower.as_str()) })
+    }
+
+    /// Like [`Self::parse`], but also accepts any other name of the form `SERVICE:NAME`.
+    pub(super) fn parse_any(name: &str) -> Option<Self> {
+        Self::parse(name).or_else(|| {
+            let (service, rest) = name.split_once(':')?;
+            (!service.is_empty() && !rest.is_empty()).then(|| Self {
+                attribute: RequestAttribute::Unsupported(name.to_owned()),
+                actions: ActionSet::default().complement(),
+                is_origin: false,
+            })
+        })
+    }
+
+    /// Returns its name if it is not known here.
+    pub(super) fn unsupported_name(&self) -> Option<&str> {
+        if let RequestAttribute::Unsupported(name) = &self.attribute { Some(name) } else { None }
+    }
+
+    /// Returns whether its value cannot be told. See the comment on this module.
+    pub(super) fn is_opaque(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
+        let RequestAttribute::Claim(name) = &self.attribute else {
+            return self.unsupported_name().is_some();
+        };
+        let Some((web, claim)) = claim_of_session(context, name) else { return false };
+
+        // This also pays for the other searches of the claim.
+        work.add(CLAIM_STEPS * web.claims.len());
+        let mut left_out = web.claims.iter().filter(|(_, values)| values.is_empty());
+        work.is_exceeded() || left_out.any(|(known, _)| known.eq_ignore_ascii_case(claim))
+    }
+
+    /// Returns whether it is a claim of a provider's token.
+    pub(super) fn is_claim(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::Claim(_))
+    }
+
+    /// Returns whether its value is the key of an object, or the beginning of one.
+    pub(super) fn is_path(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::Prefix | RequestAttribute::CopySource)
     }
 
     /// Returns whether requests for one of these actions can have the key.
@@ -510,8 +566,13 @@ impl ConditionKey {
         context: &PolicyContext<'a>,
     ) -> Option<KeyValues<'a>> {
         let RequestAttribute::Claim(name) = &self.attribute else { return None };
-        let is_missing = self.values_of_identity(context).is_none();
-        values_of_call(context, &|known| is_missing && known.eq_ignore_ascii_case(name))
+        if self.values_of_identity(context).is_some() {
+            return None;
+        }
+        let Some((web, claim)) = claim_of_session(context, name) else {
+            return values_of_call(context, &|known| known.eq_ignore_ascii_case(name));
+        };
+        values_of_texts(web.claims.iter().find(|(known, _)| known.eq_ignore_ascii_case(claim))?.1)
     }
 
     /// Returns whether it is the claim or the key of calls with this name.
@@ -601,7 +662,11 @@ impl ConditionKey {
                 one(if member.kind == PrincipalKind::Role { "AssumedRole" } else { "User" })
             }
             (RequestAttribute::UserTag(key), Some(member)) => {
-                one(member.tags.iter().find(|(other, _)| other.eq_ignore_ascii_case(key))?.1)
+                // Only the trust policy of a role can allow session tags.
+                let session = session.filter(|_| member.kind == PrincipalKind::Role);
+                let of_session = session.into_iter().flat_map(|session| &session.tags);
+                let mut tags = of_session.map(|tag| (&tag.key, &tag.value)).chain(&member.tags);
+                one(tags.find(|(other, _)| other.eq_ignore_ascii_case(key))?.1)
             }
             (RequestAttribute::TokenIssueTime, _) => {
                 KeyValues::One(ConditionValue::Time(seconds(session?.issued_ms)))
@@ -614,18 +679,15 @@ impl ConditionKey {
             (RequestAttribute::OfCall(name), _) => {
                 of_call(&|known| known.eq_ignore_ascii_case(name))?
             }
-            // A session keeps two claims of the token with which it began.
-            (RequestAttribute::Claim(name), _) => match (web_identity, name.rsplit_once(':')?) {
-                (None, _) => {
+            // A session keeps the claims of the token with which it began.
+            (RequestAttribute::Claim(name), _) => match claim_of_session(context, name) {
+                None => {
                     let (_, provider) = EntityKind::Provider.split_arn(context.call?.provider?)?;
                     of_call(&|known| is_same_claim(known, name, provider))?
                 }
-                (Some(web), (provider, _)) if !web.provider.eq_ignore_ascii_case(provider) => {
-                    return None;
-                }
-                (Some(web), (_, claim)) if claim.eq_ignore_ascii_case("sub") => one(&web.subject),
-                (Some(web), (_, claim)) if claim.eq_ignore_ascii_case("aud") => one(&web.audience),
-                (Some(_), _) => return None,
+                Some((web, claim)) if claim.eq_ignore_ascii_case("sub") => one(&web.subject),
+                Some((web, claim)) if claim.eq_ignore_ascii_case("aud") => one(&web.audience),
+                Some((web, claim)) => values_of_texts(web.claims.get(claim)?)?,
             },
             _ => return None,
         })
@@ -644,6 +706,7 @@ impl ConditionKey {
 
         let value = match &self.attribute {
             RequestAttribute::Nothing
+            | RequestAttribute::Unsupported(_)
             | RequestAttribute::NewTagKeys
             | RequestAttribute::Grant(_)
             | RequestAttribute::Owner
@@ -662,6 +725,7 @@ impl ConditionKey {
             RequestAttribute::Address => {
                 ConditionValue::Address(conditions.address?.to_canonical())
             }
+            RequestAttribute::Region => ConditionValue::of_text(conditions.region?),
             RequestAttribute::SecureTransport => ConditionValue::Bool(conditions.is_secure),
             // No connection has an older version. The question does not say whether it has a newer
             // one.
@@ -787,7 +851,27 @@ fn values_of_call<'a>(
     is_meant: &dyn Fn(&str) -> bool,
 ) -> Option<KeyValues<'a>> {
     let mut values = context.call?.values.iter();
-    match values.find(|(known, _)| is_meant(known))?.1.as_slice() {
+    values_of_texts(&values.find(|(known, _)| is_meant(known))?.1)
+}
+
+/// Returns the web identity of the requester's session and the claim in `PROVIDER:CLAIM`, if the
+/// session began with a token of that provider.
+fn claim_of_session<'a, 'n>(
+    context: &PolicyContext<'a>,
+    name: &'n str,
+) -> Option<(&'a WebIdentity, &'n str)> {
+    let session = context.question.requester.user()?.principal.as_ref()?.session.as_ref()?;
+    let web = session.web_identity.as_ref()?;
+    let (provider, rest) = name.split_at_checked(web.provider.len())?;
+    let claim = rest.strip_prefix(':')?;
+
+    // In `HOST:PORT:CLAIM`, the provider is not `HOST`.
+    let is_port = claim.starts_with(|first: char| first.is_ascii_digit()) && claim.contains(':');
+    (provider.eq_ignore_ascii_case(&web.provider) && !is_port).then_some((web, claim))
+}
+
+fn values_of_texts(texts: &[String]) -> Option<KeyValues<'_>> {
+    match texts {
         [] => None,
         [value] => Some(KeyValues::One(ConditionValue::of_text(value))),
         values => Some(KeyValues::Many(values)),
@@ -846,6 +930,7 @@ mod tests {
             ("aws:EpochTime", get, Some("1369353600")),
             ("aws:Referer", get, Some("http://example.org/")),
             ("aws:UserAgent", get, Some("curl")),
+            ("aws:RequestedRegion", get, Some("eu-west-1")),
             ("aws:username", get, Some("us*r")),
             ("aws:userid", get, Some("us*r")),
             ("aws:PrincipalAccount", get, Some("us*r")),

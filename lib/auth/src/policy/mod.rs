@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants:
-//! * A policy that is not understood whole is refused.
+//! * A word that is not understood never widens access. Where it could, the policy is refused.
 //! * The time of a decision has a fixed limit, whatever the policy and the request are (see
 //!   `work`).
 //!
@@ -24,6 +24,7 @@ mod statement;
 #[cfg(test)]
 pub(crate) mod testing;
 mod value;
+mod warning;
 mod work;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,7 @@ use parse::PolicyKind;
 pub(crate) use parse::is_member_name;
 use statement::{ConditionMatch, NamedPrincipal, Statement};
 pub(crate) use statement::{Effect, session_of};
+pub use warning::PolicyWarning;
 pub(crate) use work::Batch;
 use work::{BatchBudget, WorkBudget};
 
@@ -153,6 +155,13 @@ impl Policy {
     /// Returns whether a statement allows or denies actions of the admin API by their names.
     pub fn names_admin_actions(&self) -> bool {
         self.statements.iter().any(|statement| !statement.admin_calls.is_empty())
+    }
+
+    /// Returns a warning for each unknown action of S3, and for each statement with an unknown
+    /// condition key.
+    pub fn warnings(&self) -> impl Iterator<Item = PolicyWarning<'_>> {
+        let statements = self.statements.iter().enumerate();
+        statements.flat_map(|(position, statement)| PolicyWarning::of(position, statement))
     }
 
     /// Returns the name of the bucket that the policy was parsed for.

@@ -5,7 +5,9 @@
 //! public. The messages are S3's where it has one. Actions that are not about a bucket, such as
 //! `s3:ListAllMyBuckets`, are an exception. People copy them from the policies of users, so they
 //! are accepted and have no effect. The policy of a user may name any service and any resource, as
-//! on AWS, but an action of S3 and a condition key must exist.
+//! on AWS. It may also have words that are not known here, as long as they can only take access
+//! away: an action of S3 in the `Action` of a permission, and a condition key anywhere but in a
+//! denial of actions of S3. `warning` points at them.
 //!
 //! # Principals
 //!
@@ -210,6 +212,7 @@ fn parse_statement(
         actions: ActionSet::default(),
         calls: PolicyElement { is_negated: false, list: Vec::new() },
         admin_calls: Vec::new(),
+        unknown_actions: Vec::new(),
         resources: PolicyElement { is_negated: false, list: vec![Resource::Everything] },
         conditions: Vec::new(),
     };
@@ -219,6 +222,13 @@ fn parse_statement(
             complete_for_bucket(&mut statement, &object, actions, bucket, has_variables)?
         }
         _ => complete_for_iam(&mut statement, &object, actions, kind, has_variables)?,
+    }
+
+    // A denial with an unknown key always holds. For S3 that would lock its user out by surprise.
+    let is_strict = matches!(kind, PolicyKind::Bucket(_))
+        || (effect == Effect::Deny && !statement.actions.is_empty());
+    if is_strict && let Some(name) = statement.unsupported_keys().next() {
+        return Err(PolicyError::new("Policy has an invalid condition key").with_detail(name));
     }
     Ok(statement)
 }
@@ -249,8 +259,12 @@ fn complete_for_iam(
                 action.scope() == ActionScope::Service
                     && is_named(&action.name().to_ascii_lowercase())
             });
-            let named = parse_action(text).ok_or_else(invalid)?.union(of_service);
-            statement.actions = statement.actions.union(named);
+            let only_grants = statement.effect == Effect::Allow && !actions.is_negated;
+            match parse_action(text) {
+                Some(named) => statement.actions = statement.actions.union(named).union(of_service),
+                None if only_grants => statement.unknown_actions.push((*text).to_owned()),
+                None => return Err(invalid()),
+            }
         }
         if service != Some("s3") {
             let pattern =
@@ -541,6 +555,7 @@ mod tests {
     fn what_is_not_understood_is_refused_with_the_messages_of_s3() {
         const NOT_JSON: &str = "Policies must be valid JSON and the first byte must be '{'";
         const NO_RESOURCE: &str = "Action does not apply to any resource(s) in statement";
+        const NO_KEY: &str = "Policy has an invalid condition key";
         const NO_CONDITION: &str =
             "Conditions do not apply to combination of actions and resources in statement";
 
@@ -621,6 +636,9 @@ mod tests {
                 &statement(r#""Action":"s3:*","Condition":{"Null":{"s3:prefix":"true"}}"#),
                 NO_CONDITION,
             ),
+            (&statement(r#""Condition":{"StringEquals":{"s3:Prefixes":"a"}}"#), NO_KEY),
+            (&statement(r#""Condition":{"StringLike":{"aws:Referer":"${aws:x}"}}"#), NO_KEY),
+            (&statement(r#""Resource":"arn:aws:s3:::bucket/${aws:x}""#), NO_KEY),
             (&statement(r#""Condition":{"StringEquals":"a"}"#), INVALID_SYNTAX),
             (&statement(r#""Condition":{"StringEquals":{"aws:Referer":[]}}"#), INVALID_SYNTAX),
             (&statement(r#""Condition":{"StringEquals":{"aws:Referer":null}}"#), INVALID_SYNTAX),

@@ -79,8 +79,8 @@ enum GlobSegment {
 }
 
 impl Pattern {
-    /// Parses a text. Returns None if it has a variable without an end, an unknown one, or one with
-    /// several values. Without `has_variables`, as in policies of 2008, `${` is plain text.
+    /// Parses a text. Returns None if it has a variable without an end, a malformed one, or one
+    /// with several values. Without `has_variables`, as in policies of 2008, `${` is plain text.
     pub(super) fn parse(text: &str, style: MatchStyle, has_variables: bool) -> Option<Self> {
         let parts = parse_parts(text, style, has_variables)?;
         let has_variable = parts.iter().any(|part| matches!(part, PatternToken::Variable { .. }));
@@ -182,6 +182,22 @@ impl Pattern {
         })
     }
 
+    /// Returns whether a variable is a claim that cannot be the name of a folder, because it is
+    /// missing, empty, a list, or has a slash. Such a claim could reach the folders of others.
+    pub(super) fn has_unsafe_claim(&self, context: &PolicyContext<'_>) -> bool {
+        let PatternForm::Template(parts) = &self.form else { return false };
+        parts.iter().any(|part| match part {
+            PatternToken::Variable { key, default } if key.is_claim() => {
+                match key.values(context) {
+                    KeyValues::One(value) => value.text().is_empty() || value.text().contains('/'),
+                    KeyValues::Missing => default.is_none(),
+                    _ => true,
+                }
+            }
+            _ => false,
+        })
+    }
+
     /// Returns how often a match may pass over the text.
     pub(super) fn passes(&self) -> usize {
         match &self.form {
@@ -244,7 +260,7 @@ fn variable_part(text: &str) -> Option<PatternToken> {
         }
         None => (text, None),
     };
-    let key = ConditionKey::parse(name.trim())?;
+    let key = ConditionKey::parse_any(name.trim())?;
     if key.has_many_values() { None } else { Some(PatternToken::Variable { key, default }) }
 }
 
@@ -481,13 +497,9 @@ mod tests {
             &WorkBudget::default()
         ));
 
-        for wrong in [
-            "${aws:username",
-            "${}",
-            "${aws:foo}",
-            "${aws:userid, x}",
-            "${s3:RequestObjectTagKeys}",
-        ] {
+        for wrong in
+            ["${aws:username", "${}", "${foo}", "${aws:userid, x}", "${s3:RequestObjectTagKeys}"]
+        {
             assert!(Pattern::parse(wrong, MatchStyle::Exact, true).is_none(), "{wrong}");
         }
     }

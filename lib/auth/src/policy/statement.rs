@@ -5,7 +5,7 @@
 use wire::om::PrincipalBinding;
 
 use super::condition::{Condition, Dependence};
-use super::key::PolicyContext;
+use super::key::{ConditionKey, PolicyContext};
 use super::pattern::Pattern;
 use super::work::WorkBudget;
 use crate::action::{ActionScope, ActionSet};
@@ -35,6 +35,8 @@ pub(super) struct Statement {
     /// Those of `calls` that are written with the prefix of the admin API. Only these allow its
     /// actions, so that neither `*` nor `NotAction` does.
     pub(super) admin_calls: Vec<Pattern>,
+    /// The words among its actions that look like actions of S3, but are none.
+    pub(super) unknown_actions: Vec<String>,
     pub(super) resources: PolicyElement<Resource>,
     pub(super) conditions: Vec<Condition>,
 }
@@ -114,6 +116,7 @@ impl Statement {
         // IAM's names have no case, so another spelling must not get around a restriction.
         let restricts = (self.effect == Effect::Deny) != self.resources.is_negated;
         let names_resource = |resource: &Resource| match (resource, context.call) {
+            _ if self.is_doubtful(resource, context, work) => restricts,
             (Resource::Arn(pattern), Some(call)) if restricts => {
                 pattern.matches_in_any_case(call.resource, context, work)
             }
@@ -121,6 +124,30 @@ impl Statement {
         };
 
         has_action && self.names_requester(context) && self.resources.includes(names_resource)
+    }
+
+    /// Returns whether a resource has a variable that must not widen access. The resource then
+    /// matches everything where it restricts, and nothing where it grants.
+    fn is_doubtful(
+        &self,
+        resource: &Resource,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
+        // A denial of one person's folder must not hit everybody who has no such claim.
+        let is_plain_denial = self.effect == Effect::Deny && !self.resources.is_negated;
+        resource.pattern().is_some_and(|pattern| {
+            pattern.variables().any(|key| key.is_opaque(context, work))
+                || (!is_plain_denial && pattern.has_unsafe_claim(context))
+        })
+    }
+
+    /// Returns the names of its condition keys and variables that are not known here.
+    pub(super) fn unsupported_keys(&self) -> impl Iterator<Item = &str> {
+        let patterns = self.resources.list.iter().filter_map(Resource::pattern);
+        let of_conditions = self.conditions.iter().flat_map(Condition::keys);
+        let keys = patterns.flat_map(Pattern::variables).chain(of_conditions);
+        keys.filter_map(ConditionKey::unsupported_name)
     }
 
     /// Returns whether its principals include the requester.
@@ -176,14 +203,8 @@ impl Statement {
 
     /// Returns [`Pattern::passes`] of all its patterns.
     pub(super) fn passes(&self) -> usize {
-        let of_resource = |resource: &Resource| match resource {
-            Resource::Bucket | Resource::Everything | Resource::InBucket(_, None) => 0,
-            Resource::Objects(pattern)
-            | Resource::Path(pattern)
-            | Resource::Arn(pattern)
-            | Resource::InBucket(_, Some(pattern)) => pattern.passes(),
-        };
-        let of_resources: usize = self.resources.list.iter().map(of_resource).sum();
+        let patterns = self.resources.list.iter().filter_map(Resource::pattern);
+        let of_resources: usize = patterns.map(Pattern::passes).sum();
         of_resources + self.conditions.iter().map(Condition::passes).sum::<usize>()
     }
 }
@@ -233,6 +254,14 @@ pub(crate) fn session_of(arn: &str) -> Option<&str> {
 }
 
 impl Resource {
+    fn pattern(&self) -> Option<&Pattern> {
+        match self {
+            Self::Bucket | Self::Everything => None,
+            Self::Objects(pattern) | Self::Path(pattern) | Self::Arn(pattern) => Some(pattern),
+            Self::InBucket(_, pattern) => pattern.as_ref(),
+        }
+    }
+
     fn matches(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
         let key = question.key.filter(|_| question.action.scope() == ActionScope::Object);

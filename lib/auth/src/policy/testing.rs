@@ -80,6 +80,7 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
             payload: Some("UNSIGNED-PAYLOAD"),
             referer: Some(b"http://example.org/"),
             user_agent: Some(b"curl"),
+            region: Some("eu-west-1"),
             head: None,
         },
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::iam::PolicyRef;
 use super::policy::PolicyDialect;
-use super::user::{Authority, Secret, WebIdentity};
+use super::user::{Authority, Secret, SessionTag, WebIdentity};
 use crate::clock::UnixMs;
 
 /// Maximum length of a session token in bytes.
@@ -58,8 +58,11 @@ pub struct IssueToken {
     pub managed_policies: Vec<PolicyRef>,
     /// The dialect of the session policies. `MinioOnly` asks for a session of MinIO's AssumeRole,
     /// which has no role and is valid for S3 only.
-    #[serde(default, skip_serializing_if = "PolicyDialect::is_aws")]
+    #[serde(default)]
     pub dialect: PolicyDialect,
+    /// The session tags, including those that are inherited.
+    #[serde(default)]
+    pub tags: Vec<SessionTag>,
 }
 
 /// The answer to [`IssueToken`].

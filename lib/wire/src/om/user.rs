@@ -224,6 +224,20 @@ pub struct TokenSession {
     /// subject of a provider's token. It is empty in tokens of 0.3.0.
     #[serde(default)]
     pub obtained_by: String,
+    /// Its session tags. They take the place of the role's tags with the same keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<SessionTag>,
+}
+
+/// A tag that the session of a role got when it began. The case of its key does not matter.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SessionTag {
+    /// Its key.
+    pub key: String,
+    /// Its value.
+    pub value: String,
+    /// Whether the sessions that this session begins inherit it.
+    pub is_transitive: bool,
 }
 
 /// A user of an OpenID Connect provider.
@@ -235,6 +249,9 @@ pub struct WebIdentity {
     pub subject: String,
     /// The client id for which the token was made.
     pub audience: String,
+    /// The token's other claims. One without values was too large to keep.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, Vec<String>>,
 }
 
 /// Names it for logs.

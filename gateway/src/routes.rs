@@ -269,8 +269,9 @@ const ROUTES: &[Route] = routes! {
             {Condition Class Redirect Lock Tags Acl Encryption Modified Replica}
             put::put_object;
         DELETE => DeleteObject
-            [DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)]
-            {Version Condition Bypass Modified}
+            [DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)
+             (ReplicateObject if Replicates)]
+            {Version Condition Bypass Modified Replica}
             delete::delete_object;
         OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
     }
@@ -492,8 +493,9 @@ const ROUTES: &[Route] = routes! {
     Object "retention" {
         GET => GetObjectRetention [GetObjectRetention] {Version} settings::get_retention;
         PUT => PutObjectRetention
-            [PutObjectRetention (BypassGovernanceRetention if Bypasses)]
-            {Version Bypass}
+            [PutObjectRetention (BypassGovernanceRetention if Bypasses)
+             (ReplicateObject if Replicates)]
+            {Version Bypass Replica}
             settings::put_retention;
     }
     Object "select" {
@@ -514,8 +516,9 @@ const ROUTES: &[Route] = routes! {
             {Upload CopySource}
             parts::upload_part_copy, partial;
         PUT => UploadPart [PutObject] {Upload} parts::upload_part, partial;
-        POST => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)]
-            {Upload Condition Modified}
+        POST => CompleteMultipartUpload
+            [PutObject (GetObject if ComparesEtag) (ReplicateObject if Replicates)]
+            {Upload Condition Modified Replica}
             uploads::complete_multipart_upload;
         DELETE => AbortMultipartUpload [AbortMultipartUpload] {Upload}
             uploads::abort_multipart_upload;

@@ -32,6 +32,9 @@ pub enum BucketRight {
     Replicate,
 }
 
+/// The action by which replication learns which old versions its target has removed on purpose.
+const READ_LIFECYCLE: &str = "s3:GetLifecycleConfiguration";
+
 /// What an app may do in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -64,7 +67,16 @@ impl BucketGrant {
 
     fn of_document(document: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
-        Self::guess(&document).filter(|grant| policy_of(&grant.statements()) == document)
+        Self::guess(&document).filter(|grant| {
+            let mut policy = policy_of(&grant.statements());
+            let is_same = policy == document;
+
+            // Version 0.3.0 wrote the right `replicate` without one action.
+            if let Some(actions) = policy["Statement"][0]["Action"].as_array_mut() {
+                actions.retain(|action| action != READ_LIFECYCLE);
+            }
+            is_same || policy == document
+        })
     }
 
     /// Returns the only grant that can have made a policy.
@@ -140,6 +152,7 @@ impl BucketGrant {
         }
         if has(BucketRight::Replicate) {
             on_bucket.extend(["s3:GetBucketVersioning", "s3:GetBucketObjectLockConfiguration"]);
+            on_bucket.push(READ_LIFECYCLE);
         }
         let mut statements = vec![
             json!({"Sid": "Bucket", "Effect": "Allow", "Action": on_bucket, "Resource": bucket}),

@@ -106,7 +106,7 @@ async fn failures(
         let found = context.om(ListFailures { id, after }).await?;
         let last = found.last().map(|it| format!("{id} {} {}", it.id.sequence, it.id.key.as_str()));
         page.items.extend(found.into_iter().map(
-            |FailedDelivery { id, change, error, time_ms }| TargetFailure {
+            |FailedDelivery { id, change, error, time_ms, .. }| TargetFailure {
                 bucket: bucket.clone(),
                 key: id.key.as_str().to_owned(),
                 sequencer: change.as_ref().map(|_| sequence_text(id.sequence)),

@@ -159,6 +159,7 @@ fn key_blocks() -> KeyBlocks {
         storage_class: StorageClass::Standard,
         checksum: None,
         version: None,
+        arrived_ms: None,
     };
 
     let info = KeyInfo {

@@ -53,13 +53,16 @@ const KEYS_AT_ONCE: usize = 16;
 
 /// Headers that may differ between versions that are otherwise the same. A restore does not bring
 /// locks back.
-const HEADERS_OF_ONE_VERSION: [&str; 8] = [
+const HEADERS_OF_ONE_VERSION: [&str; 11] = [
     "date",
     "last-modified",
     "x-amz-id-2",
+    "x-amz-meta-ferrozone-replica-of",
+    "x-amz-meta-source-location",
     "x-amz-object-lock-legal-hold",
     "x-amz-object-lock-mode",
     "x-amz-object-lock-retain-until-date",
+    "x-amz-replication-status",
     "x-amz-request-id",
     "x-amz-version-id",
 ];
@@ -90,6 +93,10 @@ pub(crate) struct RestoreArgs {
     /// The time with its offset, as 2026-12-01T10:00Z or 2026-12-01T11:00:30+01:00.
     #[arg(long, value_name = "TIME")]
     at: Timestamp,
+    /// Judge replicas by the time of their arrival. Use it if the first site was attacked, because
+    /// that site chooses their modification times.
+    #[arg(long)]
+    by_arrival: bool,
     #[command(flatten)]
     keys: UndeleteArgs,
 }
@@ -160,20 +167,25 @@ enum RestorePoint {
     Undelete,
     /// The version that was current at this time.
     At(Timestamp),
+    /// The version that was current on this server at this time.
+    ArrivedBy(Timestamp),
 }
 
 impl RestorePoint {
     fn accepts(self, version: &VersionEntry) -> anyhow::Result<bool> {
         match self {
             Self::Undelete => Ok(!version.is_delete_marker),
-            Self::At(time) => {
-                let modified: Timestamp = version.last_modified.parse().with_context(|| {
-                    format!(
-                        "read the time of version {} of {}",
-                        version.version_id,
-                        printable(&version.key)
-                    )
-                })?;
+            Self::At(time) | Self::ArrivedBy(time) => {
+                let arrived =
+                    version.arrived.as_ref().filter(|_| matches!(self, Self::ArrivedBy(_)));
+                let modified: Timestamp =
+                    arrived.unwrap_or(&version.last_modified).parse().with_context(|| {
+                        format!(
+                            "read the time of version {} of {}",
+                            version.version_id,
+                            printable(&version.key)
+                        )
+                    })?;
                 Ok(modified <= time)
             }
         }
@@ -416,7 +428,8 @@ pub(crate) async fn undelete(args: UndeleteArgs) -> anyhow::Result<ExitCode> {
 
 /// Makes keys what they were at a time.
 pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    run(args.keys, RestorePoint::At(args.at)).await
+    let point = if args.by_arrival { RestorePoint::ArrivedBy } else { RestorePoint::At };
+    run(args.keys, point(args.at)).await
 }
 
 /// Makes the chosen version of each selected key the current one. Deletes the keys that did not

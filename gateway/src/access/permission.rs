@@ -595,7 +595,11 @@ impl RequestContext {
             needs_object |= self.check_action(required, Some(subject), object, is_final, rules)?;
         }
 
-        if self.arguments.modified_ms.is_some() && !self.may_backdate() {
+        // The time of a replica needs only s3:ReplicateObject, because no rule counts from it.
+        if self.arguments.modified_ms.is_some()
+            && !self.arguments.is_replica
+            && !self.may_backdate()
+        {
             return Err(S3Error::access_denied_openly(&format!(
                 "Access Denied because only the root user, or a user with the permission \
                  {BACKDATE_ACTION}, may send {LAST_MODIFIED}."

@@ -71,6 +71,7 @@ pub(crate) async fn list_object_versions(
                 xml.text("VersionId", &id(head.name()));
                 xml.boolean("IsLatest", *is_latest);
                 write_object(&mut xml, head, &owners);
+                write_arrival(&mut xml, head.arrived_ms);
                 xml.close("Version");
             }
             VersionItem::Marker { key, marker, is_latest } => {
@@ -80,6 +81,7 @@ pub(crate) async fn list_object_versions(
                 xml.boolean("IsLatest", *is_latest);
                 xml.text("LastModified", &response::iso_date(marker.modified_ms));
                 xml.owner("Owner", owners.of(&marker.owner));
+                write_arrival(&mut xml, marker.arrived_ms);
                 xml.close("DeleteMarker");
             }
             VersionItem::Prefix(_) => {}
@@ -95,6 +97,13 @@ pub(crate) async fn list_object_versions(
     }
     xml.close("ListVersionsResult");
     Ok(response::xml(xml))
+}
+
+/// Writes our own element for a version that has its time from another store.
+fn write_arrival(xml: &mut XmlWriter, arrived_ms: Option<wire::clock::UnixMs>) {
+    if let Some(arrived_ms) = arrived_ms {
+        xml.text("FerrozoneArrived", &response::iso_date(arrived_ms));
+    }
 }
 
 fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &ObjectOwners) {

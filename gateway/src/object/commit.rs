@@ -96,7 +96,7 @@ pub(crate) async fn commit_object(
                 checksums: body_ref.checksums.clone(),
                 blocks: body_ref.blocks.entries().to_vec(),
                 settings: settings.clone(),
-                modified_ms: context_ref.arguments.modified_ms,
+                modified_ms: context_ref.arguments.given_time(),
                 staged: body_ref.blocks.staged(),
             };
 
@@ -117,7 +117,8 @@ pub(crate) async fn commit_object(
         blocks.committed();
         let checksum = response_checksum(checksums, algorithm);
         let (tags, modified_ms) = (&new.settings.tags, committed.modified_ms);
-        let expiration = of_object(&context.gateway, &bucket, key, size, tags, modified_ms).await;
+        let since_ms = if context.arguments.is_replica { context.received_ms } else { modified_ms };
+        let expiration = of_object(&context.gateway, &bucket, key, size, tags, since_ms).await;
         let encryption = new.attributes.encryption.clone();
         Ok(CommittedObject { etag, modified_ms, version_id, checksum, expiration, encryption })
     })

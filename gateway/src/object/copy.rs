@@ -338,13 +338,13 @@ impl CopyParameters {
 
     /// Returns the attributes of the copy. None: those of the source.
     fn changed_attributes(&self, source: &KeyInfo) -> Option<KeyAttributes> {
-        let is_changed =
-            source.attributes.website_redirect != self.redirect || source.attributes.is_replica();
+        let is_changed = source.attributes.website_redirect != self.redirect
+            || source.attributes.copy_of().is_some();
         self.attributes.clone().or_else(|| {
-            // The copy of a replica is an original.
+            // A client's copy of a replica or of a mirrored object is an original.
             let kept = || {
                 let mut kept = source.attributes.clone();
-                kept.user_metadata.retain(|(name, _)| name != wire::om::REPLICA_METADATA);
+                kept.user_metadata.retain(|(name, value)| !wire::om::is_copy_mark(name, value));
                 kept
             };
             is_changed.then(|| KeyAttributes { website_redirect: self.redirect.clone(), ..kept() })

@@ -95,7 +95,7 @@ async fn delete(
     if versions.iter().all(Option::is_none) {
         versions.clear();
     }
-    let modified_ms = context.arguments.modified_ms;
+    let modified_ms = context.arguments.given_time();
     let make = |context| DeleteKeys {
         context,
         bucket: bucket.reference.clone(),

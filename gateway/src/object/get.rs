@@ -101,7 +101,7 @@ pub(crate) async fn read(
         let (key, gateway) = (context.key()?, &context.gateway);
         let (head, tags) = (&info.head, &info.settings.tags);
         let expiration =
-            of_object(gateway, &bucket.info, key, head.size, tags, head.modified_ms).await;
+            of_object(gateway, &bucket.info, key, head.size, tags, head.aged_from_ms()).await;
         if let Some(expiration) = expiration {
             set(response.headers_mut(), EXPIRATION, &expiration);
         }

@@ -202,6 +202,8 @@ fn check_algorithm(
     };
     let given = match &declared.checksum {
         Some((given, _)) if *given != requested_algorithm => given.name(),
+        // The source of a copy may not have kept the checksums of its parts.
+        None if context.headers().contains_key(wire::om::COPY_HEADER) => return Ok(()),
         None | Some((_, DeclaredChecksum::Named))
             if kind == ChecksumKind::Composite && !is_in_query() =>
         {

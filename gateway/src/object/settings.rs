@@ -91,8 +91,11 @@ pub(crate) async fn put_retention(
         lock::read_retention(&xml::read(&body, "Retention", ELEMENTS_MAX)?, wire::clock::now_ms())?;
     check_lock(&bucket)?;
     let bypasses_governance = context.arguments.bypasses_governance;
-    change(context, SettingsChange::Retention { retention, bypasses_governance }, StatusCode::OK)
-        .await
+    let new = match retention.filter(|_| context.arguments.is_replica && !bypasses_governance) {
+        Some(retention) => SettingsChange::StricterRetention(retention),
+        None => SettingsChange::Retention { retention, bypasses_governance },
+    };
+    change(context, new, StatusCode::OK).await
 }
 
 /// GetObjectLegalHold.
@@ -181,6 +184,9 @@ async fn change(
         SettingsChange::Tags(tags) => KeySettings { tags: tags.clone(), ..KeySettings::default() },
         SettingsChange::Retention { retention, .. } => {
             KeySettings { retention: *retention, ..KeySettings::default() }
+        }
+        SettingsChange::StricterRetention(retention) => {
+            KeySettings { retention: Some(*retention), ..KeySettings::default() }
         }
         SettingsChange::LegalHold(is_on) => {
             KeySettings { legal_hold: Some(*is_on), ..KeySettings::default() }

@@ -12,8 +12,8 @@ use wire::ids::VersionId;
 use wire::limits::{PARTS_MAX, PUT_BYTES_MAX};
 use wire::names::KeyName;
 use wire::om::{
-    AbortUpload, CompleteUpload, CompletedPart, CreateUpload, KeySettings, LIFECYCLE, LookupKey,
-    Rejection, UploadOptions,
+    AbortUpload, COPY_HEADER, CompleteUpload, CompletedPart, CreateUpload, KeySettings, LIFECYCLE,
+    LookupKey, Rejection, UploadOptions,
 };
 
 use crate::access::acl::NewObjectAccess;
@@ -188,7 +188,9 @@ pub(crate) async fn complete_multipart_upload(
     let upload = context.arguments.upload;
     let (encryption, has_public_acl) = match get_upload(context, upload).await {
         Ok(upload) => {
-            check_checksums(upload.checksum, kind, &parts)?;
+            // A copy proves its parts by the checksum of the whole object.
+            let is_proven = expected.is_some() && context.headers().contains_key(COPY_HEADER);
+            check_checksums(upload.checksum, kind, if is_proven { &[] } else { &parts })?;
             encryption::check_completion(context, &upload)?;
             // Some clients leave out the suffix of a composite checksum, minio-go for one.
             if let (None, Some(expected), Some((_, of_upload))) =
@@ -221,7 +223,7 @@ pub(crate) async fn complete_multipart_upload(
                     condition: task_context.arguments.condition.clone(),
                     expected: expected.clone(),
                     expected_size,
-                    modified_ms: task_context.arguments.modified_ms,
+                    modified_ms: task_context.arguments.given_time(),
                 };
                 let completed = task_context.gateway.session.command(make).await?;
                 Ok((bucket, completed))
@@ -276,7 +278,7 @@ async fn expiration(
     if found.version != version {
         return None;
     }
-    of_object(&context.gateway, info, key, head.size, tags, head.modified_ms).await
+    of_object(&context.gateway, info, key, head.size, tags, head.aged_from_ms()).await
 }
 
 /// Returns the object's URL, as the client addressed it.

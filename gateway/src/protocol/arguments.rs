@@ -19,7 +19,9 @@ use auth::{AclArguments, ListingArguments, WriteArguments};
 use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
-use wire::om::{DataKeyHolder, KeySettings, REPLICA_HEADER, StorageClass, WriteCondition};
+use wire::om::{
+    DataKeyHolder, GivenTime, KeySettings, REPLICA_HEADER, StorageClass, WriteCondition,
+};
 
 use crate::protocol::acl::{self, UnresolvedAcl};
 use crate::protocol::conditions::write_condition;
@@ -31,8 +33,8 @@ use crate::protocol::listing::{name_parameter, page_size};
 use crate::protocol::query::Query;
 use crate::protocol::{headers, lock, tags};
 
-/// Our own header, by which an admin gives a new version the time that it had in another store. It
-/// begins with `x-amz-`, so a signature must cover it and nobody can add it to a presigned URL.
+/// Our own header, by which an admin or replication gives a new version its time in another store.
+/// It begins with `x-amz-`, so a signature must cover it and nobody can add it to a presigned URL.
 pub(crate) const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 
 /// A value, or a group of values, that an operation can have.
@@ -183,6 +185,15 @@ impl Arguments {
             }
         }
         Ok(())
+    }
+
+    /// Returns the time that a new version had in another store.
+    pub(crate) fn given_time(&self) -> Option<GivenTime> {
+        let given_ms = self.modified_ms?;
+        Some(match self.is_replica {
+            true => GivenTime::Replica((given_ms,)),
+            false => GivenTime::Moved(given_ms),
+        })
     }
 
     /// Returns the arguments of a listing as the authorizer takes them.

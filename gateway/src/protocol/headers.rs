@@ -15,7 +15,9 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use wire::limits::USER_METADATA_BYTES_MAX;
-use wire::om::{KeyAttributes, REPLICA_METADATA, StorageClass};
+use wire::om::{
+    COPY_HEADER, KeyAttributes, MIRROR_METADATA, REPLICA_METADATA, StorageClass, is_copy_mark,
+};
 
 use crate::protocol::encoded_word;
 use crate::protocol::error::S3Error;
@@ -89,8 +91,8 @@ pub(super) fn storage_class(headers: &HeaderMap) -> Result<Option<StorageClass>,
     text.map(parse_storage_class).transpose()
 }
 
-/// Returns the content headers and user metadata of a new key. Only a replica keeps the metadata
-/// that marks it as one.
+/// Returns the content headers and user metadata of a new key. Only a replica or a copy of
+/// `mirror` keeps the metadata that marks it as one.
 pub(crate) fn attributes(
     headers: &HeaderMap,
     redirect: Option<&[u8]>,
@@ -107,6 +109,11 @@ pub(crate) fn attributes(
             REPLICA_METADATA if !is_replica => continue,
             // An object with the largest metadata must still fit as a replica.
             REPLICA_METADATA if value.len() <= REPLICA_METADATA_BYTES_MAX => {}
+            MIRROR_METADATA
+                if is_copy_mark(short, &value) && !headers.contains_key(COPY_HEADER) =>
+            {
+                continue;
+            }
             // The stored text has one character for each byte.
             _ => bytes += short.len() + value.chars().count(),
         }

@@ -120,11 +120,23 @@ impl S3Client {
         number: u16,
         payload: Payload,
     ) -> Result<UploadedPart, Error> {
+        self.upload_part_with(bucket, key, upload_id, number, payload, HeaderMap::new()).await
+    }
+
+    /// Stores one part with further request headers.
+    pub async fn upload_part_with(
+        &self,
+        bucket: &str,
+        key: &str,
+        upload_id: &str,
+        number: u16,
+        payload: Payload,
+        headers: HeaderMap,
+    ) -> Result<UploadedPart, Error> {
         let number_text = number.to_string();
         let query = [("partNumber", number_text.as_str()), ("uploadId", upload_id)];
-        let response = self
-            .send(S3Call::object(Method::PUT, bucket, key)?.query(&query).payload(payload))
-            .await?;
+        let call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, key)? };
+        let response = self.send(call.query(&query).payload(payload)).await?;
 
         let etag = response
             .head

@@ -43,6 +43,9 @@ pub struct VersionEntry {
     pub etag: String,
     /// Its storage class.
     pub storage_class: String,
+    /// When it arrived, if Ferrozone says so. It does for replicas and delete markers that have
+    /// their times from another store.
+    pub arrived: Option<String>,
 }
 
 /// A listing of versions whose pages are fetched one by one.
@@ -52,6 +55,8 @@ pub struct VersionPages<'a> {
     prefix: &'a str,
     /// Where the next page begins. `None` after the last one.
     after: Option<VersionMarker>,
+    /// The `max-keys` of each request. `None` leaves it to the server.
+    page_size: Option<String>,
     headers: HeaderMap,
 }
 
@@ -113,7 +118,7 @@ impl S3Client {
     /// newest first.
     pub fn version_pages<'a>(&'a self, bucket: &'a str, prefix: &'a str) -> VersionPages<'a> {
         let (after, headers) = (Some(VersionMarker::default()), HeaderMap::new());
-        VersionPages { client: self, bucket, prefix, after, headers }
+        VersionPages { client: self, bucket, prefix, after, page_size: None, headers }
     }
 
     /// Starts to read a listed version, or only one of the parts in which it was sent.
@@ -168,6 +173,17 @@ impl S3Client {
         Ok(ObjectHead { headers: response.head.headers })
     }
 
+    /// Returns the headers of a version, with its checksum.
+    pub async fn head_version_with_checksum(
+        &self,
+        bucket: &str,
+        version: &VersionEntry,
+    ) -> Result<ObjectHead, Error> {
+        let call = self.with_checksum(S3Call::object(Method::HEAD, bucket, &version.key)?);
+        let response = self.send(call.query(&version.query())).await?;
+        Ok(ObjectHead { headers: response.head.headers })
+    }
+
     /// Returns the tags of a version: names and values.
     pub async fn version_tags(
         &self,
@@ -214,6 +230,12 @@ impl VersionEntry {
 }
 
 impl VersionPages<'_> {
+    /// Asks for at most this many versions in each page.
+    #[must_use]
+    pub fn with_page_size(self, size: usize) -> Self {
+        Self { page_size: Some(size.to_string()), ..self }
+    }
+
     /// Returns the response headers of the last page that was fetched.
     pub fn headers(&self) -> &HeaderMap {
         &self.headers
@@ -226,6 +248,7 @@ impl VersionPages<'_> {
         let markers =
             [("key-marker", after.key.as_str()), ("version-id-marker", after.version_id.as_str())];
         query.extend(markers.into_iter().filter(|(_, value)| !value.is_empty()));
+        query.extend(self.page_size.as_deref().map(|size| ("max-keys", size)));
 
         let mut response =
             self.client.send(S3Call::bucket(Method::GET, self.bucket)?.query(&query)).await?;
@@ -283,6 +306,7 @@ fn entry(version: xml::Version, is_delete_marker: bool) -> VersionEntry {
         last_modified: version.last_modified,
         size_bytes: version.size,
         etag: version.etag,
+        arrived: version.ferrozone_arrived,
         storage_class: version.storage_class,
     }
 }

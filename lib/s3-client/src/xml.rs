@@ -82,6 +82,7 @@ pub(crate) struct Version {
     pub(crate) etag: String,
     #[serde(default)]
     pub(crate) storage_class: String,
+    pub(crate) ferrozone_arrived: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -16,6 +16,7 @@ use wire::status::{Failure, Status};
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
+use crate::state::subscription::StatusUse;
 use crate::state::{StateError, block, bucket, layout, lock, multipart, subscription, version};
 
 impl Handle for CommitKey {
@@ -93,9 +94,14 @@ impl Handle for LookupKey {
         let bucket = check_bucket(&view, &self.bucket).map_err(|error| om.state_error(error))?;
         let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
         let (_, row) = found.map_err(|error| om.state_error(error))?;
-        let replication_status =
-            subscription::replication_status(view.as_ref(), &bucket, &self.key, &row, None)
-                .map_err(|error| om.store_error(&error))?;
+        let replication_status = subscription::replication_status(
+            view.as_ref(),
+            &bucket,
+            &self.key,
+            &row,
+            StatusUse::Display,
+        )
+        .map_err(|error| om.store_error(&error))?;
         let (info, data) = row.into_info();
 
         let page = match self.layout_from {

@@ -70,6 +70,7 @@ impl Apply for CopyKey {
                     owner: self.owner,
                     storage_class: self.storage_class,
                     version: None,
+                    arrived_ms: None,
                     ..source.head
                 },
                 rest: KeyRest {

@@ -159,7 +159,7 @@ impl Apply for CommitKey {
             BlockTransfer::AlreadyCommitted(reply) => return Ok(reply),
         };
 
-        txn.backdate(self.modified_ms);
+        txn.backdate(&bucket, self.modified_ms, Some(&self.attributes))?;
         let version = txn.key_version(&bucket);
         let condition = self.condition.clone();
         let settings = lock::settings_of_new(&bucket, self.settings, txn.retention_ms)?;
@@ -178,6 +178,7 @@ impl Apply for CommitKey {
                     storage_class: self.storage_class,
                     checksum: self.checksum,
                     version: None,
+                    arrived_ms: None,
                 },
                 rest: KeyRest {
                     version,
@@ -219,7 +220,7 @@ impl Apply for DeleteKeys {
             );
         }
 
-        txn.backdate(self.modified_ms);
+        txn.backdate(&bucket, self.modified_ms, None)?;
         let mut outcomes = Vec::with_capacity(self.keys.len());
         let mut markers = Vec::new();
         for (index, (key, condition)) in self.keys.iter().enumerate() {

@@ -277,8 +277,8 @@ impl LifecycleSearch<'_> {
 
         let evaluate = |tags| {
             let object = LifecycleSubject { key, size: Some(head.size), tags };
-            let expiry = self.rules.expiry(&object, head.modified_ms, self.day);
-            let age = VersionAge::Current(head.modified_ms);
+            let expiry = self.rules.expiry(&object, head.aged_from_ms(), self.day);
+            let age = VersionAge::Current(head.aged_from_ms());
             let transition = self.transition(&object, head.storage_class, age, expiry);
             (expiry.filter(|due| due.at_ms <= self.until_ms), transition)
         };
@@ -349,8 +349,8 @@ impl LifecycleSearch<'_> {
             marker = None;
             let is_newest = above.modified_ms.is_none();
             let modified_ms = match &row {
-                VersionRow::Object(row) => row.head.modified_ms,
-                VersionRow::Marker(marker) => marker.modified_ms,
+                VersionRow::Object(row) => row.head.aged_from_ms(),
+                VersionRow::Marker(marker) => marker.aged_from_ms(),
             };
             match row {
                 VersionRow::Marker(newest) if is_newest => {
@@ -393,7 +393,7 @@ impl LifecycleSearch<'_> {
     ) {
         let Some(name) = name_of(row_key) else { return };
         let Ok(key) = std::str::from_utf8(&name) else { return };
-        let due = self.rules.marker_expiry(key, marker.modified_ms, self.day);
+        let due = self.rules.marker_expiry(key, marker.aged_from_ms(), self.day);
         self.add(page, &name, LifecycleTarget::LoneMarker(marker.name()), 0, due);
     }
 
@@ -475,7 +475,7 @@ fn current_since(rows: &impl Rows, prefix: &[u8]) -> Result<Option<UnixMs>, Stor
     {
         // Something is there, and nothing below it may seem old.
         Err(StoreError::Corrupt { .. }) => Ok(Some(UnixMs::MAX)),
-        head => Ok(head?.map(|head| head.modified_ms)),
+        head => Ok(head?.map(|head| head.aged_from_ms())),
     }
 }
 

@@ -55,6 +55,11 @@ pub(crate) fn check_retention(
     if is_allowed { Ok(()) } else { Err(Rejection::Locked) }
 }
 
+/// Returns whether a retention protects a version at least as well and as long as another.
+pub(crate) fn is_no_weaker(new: Retention, old: Retention) -> bool {
+    new.until_ms >= old.until_ms && (new.mode == old.mode || new.mode == RetentionMode::Compliance)
+}
+
 /// Returns the settings of a new version: those given, with the bucket's default retention if none
 /// is given.
 pub(crate) fn settings_of_new(

@@ -74,7 +74,7 @@ use serde::de::DeserializeOwned;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
-use wire::om::{ChangeSource, ObjectLock, Rejection, UserId, Versioning};
+use wire::om::{ChangeSource, GivenTime, KeyAttributes, ObjectLock, Rejection, UserId, Versioning};
 use wire::operator::Quota;
 use wire::upgrade::FeatureLevel;
 
@@ -301,6 +301,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) now_ms: UnixMs,
     /// The modification time of the versions that it adds. See [`Self::backdate`].
     pub(crate) modified_ms: UnixMs,
+    /// Where that time is from, if it is not the command's own.
+    pub(crate) given_time: Option<GivenTime>,
     /// The time from which a default retention counts. It is later than `now_ms` while the clock is
     /// behind.
     pub(crate) retention_ms: UnixMs,
@@ -368,8 +370,25 @@ impl Txn<'_, '_> {
 
     /// Gives the versions that this command adds the time that they had in another store. Their
     /// places and their default retention still come from the command's time.
-    pub(crate) fn backdate(&mut self, modified_ms: Option<UnixMs>) {
-        self.modified_ms = modified_ms.map_or(self.now_ms, |given_ms| given_ms.min(self.now_ms));
+    /// `attributes` are those of the new object, and None for delete markers.
+    pub(crate) fn backdate(
+        &mut self,
+        bucket: &Bucket,
+        given: Option<GivenTime>,
+        attributes: Option<&KeyAttributes>,
+    ) -> Result<(), Rejection> {
+        let given_ms = match given {
+            Some(GivenTime::Replica(_)) if attributes.is_some_and(|it| !it.is_replica()) => {
+                let message = "only a replica can be given the time of its original";
+                return Err(Rejection::Invalid(message.to_owned()));
+            }
+            Some(GivenTime::Replica((given_ms,))) if bucket.is_versioning_enabled() => given_ms,
+            Some(GivenTime::Moved(given_ms)) => given_ms,
+            // A version without an id cannot record its arrival.
+            Some(GivenTime::Replica(_)) | None => return Ok(()),
+        };
+        (self.modified_ms, self.given_time) = (given_ms.min(self.now_ms), given);
+        Ok(())
     }
 
     /// Returns the version that this command gives a key. It sorts above all earlier ones.

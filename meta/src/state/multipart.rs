@@ -52,6 +52,8 @@ pub(crate) const UPLOADS_EXPIRED_MAX: usize = 100;
 /// Maximum number of block entries in the row of a part. A longer list has `layout` rows to which
 /// Complete refers, so that 10,000 parts of any size fit one command.
 const PART_BLOCKS_MAX: usize = 8;
+/// Maximum number of a key's uploads among which an earlier attempt at a copy is searched.
+const ATTEMPTS_SEARCHED_MAX: usize = 64;
 
 /// Returns an upload, in progress or completed.
 fn any(
@@ -87,6 +89,9 @@ impl Apply for CreateUpload {
         // Refuse what Complete would refuse. The default retention is added then.
         lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
         let upload = self.context.write_id();
+        if txn.level >= FeatureLevel::FIRST_RELEASE && self.attributes.copy_of().is_some() {
+            abort_earlier_attempt(txn, &bucket, &self)?;
+        }
 
         // The objects of a bucket with all the keys that it may have can still be overwritten, by
         // one upload each.
@@ -116,6 +121,36 @@ impl Apply for CreateUpload {
 }
 
 impl DirectCall for CreateUpload {}
+
+/// Aborts the upload that an interrupted attempt at the same copy has left. Its sender may have
+/// died, and nobody else can tell it from a client's upload.
+fn abort_earlier_attempt(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    new: &CreateUpload,
+) -> Result<(), StateError> {
+    let [from, to] =
+        [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, new.key.as_bytes(), index));
+    let mut uploads = Vec::new();
+    txn.scan(UPLOAD_ORDER, &from, Some(&to), &mut |_, value| {
+        uploads.extend(value.first_chunk().map(|id| WriteId::from_row_key(*id)));
+        if uploads.len() < ATTEMPTS_SEARCHED_MAX {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+
+    for upload in uploads {
+        if let Some(row) = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket.id, upload))?
+            && row.attributes.copy_of() == new.attributes.copy_of()
+            && (&row.owner, &row.options.initiator) == (&new.owner, &new.options.initiator)
+        {
+            return abort(txn, bucket, upload, &row);
+        }
+    }
+    Ok(())
+}
 
 /// Returns what an upload adds to its bucket's footprint. Its key is in two rows until it is
 /// completed.
@@ -244,7 +279,7 @@ impl Apply for CompleteUpload {
         let size = parts.iter().map(|(_, row)| row.size).sum();
         check_expected(&self, size, &sums)?;
 
-        txn.backdate(self.modified_ms);
+        txn.backdate(&bucket, self.modified_ms, Some(&upload.attributes))?;
         let version = txn.key_version(&bucket);
         let checksums = object_checksums(upload.checksum, &sums);
         let wanted =
@@ -280,6 +315,7 @@ impl Apply for CompleteUpload {
                         storage_class: upload.storage_class,
                         checksum: upload.checksum,
                         version: None,
+                        arrived_ms: None,
                     },
                     rest: KeyRest {
                         version,
@@ -528,15 +564,24 @@ impl Apply for AbortUpload {
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let row = get(txn, bucket.id, &self.key, self.upload)?;
-        upload_usage::end(txn, &bucket, self.upload)?;
-        let bytes = footprint_with_parts(txn, self.upload, &row)?;
-        footprint::adjust_bucket(txn, bucket.id, [bytes, 0])?;
-        drop_upload(txn, bucket.id, self.upload, &row)?;
-        Ok(())
+        abort(txn, &bucket, self.upload, &row)
     }
 }
 
 impl DirectCall for AbortUpload {}
+
+/// Ends an upload in progress, and frees what it counts.
+fn abort(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    upload: WriteId,
+    row: &UploadRow,
+) -> Result<(), StateError> {
+    upload_usage::end(txn, bucket, upload)?;
+    let bytes = footprint_with_parts(txn, upload, row)?;
+    footprint::adjust_bucket(txn, bucket.id, [bytes, 0])?;
+    Ok(drop_upload(txn, bucket.id, upload, row)?)
+}
 
 /// Deletes an upload's rows and queues its parts for deletion. Writes three rows.
 pub(crate) fn drop_upload(

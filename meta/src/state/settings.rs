@@ -33,7 +33,9 @@ impl Apply for ChangeSettings {
         let event = match &self.change {
             SettingsChange::Tags(tags) if tags.is_empty() => EventType::DeleteTags,
             SettingsChange::Tags(_) => EventType::PutTags,
-            SettingsChange::Retention { .. } => EventType::PutRetention,
+            SettingsChange::Retention { .. } | SettingsChange::StricterRetention(_) => {
+                EventType::PutRetention
+            }
             SettingsChange::LegalHold(_) => EventType::PutLegalHold,
             SettingsChange::Acl(_) => EventType::PutAcl,
         };
@@ -43,6 +45,13 @@ impl Apply for ChangeSettings {
                 let now_ms = lock::time(txn.now_ms, self.judged_ms);
                 lock::check_retention(settings.retention, retention, now_ms, bypasses_governance)?;
                 settings.retention = retention;
+            }
+            SettingsChange::StricterRetention(new) => {
+                let now_ms = lock::time(txn.now_ms, self.judged_ms);
+                let may_raise = row.rest.attributes.is_replica()
+                    && settings.retention.is_some_and(|old| lock::is_no_weaker(new, old));
+                lock::check_retention(settings.retention, Some(new), now_ms, may_raise)?;
+                settings.retention = Some(new);
             }
             SettingsChange::LegalHold(is_on) => settings.legal_hold = Some(is_on),
             SettingsChange::Acl(acl) => settings.acl = acl,

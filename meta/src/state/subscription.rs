@@ -17,9 +17,9 @@ use wire::clock::UnixMs;
 use wire::ids::{BucketId, SubscriptionId};
 use wire::names::KeyName;
 use wire::om::{
-    AdvanceCursor, CHANGES_PER_PAGE, Change, ChangeTarget, FailedDelivery, FailureId, ListFailures,
-    REPLICATION, Rejection, ReplicationStatus, SetBucketRules, Subscription, SubscriptionRef,
-    SubscriptionRules, TargetAction, TargetKind, WriteContext,
+    AdvanceCursor, CHANGES_PER_PAGE, Change, ChangeTarget, DataKeyHolder, FailedDelivery,
+    FailureId, ListFailures, REPLICATION, Rejection, ReplicationStatus, SetBucketRules,
+    Subscription, SubscriptionRef, SubscriptionRules, TargetAction, TargetKind, WriteContext,
 };
 use wire::upgrade::FeatureLevel;
 
@@ -402,13 +402,16 @@ impl Apply for AdvanceCursor {
             match failure {
                 Some(_) if is_full && !is_known => state.dropped += 1,
                 Some(mut failure) => {
-                    // A later failure of a key must not hide that it has got a delete marker.
+                    // A later failure of a key must not hide that it has got a delete marker,
+                    // or that earlier versions are missing.
                     if is_known
-                        && failure.change.is_none()
+                        && (failure.change.is_none() || failure.complete_before.is_some())
                         && txn.level >= FeatureLevel::FIRST_RELEASE
+                        && let Some(known) = txn.row::<FailedDelivery>(FAILURE, &row_key)?
                     {
-                        let known = txn.row::<FailedDelivery>(FAILURE, &row_key)?;
-                        failure.change = known.and_then(|known| known.change);
+                        failure.change = failure.change.or(known.change);
+                        failure.complete_before =
+                            failure.complete_before.min(known.complete_before);
                     }
                     let value = encode(&failure);
                     txn.put_bytes(FAILURE, &row_key, &value)?;
@@ -537,14 +540,24 @@ pub(crate) fn oldest_pending(
     Ok(journal::changes(rows, subscription.bucket, from, to, 1)?.pop().map(|(_, change)| change))
 }
 
+/// What the replication status of a version is needed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StatusUse {
+    /// A client asks about this version.
+    Display,
+    /// A lifecycle rule would remove it. It then also waits for the change that made it noncurrent,
+    /// and for any failure of its key.
+    Removal,
+}
+
 /// Returns the worst state of a version at the targets whose rules ask for it, or None if there are
-/// none. With `until_ms`, the version also waits for all changes up to that time.
+/// none.
 pub(crate) fn replication_status(
     rows: &impl Rows,
     bucket: &Bucket,
     key: &KeyName,
     version: &KeyRow,
-    until_ms: Option<UnixMs>,
+    purpose: StatusUse,
 ) -> Result<Option<ReplicationStatus>, StoreError> {
     let mut worst = None;
     if !bucket.is_replicated {
@@ -553,6 +566,15 @@ pub(crate) fn replication_status(
     let Some(journal) = journal::get(rows, bucket.id)? else { return Ok(worst) };
     let (state, tags) = (&version.rest.state, &version.rest.state.settings.tags);
     let changed_index = version.rest.version.index.max(state.changed_index);
+    let until_ms = state.noncurrent_ms.filter(|_| purpose == StatusUse::Removal);
+    let encryption = version.rest.attributes.encryption.as_ref();
+    let is_unreadable = encryption.is_some_and(|it| matches!(it.holder, DataKeyHolder::Customer));
+    let has_failed = |row_key: &[u8]| match purpose {
+        StatusUse::Removal => rows.contains(FAILURE, row_key),
+        StatusUse::Display => Ok(rows
+            .row::<FailedDelivery>(FAILURE, row_key)?
+            .is_some_and(|it| is_unreadable || Some(changed_index) >= it.complete_before)),
+    };
 
     for subscription in list(rows, Some(bucket.id))? {
         let SubscriptionRules::Replication { rules, .. } = &subscription.row.rules else {
@@ -571,7 +593,7 @@ pub(crate) fn replication_status(
             failure_row_key(subscription.id, &FailureId { key: key.clone(), sequence: 0 });
         worst = worst.max(Some(match () {
             () if is_pending => ReplicationStatus::Pending,
-            () if rows.contains(FAILURE, &failure)? => ReplicationStatus::Failed,
+            () if has_failed(&failure)? => ReplicationStatus::Failed,
             () => ReplicationStatus::Completed,
         }));
     }

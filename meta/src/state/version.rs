@@ -31,14 +31,16 @@ use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionId, VersionOrder};
 use wire::names::KeyName;
 use wire::om::{
-    DeleteMarker, DeletedVersion, EventType, Rejection, ReplicationStatus, UserId, VersionName,
-    Versioning, WriteCondition,
+    DeleteMarker, DeletedVersion, EventType, GivenTime, Rejection, ReplicationStatus, UserId,
+    VersionName, Versioning, WriteCondition,
 };
+use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     Data, KEY, KeyRow, NULL_VERSION, UsageRow, VERSION, VersionRow, VersionUsage, corrupt,
     key_row_key, version_order_of, version_row_key, versions_prefix,
 };
+use crate::state::subscription::StatusUse;
 use crate::state::{
     Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, lock,
     subscription, usage,
@@ -319,11 +321,14 @@ fn add_version(
         remove_noncurrent(txn, bucket.id, key, order, VersionName::Null)?;
     }
 
+    // Lifecycle rules count from the arrival of a replica, whatever time its sender has given it.
+    let arrived_ms = matches!(txn.given_time, Some(GivenTime::Replica(_))).then_some(txn.now_ms);
     if let Some(mut old) = old
         && (versioning.is_enabled || !wire::planted::suspended_drops_version())
     {
         // A backdated version must not make the old one noncurrent before that was written.
-        let since_ms = txn.modified_ms.max(old.head.modified_ms).min(txn.now_ms);
+        let replaced_ms = arrived_ms.unwrap_or(txn.modified_ms);
+        let since_ms = replaced_ms.max(old.head.aged_from_ms()).min(txn.now_ms);
         old.rest.state.noncurrent_ms = Some(since_ms);
         delta.add(&noncurrent_usage(&old, 1));
         put_noncurrent(txn, bucket.id, key, old.order(), VersionRow::Object(old))?;
@@ -332,6 +337,7 @@ fn add_version(
     let name = match new {
         NewVersion::Object(mut new) => {
             new.head.version = versioning.is_enabled.then_some(new.rest.version);
+            new.head.arrived_ms = arrived_ms;
             delta.add(&current_usage(&new, 1));
             txn.put_bytes(KEY, &row_key, &new.encode())?;
             new.head.name()
@@ -342,7 +348,10 @@ fn add_version(
             }
             // Several markers of one command differ in their ordinals.
             let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
+            // By its arrival, `mirror` tells its own marker from a client's.
+            let has_arrived = txn.given_time.is_some() && txn.level >= FeatureLevel::FIRST_RELEASE;
             let marker = DeleteMarker {
+                arrived_ms: has_arrived.then_some(txn.now_ms),
                 owner: by,
                 modified_ms: txn.modified_ms,
                 version: versioning.is_enabled.then_some(version),
@@ -408,7 +417,7 @@ pub(crate) fn remove(
     // noncurrent. The next scan finds it again.
     if let (WriteCondition::IfNoncurrent { .. }, VersionRow::Object(row)) = (&condition, &row)
         && !row.rest.attributes.is_replica()
-        && subscription::replication_status(txn, bucket, key, row, row.rest.state.noncurrent_ms)?
+        && subscription::replication_status(txn, bucket, key, row, StatusUse::Removal)?
             .is_some_and(|status| status != ReplicationStatus::Completed)
     {
         return Err(Rejection::ObjectChanged.into());
@@ -419,7 +428,7 @@ pub(crate) fn remove(
         // The entry that locked it may have been lost.
         VersionRow::Object(_)
             if bucket.lock.is_some()
-                && txn.level >= wire::upgrade::FeatureLevel::FIRST_RELEASE
+                && txn.level >= FeatureLevel::FIRST_RELEASE
                 && crate::state::hold::is_restore_unconfirmed(txn)? =>
         {
             return Err(Rejection::Unconfirmed.into());

@@ -30,9 +30,21 @@ pub const REPLICA_METADATA: &str = "ferrozone-replica-of";
 /// The header without which Ferrozone drops [`REPLICA_METADATA`]. So a client that copies a replica
 /// with all its metadata makes an original, which is replicated.
 pub const REPLICA_HEADER: &str = "x-amz-ferrozone-replica";
+/// The name of the user metadata in which `mirror` says where a copy is from.
+pub const MIRROR_METADATA: &str = "source-location";
+/// How its value begins. Other values are the client's own.
+pub const MIRROR_PREFIX: &str = "ferrozone:";
+/// The header by which replication and `mirror` say that they write a copy. Without it Ferrozone
+/// drops [`MIRROR_METADATA`], so `mirror` never takes a client's object for its own.
+pub const COPY_HEADER: &str = "x-amz-ferrozone-copy";
 /// The header in which GetBucketVersioning says when the bucket was created, in milliseconds. By it
 /// a source of replication notices that its target was set up anew.
 pub const BUCKET_CREATED_HEADER: &str = "x-ferrozone-bucket-created";
+
+/// Returns whether an entry of user metadata marks a version as a replica or as a copy of `mirror`.
+pub fn is_copy_mark(name: &str, value: &str) -> bool {
+    name == REPLICA_METADATA || (name == MIRROR_METADATA && value.starts_with(MIRROR_PREFIX))
+}
 
 /// Maximum number of changes in a page, and of failures in a command.
 pub const CHANGES_PER_PAGE: usize = 128;
@@ -361,6 +373,10 @@ pub struct FailedDelivery {
     pub error: String,
     /// When it first failed for this reason.
     pub time_ms: UnixMs,
+    /// In replication, the versions that were last changed before this Raft index have arrived,
+    /// except for those with SSE-C. None if that is not known of any version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_before: Option<u64>,
 }
 
 /// Reads at most [`CHANGES_PER_PAGE`] failures of a subscription, by key and sequence number.

@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use super::{
     Acl, BucketRef, Encryption, KeySettings, ObservedVersion, REPLICA_METADATA, Rejection,
-    ReplicationStatus, Retention, UserId, VersionName, WriteContext,
+    ReplicationStatus, Retention, UserId, VersionName, WriteContext, is_copy_mark,
 };
 use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -35,9 +35,30 @@ pub struct KeyHead {
     /// versions of the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<VersionId>,
+    /// When it arrived, if it is a replica that has the time of its original. Only a version with
+    /// an id has one, because fields are encoded by their positions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived_ms: Option<UnixMs>,
+}
+
+/// The modification time that a new version had in another store. A later time than the command's
+/// means the command's time. It does not affect the order of versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum GivenTime {
+    /// An admin has moved the version here. Lifecycle rules count from this time.
+    Moved(UnixMs),
+    /// The version is a replica. Lifecycle rules count from its arrival, because its sender is not
+    /// trusted. The tuple tells the two encodings apart.
+    Replica((UnixMs,)),
 }
 
 impl KeyHead {
+    /// Returns the time from which lifecycle rules count.
+    pub fn aged_from_ms(&self) -> UnixMs {
+        self.arrived_ms.unwrap_or(self.modified_ms)
+    }
+
     /// Returns the name of this version.
     pub fn name(&self) -> VersionName {
         VersionName::of(self.version, self.modified_ms)
@@ -75,6 +96,14 @@ impl KeyAttributes {
     /// Whether replication has written the version.
     pub fn is_replica(&self) -> bool {
         self.user_metadata.iter().any(|(name, _)| name == REPLICA_METADATA)
+    }
+
+    /// Returns what the version is a copy of, if replication or `mirror` writes it.
+    pub fn copy_of(&self) -> Option<&str> {
+        let entries = || self.user_metadata.iter();
+        let of_replica = entries().find(|(name, _)| name == REPLICA_METADATA);
+        let mark = of_replica.or_else(|| entries().find(|(name, value)| is_copy_mark(name, value)));
+        mark.map(|(_, value)| value.as_str())
     }
 }
 
@@ -242,10 +271,9 @@ pub struct CommitKey {
     /// Tags, retention and legal hold.
     #[serde(default)]
     pub settings: KeySettings,
-    /// The modification time of a version that comes from another store. None, or a later time
-    /// than the command's, means the command's time. It does not affect the order of versions.
+    /// The modification time of a version that comes from another store.
     #[serde(default)]
-    pub modified_ms: Option<UnixMs>,
+    pub modified_ms: Option<GivenTime>,
     /// The write id of the staged blocks that come before `blocks`, which must then not be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<WriteId>,
@@ -318,7 +346,7 @@ pub struct DeleteKeys {
     pub versions: Vec<Option<DeletedVersion>>,
     /// The time of new delete markers, as in [`CommitKey::modified_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub modified_ms: Option<UnixMs>,
+    pub modified_ms: Option<GivenTime>,
 }
 
 /// A version that is to be deleted.

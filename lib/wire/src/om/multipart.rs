@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BucketRef, Encryption, KeyAttributes, KeySettings, UserInfo, VersionName, WriteCondition,
-    WriteContext,
+    BucketRef, Encryption, GivenTime, KeyAttributes, KeySettings, UserInfo, VersionName,
+    WriteCondition, WriteContext,
 };
 use crate::block::{BlockEntry, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -164,7 +164,7 @@ pub struct CompleteUpload {
     pub expected_size: Option<u64>,
     /// As in [`CommitKey::modified_ms`](super::CommitKey::modified_ms).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub modified_ms: Option<UnixMs>,
+    pub modified_ms: Option<GivenTime>,
 }
 
 /// A part that the client names to complete an upload.

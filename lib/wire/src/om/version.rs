@@ -116,6 +116,9 @@ pub enum SettingsChange {
     LegalHold(bool),
     /// Replaces the access control list.
     Acl(Option<Acl>),
+    /// Replaces the retention of a replica with one that is no weaker. It may go from governance to
+    /// compliance mode, which otherwise needs the right to bypass governance.
+    StricterRetention(Retention),
 }
 
 /// A version as it was when a gateway decided about it. Its owner, tags and ACL are then known to
@@ -196,9 +199,17 @@ pub struct DeleteMarker {
     pub modified_ms: UnixMs,
     /// As in [`KeyHead::version`].
     pub version: Option<VersionId>,
+    /// When it arrived, if it has the time that it had in another store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived_ms: Option<UnixMs>,
 }
 
 impl DeleteMarker {
+    /// Returns the time from which lifecycle rules count.
+    pub fn aged_from_ms(&self) -> UnixMs {
+        self.arrived_ms.unwrap_or(self.modified_ms)
+    }
+
     /// Returns the name of this version.
     pub fn name(&self) -> VersionName {
         VersionName::of(self.version, self.modified_ms)

@@ -281,7 +281,7 @@ fn commands() -> Vec<Command> {
                     judged_ms: None,
                 }),
             ],
-            modified_ms: Some(5),
+            modified_ms: Some(wire::om::GivenTime::Moved(5)),
         }
         .into(),
         encrypted.into(),

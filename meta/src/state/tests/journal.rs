@@ -52,7 +52,16 @@ fn replication_rules() -> SubscriptionRules {
 
 fn failure(key: &str, sequence: u64) -> (FailureId, Option<FailedDelivery>) {
     let id = FailureId { key: KeyName::new(key).unwrap(), sequence };
-    (id.clone(), Some(FailedDelivery { id, change: None, error: "refused".to_owned(), time_ms: 7 }))
+    (
+        id.clone(),
+        Some(FailedDelivery {
+            id,
+            change: None,
+            error: "refused".to_owned(),
+            time_ms: 7,
+            complete_before: None,
+        }),
+    )
 }
 
 /// Returns a command of each kind, for tests that try them on a bucket of their own.
@@ -329,7 +338,14 @@ fn a_rule_removes_no_version_that_is_pending_or_has_failed() {
     let expire = |fixture: &mut Fixture| {
         let view = fixture.core.view();
         let bucket = bucket::by_id(&view, fixture.id).unwrap().unwrap();
-        let status = subscription::replication_status(&view, &bucket, &key, &old, None).unwrap();
+        let status = subscription::replication_status(
+            &view,
+            &bucket,
+            &key,
+            &old,
+            subscription::StatusUse::Display,
+        )
+        .unwrap();
         let condition = WriteCondition::IfNoncurrent { judged: old.judged(), newer: 0 };
         let version =
             DeletedVersion { name: old.head.name(), bypasses_governance: false, judged_ms: None };

@@ -92,7 +92,8 @@ fn backdated_versions_keep_the_order_of_their_commits() {
         let context = workload.context(workload.session(false));
         let commit = commit_key(context, workload.bucket.clone(), "k", Vec::new());
         let key = commit.key.clone();
-        let added = committed(workload.run(CommitKey { modified_ms: Some(given_ms), ..commit }));
+        let given = Some(wire::om::GivenTime::Moved(given_ms));
+        let added = committed(workload.run(CommitKey { modified_ms: given, ..commit }));
         assert_eq!(added.modified_ms, modified_ms);
 
         let found = version::find(&workload.core.view(), workload.bucket.id, &key, names[0]);

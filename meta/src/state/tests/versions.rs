@@ -238,6 +238,7 @@ impl Model {
             SettingsChange::Acl(acl) => object.settings.acl.clone_from(acl),
             _ if !has_lock => return Err(Rejection::NoObjectLock),
             SettingsChange::LegalHold(is_on) => object.settings.legal_hold = Some(*is_on),
+            SettingsChange::StricterRetention(_) => unreachable!("the model has no replicas"),
             SettingsChange::Retention { retention, bypasses_governance } => {
                 let is_allowed = match (object.settings.retention, retention) {
                     (None, _) => true,
@@ -452,6 +453,7 @@ impl ModelHarness {
             storage_class: commit.storage_class,
             checksum: None,
             version: None,
+            arrived_ms: None,
         };
         let object = self.model.settings_of_new(given).map(|settings| (head, blocks, settings));
         self.expect(&key, committed, object);
@@ -522,6 +524,7 @@ impl ModelHarness {
             storage_class: StorageClass::Standard,
             checksum: None,
             version: None,
+            arrived_ms: None,
         };
         let committed = KeyCommitted { version: done.version, modified_ms: self.model.now_ms };
         let settings = self.model.settings_of_new(KeySettings::default());
@@ -607,7 +610,12 @@ impl ModelHarness {
 
         assert_eq!(version.is_some(), is_enabled);
         let owner = self.workload.found_bucket().owner;
-        Version::Marker(DeleteMarker { owner, modified_ms: self.model.now_ms, version })
+        Version::Marker(DeleteMarker {
+            owner,
+            modified_ms: self.model.now_ms,
+            version,
+            arrived_ms: None,
+        })
     }
 
     fn version(&self, row: VersionRow) -> Version {

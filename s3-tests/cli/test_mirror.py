@@ -7,6 +7,7 @@ import http.server
 import json
 import os
 import re
+import signal
 import subprocess
 import threading
 import urllib.request
@@ -18,6 +19,7 @@ from botocore.exceptions import ClientError
 from harness import server as servers
 from harness.clients import body_of, client_of, fresh_name, keys_of, pattern, set_versioning
 from harness.iam import DENIED, OK, Caller, allow, document, s3_arn
+from harness.waiting import wait_until
 
 # Objects in the interrupted run. The full measure is 20,000.
 OBJECTS = int(os.environ.get("FERROZONE_MIRROR_OBJECTS", "300"))
@@ -502,7 +504,7 @@ def test_a_policy_is_copied_without_its_grants_to_deleted_users(mirror, old, roo
     assert mirror(f"s3://{bucket}")["updated"] == 0
 
 
-def test_all_else_that_was_left_is_named(mirror, source):
+def test_all_else_that_was_left_is_named(mirror, source, s3):
     bucket = fresh_name()
     source.create_bucket(Bucket=bucket, ObjectOwnership="ObjectWriter")
     source.delete_public_access_block(Bucket=bucket)
@@ -513,10 +515,15 @@ def test_all_else_that_was_left_is_named(mirror, source):
     for words in (["--dry-run"], []):
         report = mirror(*words, f"s3://{bucket}", code=1)
         left = reasons(report)
-        assert sorted(left) == ["", "cold", "public"]
-        assert "ACL" in left[""] and "ACL" in left["public"] and "STANDARD_IA" in left["cold"]
-        assert report["different_by_bucket"] == {bucket: 3}
-    mirror("--ignore", "acls,storage-class", f"s3://{bucket}")
+        assert sorted(left) == ["", "public"] and "ACL" in left[""] and "ACL" in left["public"]
+        assert report["different_by_bucket"] == {bucket: 2}
+    assert s3.head_object(Bucket=bucket, Key="cold")["StorageClass"] == "STANDARD_IA"
+    mirror("--ignore", "acls", f"s3://{bucket}")
+
+    # A class is given only when the copy is made.
+    both = f"s3://{bucket}", f"s3://{fresh_name()}"
+    mirror("--ignore", "acls,storage-class", *both)
+    assert "STANDARD_IA" in reasons(mirror("--ignore", "acls", *both, code=1))["cold"]
 
 
 def test_delete_removes_only_its_own_copies(mirror, source, s3):
@@ -545,6 +552,75 @@ def test_delete_removes_only_its_own_copies(mirror, source, s3):
     assert list(reasons(report)) == list(reasons(planned)) == ["in/used"]
     untouched = {key: before[key] for key in ("in/used", "out")}
     assert described(s3, bucket) == described(source, bucket) | untouched
+
+
+def test_delete_spares_what_the_targets_clients_have_done(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    set_versioning(source, bucket, "Enabled")
+    keys = ["deleted", "restored", "uploaded"]
+    ids = {key: source.put_object(Bucket=bucket, Key=key, Body=b"x")["VersionId"] for key in keys}
+    mirror(f"s3://{bucket}")
+
+    # Both kinds of copies take the metadata of the mirrored object along.
+    s3.delete_object(Bucket=bucket, Key="deleted")
+    where = dict(Bucket=bucket, Key="restored")
+    s3.copy_object(**where, CopySource=where | {"VersionId": s3.head_object(**where)["VersionId"]})
+    where = dict(Bucket=bucket, Key="uploaded")
+    s3.put_object(**where, Body=b"theirs", Metadata=s3.head_object(**where)["Metadata"])
+    for key in keys[1:]:
+        source.delete_object(Bucket=bucket, Key=key, VersionId=ids[key])
+
+    before = history(s3, bucket)
+    report = mirror("--delete", f"s3://{bucket}", code=1)
+    assert history(s3, bucket) == before and sorted(reasons(report)) == keys
+
+
+def test_a_bucket_with_the_same_name_on_another_server_is_another(mirror, make_server, source, s3):
+    bucket, other = fresh_name(), make_server().start()
+    for client, key in ((source, "first"), (client_of(other), "second")):
+        client.create_bucket(Bucket=bucket)
+        client.put_object(Bucket=bucket, Key=key)
+    mirror(f"s3://{bucket}")
+
+    report = mirror("--delete", "--source-endpoint", other.endpoint, f"s3://{bucket}", code=1)
+    assert list(reasons(report)) == ["first"] and keys_of(s3, bucket) == ["first", "second"]
+
+
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
+def test_an_interrupted_run_leaves_nothing_behind(mirror, command, old, source, s3, how):
+    bucket, may_go_on = fresh_name(), threading.Event()
+    source.create_bucket(Bucket=bucket)
+    set_versioning(source, bucket, "Suspended")
+    where = dict(Bucket=bucket, Key="long")
+    where["UploadId"] = source.create_multipart_upload(**where)["UploadId"]
+    parts = [
+        {"PartNumber": n, "ETag": source.upload_part(**where, PartNumber=n, Body=body)["ETag"]}
+        for n, body in enumerate([pattern(PART), b"end"], 1)
+    ]
+    source.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
+
+    waiting = []
+
+    def hold_last_part(path, body):
+        if "partNumber=2" in path:
+            waiting.append(path)
+            may_go_on.wait(60)
+        return body
+
+    with proxy(old, hold_last_part) as endpoint:
+        with subprocess.Popen(
+            **command("--source-endpoint", endpoint, f"s3://{bucket}")
+        ) as process:
+            wait_until("the copy", lambda: waiting)
+            process.send_signal(how)
+        may_go_on.set()
+
+    if how == signal.SIGKILL:
+        assert len(s3.list_multipart_uploads(Bucket=bucket)["Uploads"]) == 1
+        mirror(f"s3://{bucket}")
+    assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
+    assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Suspended"
 
 
 @contextlib.contextmanager
@@ -711,8 +787,8 @@ def test_no_backdated_copy_meets_the_targets_own_rules(mirror, source, s3, bucke
     assert to("tmp/other")["copied"] == 1
 
 
-def retain_by_default(client, bucket, days):
-    rule = {"Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": days}}} if days else {}
+def retain_by_default(client, bucket, days, mode="COMPLIANCE"):
+    rule = {"Rule": {"DefaultRetention": {"Mode": mode, "Days": days}}} if days else {}
     client.put_object_lock_configuration(
         Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"} | rule
     )
@@ -772,6 +848,21 @@ def test_a_default_retention_locks_no_later_copy_and_is_not_replaced(mirror, sou
     retain_by_default(source, bucket, 3)
     mirror("--delete", f"s3://{bucket}")
     assert default_days(s3, bucket) == 3
+
+
+def test_a_copied_default_in_governance_mode_locks_no_later_copy(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    retain_by_default(source, bucket, 1, "GOVERNANCE")
+    mirror(f"s3://{bucket}")
+
+    for key in ("free", "locked"):
+        source.put_object(Bucket=bucket, Key=key)
+    source.put_object_retention(
+        Bucket=bucket, Key="free", Retention={}, BypassGovernanceRetention=True
+    )
+    mirror(f"s3://{bucket}")
+    assert [lock_of(s3, bucket, key)[0] for key in ("free", "locked")] == [None, "GOVERNANCE"]
 
 
 def test_an_equal_object_of_others_is_not_changed(mirror, source, s3):

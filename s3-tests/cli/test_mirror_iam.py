@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 
 from harness import server as servers
 from harness.clients import client_of, fresh_name
+from harness.iam import Caller
 
 ENTRIES = ["policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"]
 SECRET = "a-secret-of-minio"
@@ -102,7 +103,7 @@ def test_what_has_no_translation_allows_less(imported, target):
         "variable": policy(statement("Deny", "s3:*", "data/${ldap:user}/*")),
         "bad name": policy(statement("Deny", "s3:*")),
         "strange": policy(statement("Allow", "s3:*", NotPrincipal="x")),
-        "admin": policy({"Effect": "Allow", "Action": ["admin:*"]}),
+        "admin": policy({"Effect": "Allow", "Action": ["admin:ServerInfo"]}),
     }
     users = mappings(
         ann="allows,gone", ben="all,denies", cem="all,variable", dan="all,bad name", eva="all"
@@ -132,8 +133,8 @@ def test_what_has_no_translation_allows_less(imported, target):
     expected = {"ann": "a", "ben": "a", "hal": "ab"} | dict.fromkeys(plenty, "ab")
     assert {key: folders for key, folders in found.items() if folders} == expected
     assert set(left) == {
-        *[f"policy {name}" for name in policies if name != "all"],
-        *[f"user {name}" for name in ("dan", "eva", "fay", "uid=x")],
+        *[f"policy {name}" for name in policies if name not in ("all", "admin")],
+        *[f"user {name}" for name in ("dan", "eva", "fay", "gil", "uid=x")],
         *[f"service account {key}" for key in accounts if key not in ("empty", "expired")],
         "group team",
         "entry iam-assets/future.json",
@@ -177,6 +178,59 @@ def test_later_changes_arrive(imported, target):
 
     assert imported("--delete", **export)[1] == {} and readable(target, "old") == ""
     assert imported(**export)[0]["updated"] == 0
+
+
+def is_admin(server, key):
+    keys = {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": SECRET}
+    words = [servers.binary(), "admin", "user", "list", "--admin", server.admin]
+    return subprocess.run(words, env=keys, capture_output=True).returncode == 0
+
+
+def test_administrators_are_carried_over_and_no_others(imported, target):
+    everything = {"Effect": "Allow", "Action": ["admin:*"]}
+    policies = {
+        "consoleAdmin": policy(everything, everything | {"Action": "kms:*"}, *ALL["Statement"]),
+        "local": policy(everything | {"Condition": {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}}),
+        "no-users": policy({"Effect": "Deny", "Action": ["admin:CreateUser"]}),
+    }
+    names = ["ann", "ben", "cem", "dan"]
+    export = dict(
+        policies=policies,
+        users=dict.fromkeys(names, USER),
+        user_mappings=mappings(ann="consoleAdmin", cem="consoleAdmin,no-users", dan="local"),
+        groups={"ops": {"status": "enabled", "members": ["ben"]}},
+        group_mappings=mappings(ops="consoleAdmin"),
+        svcaccts={"app": account("ann", ALL)},
+    )
+    assert set(imported(**export)[1]) == {"user cem", "user dan"}
+    assert [name for name in [*names, "app"] if is_admin(target, name)] == ["ann", "ben"]
+    report, left = imported("--delete", "--ignore", "admin-actions", **export)
+    assert (report["updated"], left) == (0, {})
+
+    export["groups"]["ops"]["members"] = []
+    imported(**export)
+    assert [name for name in names if is_admin(target, name)] == ["ann"]
+
+
+def test_what_the_operator_has_given_stays(imported, target):
+    diagnostics = policy({"Effect": "Allow", "Action": ["admin:ServerInfo"]})
+    export = dict(
+        policies={"diagnostics": diagnostics},
+        users=dict.fromkeys(["ann", "ben", "cem"], USER),
+        user_mappings=mappings(ann="diagnostics"),
+    )
+    assert "Attach admin-" in imported(**export)[1]["user ann"]
+
+    iam, everything = Caller(target).iam, "arn:aws:iam::aws:policy/AmazonS3FullAccess"
+    iam.attach_user_policy(UserName="ann", PolicyArn="arn:aws:iam::aws:policy/admin-full")
+    iam.put_user_policy(UserName="ben", PolicyName="own", PolicyDocument=json.dumps(ALL))
+    iam.create_group(GroupName="ours")
+    iam.attach_group_policy(GroupName="ours", PolicyArn=everything)
+    iam.add_user_to_group(GroupName="ours", UserName="cem")
+
+    report, left = imported("--delete", **export)
+    assert (report["updated"], left) == (0, {}) and is_admin(target, "ann")
+    assert readable(target, "ben") == readable(target, "cem") == "ab"
 
 
 def test_a_bad_file_is_refused(run, write_export, tmp_path):

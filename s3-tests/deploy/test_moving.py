@@ -26,6 +26,7 @@ from botocore.exceptions import ClientError
 from cli.test_mirror import proxy
 from harness import server as servers
 from harness.clients import client_of, fresh_name, pattern, set_versioning
+from harness.iam import Caller
 from harness.ports import free_ports
 from harness.programs import program
 
@@ -206,11 +207,11 @@ def add_buckets(s3, mc):
     public = [allow("s3:GetObject", "gallery/*"), deny("s3:GetObject", "gallery/private/*")]
     s3.put_bucket_policy(Bucket="gallery", Policy=policy(*[{"Principal": "*"} | s for s in public]))
 
-    # These stay behind.
     set_versioning(s3, "odd", "Enabled")
     s3.put_object(Bucket="odd", Key="cheap", Body=b"x", StorageClass="REDUCED_REDUNDANCY")
-    mc("ilm rule add m/odd --expire-days 5 --expire-all-object-versions")
     mc("quota set m/odd --size 1gi")
+    # This stays behind.
+    mc("ilm rule add m/odd --expire-days 5 --expire-all-object-versions")
 
 
 def write_until(stop, s3, written):
@@ -364,21 +365,15 @@ def test_a_minio_is_recognised_behind_a_proxy(minio, client_environment, s3):
     assert "s3:GetObjectVersion" in s3.get_bucket_policy(Bucket=bucket)["Policy"]
 
 
-def test_a_minio_is_moved(minio, make_server, tmp_path):
-    old = client_of(minio, *ROOT)
-    add_users(minio.mc)
-    add_buckets(old, minio.mc)
-    server = make_server().start()
-    new = client_of(server)
-
-    folder = tmp_path / "shell"
+def manual(minio, server, folder):
+    """Returns a function that runs a script in a new folder, and the scripts of the manual."""
     folder.mkdir()
     (folder / "ferrozone-data").symlink_to(server.data)
     environment = {"PATH": f"{pathlib.Path(servers.binary()).parent}:{minio.path}", "HOME": folder}
     text = PAGE.read_text().replace("http://minio.example.com:9000", minio.endpoint)
     text = text.replace("ROOT_USER", ROOT[0]).replace("ROOT_PASSWORD", ROOT[1])
-    export, dry_run, add_key, copy, switch, clean = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
-    variables = "".join(line for line in export.splitlines(True) if line.startswith("export"))
+    scripts = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
+    variables = "".join(line for line in scripts[0].splitlines(True) if line.startswith("export"))
 
     def shell(script, code=0):
         words = ["bash", "-ec", variables + script]
@@ -387,6 +382,47 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
         )
         assert done.returncode == code and not done.stderr, (done.stdout[-3000:], done.stderr)
         return done.stdout
+
+    return shell, scripts
+
+
+def test_the_manuals_way_ends_with_0_and_has_admins_and_quotas(minio, make_server, tmp_path):
+    old, server = client_of(minio, *ROOT), make_server().start()
+    for name, policies in dict(boss="consoleAdmin", helper="readwrite").items():
+        minio.mc(f"admin user add m {name} {secret_of(name)}")
+        minio.mc(f"admin policy attach m {policies} --user {name}")
+    old.create_bucket(Bucket="small")
+    old.put_object(Bucket="small", Key="first", Body=pattern(700))
+    minio.mc("quota set m/small --size 1KiB")
+
+    shell, (export, dry_run, _, copy, switch, _) = manual(minio, server, tmp_path / "shell")
+    shell(export + dry_run + copy)
+    admin_full = "arn:aws:iam::aws:policy/admin-full"
+    Caller(server).iam.attach_user_policy(UserName="helper", PolicyArn=admin_full)
+
+    # Until the last run has deleted, the target needs room for both objects.
+    old.delete_object(Bucket="small", Key="first")
+    old.put_object(Bucket="small", Key="second", Body=pattern(700))
+    shell(switch)
+    assert list(versions(client_of(server), "small")) == ["second"]
+    assert not re.search(r"(?m)^set ", shell(switch))
+
+    for name in ("boss", "helper"):
+        keys = f"AWS_ACCESS_KEY_ID={name} AWS_SECRET_ACCESS_KEY={secret_of(name)}"
+        words = f"bucket quota s3://small --json --admin {server.admin}"
+        found = shell(f"cd /; {keys} ferrozone {words}")
+        assert json.loads(found)["quota"]["bytes"] == 1024
+
+
+def test_a_minio_is_moved(minio, make_server, tmp_path):
+    old = client_of(minio, *ROOT)
+    add_users(minio.mc)
+    add_buckets(old, minio.mc)
+    server = make_server().start()
+    new = client_of(server)
+
+    folder = tmp_path / "shell"
+    shell, (export, dry_run, add_key, copy, switch, clean) = manual(minio, server, folder)
 
     def left(output):
         return dict(re.findall(r"^DIFFERENT (.+?): (.*)$", output, re.MULTILINE))
@@ -432,16 +468,16 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
         f"{len(written)} rounds of writes\n", *re.findall(r"(?m)^(?:DIFF|NOTE|\d+ b).*\n", output)
     )
     reported = left(output)
-    assert reported.keys() == {"s3://odd", "s3://odd/cheap", "policy diagnostics"}
+    assert reported.keys() == {"s3://odd", "user carol"}
     assert reported.keys() == left(planned).keys()
-    assert "lifecycle" in reported["s3://odd"] and "quota" in reported["s3://odd"]
+    assert "lifecycle" in reported["s3://odd"] and "quota" not in reported["s3://odd"]
     assert not re.search(r"(?m)^(set |deleted |s3://.* -> )", shell(switch, code=1))
     shell(clean)
     assert not list(folder.glob("*.zip*"))
 
     before = contents(old)
     different = differences(before, contents(new))
-    expected = {("s3://odd", "bucket_lifecycle_configuration"), ("s3://odd/cheap", "versions")}
+    expected = {("s3://odd", "bucket_lifecycle_configuration")}
     assert {place: pair for place, pair in different.items() if place not in expected} == {}
     assert different.keys() == expected
 

@@ -482,7 +482,10 @@ async fn quota(
 }
 
 /// Returns the bucket that S3 knows by this name. For a link, that is the bucket it stands for.
-async fn stored_bucket(api: &Client, name: &BucketName) -> anyhow::Result<NamespaceBucket> {
+pub(crate) async fn stored_bucket(
+    api: &Client,
+    name: &BucketName,
+) -> anyhow::Result<NamespaceBucket> {
     let bucket = api.call(GetBucket { volume: s3_volume(), bucket: name.clone() }).await?;
     let Some((volume, source)) = bucket.source else { return Ok(bucket) };
     Ok(api.call(GetBucket { volume: BucketName::new(&volume)?, bucket: source }).await?)

@@ -2,7 +2,8 @@
 //! OM.
 //!
 //! Three things can wait: changes in the journal, keys of a comparison, and failures that are sent
-//! again. A round has a page of each, so that none holds up the others.
+//! again. A round has a page of each, so that none holds up the others. A key whose replication
+//! takes long goes on in the background, and a later round takes its outcome.
 //!
 //! Only an answer that does not depend on a key shows that a target is down. Otherwise every change
 //! is tried, because any number of bad keys can precede a good one. Those that fail are set aside in
@@ -22,7 +23,8 @@ use futures_util::{StreamExt, stream};
 use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use wire::names::KeyName;
 use wire::om::{
     AdvanceCursor, CHANGES_PER_PAGE, Change, ChangePage, EventType, FailedDelivery, FailureId,
@@ -32,7 +34,7 @@ use wire::om::{
 use wire::status::Status;
 
 use crate::events::{EventTarget, Notifier};
-use crate::replication::{RemoteTarget, Replicator};
+use crate::replication::{NEEDS_CUSTOMER_KEY, RemoteTarget, Replicator};
 use crate::retry::{AttemptError, Blame, Retries, pause_after};
 use crate::worker::DeliveryContext;
 
@@ -55,6 +57,10 @@ const RETRY_PAUSE_LONGEST: Duration = Duration::from_secs(300);
 /// A whole page of failures is tried only if the last attempts were shorter than this. Otherwise a
 /// target that hangs on them would hold up new changes for minutes.
 const QUICK_ATTEMPT: Duration = Duration::from_secs(1);
+/// How long a round waits for the replication of a key before it goes on without it.
+const ROUND_WAIT: Duration = Duration::from_secs(1);
+/// Maximum number of keys of one subscription that are replicated in the background.
+const BACKGROUND_KEYS_MAX: usize = 16;
 /// The error of an event that is set aside without an attempt.
 const HELD: &str = "it waits for an earlier event of its key";
 
@@ -178,12 +184,18 @@ struct Item {
     change: Option<Change>,
     /// The error that OM has stored, if it is a failure.
     error: Option<String>,
+    /// See [`FailedDelivery::complete_before`].
+    complete_before: Option<u64>,
+    /// Whether the background task of its key covers it.
+    is_started: bool,
     is_done: bool,
 }
 
 impl Item {
     fn new(reason: Reason, key: KeyName, sequence: u64, change: Option<Change>) -> Self {
-        Self { reason, key, sequence, change, error: None, is_done: false }
+        let complete_before = change.as_ref().map(|change| change.index);
+        let (is_started, is_done) = (false, false);
+        Self { reason, key, sequence, change, error: None, complete_before, is_started, is_done }
     }
 }
 
@@ -201,6 +213,9 @@ struct Attempt {
     has_success: bool,
     took: Duration,
 }
+
+/// The replication of a key. It returns its outcome, and how long it took.
+type KeyTask = AbortOnDropHandle<(Result<bool, AttemptError>, Duration)>;
 
 /// The passes through the failures of a subscription.
 #[derive(Default)]
@@ -223,6 +238,8 @@ struct Follower {
     sink: Sink,
     retries: Retries,
     items: Vec<Item>,
+    /// The keys whose replication has outlasted its round.
+    background: Mutex<BTreeMap<KeyName, KeyTask>>,
     /// The cursor of the next page of the journal.
     read_until: u64,
     /// The last key of the comparison's pages that are done, and of the page in `items`.
@@ -289,6 +306,7 @@ impl Follower {
             sink,
             retries: Retries::default(),
             items: Vec::new(),
+            background: Mutex::default(),
             read_until: cursor,
             compared_until: compared_until.clone(),
             listed_until: compared_until.clone(),
@@ -331,9 +349,11 @@ impl Follower {
             return Ok(());
         }
 
+        groups.iter().flatten().for_each(|at| self.items[*at].is_started = true);
         let attempts = groups.into_iter().map(|group| self.attempt(group)).collect::<Vec<_>>();
-        let attempts: Vec<_> =
+        let mut attempts: Vec<_> =
             stream::iter(attempts).buffer_unordered(KEYS_AT_ONCE).collect().await;
+        attempts.retain(|attempt| !attempt.done.is_empty() || attempt.failed.is_some());
 
         let sent = attempts.iter().filter(|it| it.has_success).map(|it| it.done.len() as u64).sum();
         let errors = attempts.iter().filter(|attempt| attempt.failed.is_some()).count() as u64;
@@ -376,8 +396,8 @@ impl Follower {
     /// Adds the next changes that a rule asks for. Returns whether the journal has a gap.
     async fn read_changes(&mut self) -> anyhow::Result<bool> {
         for _ in 0..PAGES_AT_ONCE {
-            let waits = self.outcomes.is_empty()
-                && !self.items.iter().any(|item| self.retries.is_due(&item.key));
+            let waits =
+                self.outcomes.is_empty() && !self.items.iter().any(|item| self.is_due(&item.key));
             if self.count(Reason::Change) >= CHANGES_PER_PAGE {
                 if waits {
                     sleep(POLL_INTERVAL).await;
@@ -446,18 +466,29 @@ impl Follower {
             passes.is_requested = false;
         }
         passes.after = page.last().map(|failure| failure.id.clone());
-        self.items.extend(page.into_iter().map(|FailedDelivery { id, change, error, .. }| Item {
-            error: Some(error),
-            ..Item::new(Reason::Retry, id.key, id.sequence, change)
-        }));
+        self.items.extend(page.into_iter().map(
+            |FailedDelivery { id, change, error, complete_before, .. }| Item {
+                error: Some(error),
+                complete_before,
+                ..Item::new(Reason::Retry, id.key, id.sequence, change)
+            },
+        ));
         Ok(())
+    }
+
+    /// Returns whether a round can try a key, or take the outcome of its background task.
+    fn is_due(&self, key: &KeyName) -> bool {
+        let is_finished = self.background.lock().get(key).map(KeyTask::is_finished);
+        is_finished.unwrap_or_else(|| self.retries.is_due(key))
     }
 
     /// Returns the indexes of the items of each key that this round tries.
     fn groups(&self) -> Vec<Vec<usize>> {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for (at, item) in self.items.iter().enumerate() {
-            if self.retries.is_due(&item.key) {
+            // The outcome of a task says nothing about the items that came after its start.
+            let is_later = !item.is_started && self.background.lock().contains_key(&item.key);
+            if !is_later && self.is_due(&item.key) {
                 by_key.entry(&item.key).or_default().push(at);
             }
         }
@@ -475,21 +506,7 @@ impl Follower {
         let began = Instant::now();
         let (mut done, mut has_success, mut error) = (0, false, None);
         match &self.sink {
-            Sink::Replicas(replicator) => {
-                // A failure has forgotten all of its changes but a delete marker.
-                let items = || group.iter().map(|at| &self.items[*at]);
-                let has_new_marker =
-                    items().any(|item| item.change.as_ref().is_some_and(is_marker));
-                let changes = items()
-                    .map(|item| item.change.as_ref().filter(|_| item.reason == Reason::Change));
-                match replicator
-                    .replicate(&self.items[group[0]].key, changes.collect(), has_new_marker)
-                    .await
-                {
-                    Ok(is_sent) => (done, has_success) = (group.len(), is_sent),
-                    Err(failure) => error = Some(failure),
-                }
-            }
+            Sink::Replicas(replicator) => return self.replicate(replicator, group).await,
             Sink::Events(notifier) => {
                 for Item { sequence, change, .. } in group.iter().map(|at| &self.items[*at]) {
                     let sent = match change {
@@ -511,6 +528,48 @@ impl Follower {
         let rest = group.split_off(done);
         let failed = error.map(|error| (rest, error));
         Attempt { done: group, failed, has_success, took: began.elapsed() }
+    }
+
+    /// Replicates a key, or takes the outcome of its background task. The attempt has no items if
+    /// the key goes on in the background.
+    async fn replicate(&self, replicator: &Replicator, group: Vec<usize>) -> Attempt {
+        let key = &self.items[group[0]].key;
+        let running = self.background.lock().remove(key);
+        let mut task = running.unwrap_or_else(|| {
+            // A failure has forgotten all of its changes but a delete marker.
+            let items = || group.iter().map(|at| &self.items[*at]);
+            let has_new_marker = items().any(|item| item.change.as_ref().is_some_and(is_marker));
+            let changes =
+                items().map(|item| item.change.clone().filter(|_| item.reason == Reason::Change));
+
+            let work = replicator.replicate(key.clone(), changes.collect(), has_new_marker);
+            let began = Instant::now();
+            AbortOnDropHandle::new(platform::task::spawn(
+                async move { (work.await, began.elapsed()) },
+            ))
+        });
+
+        let mut attempt =
+            Attempt { done: Vec::new(), failed: None, has_success: false, took: ROUND_WAIT };
+        let joined = loop {
+            if let Ok(joined) = timeout(ROUND_WAIT, &mut task).await {
+                break joined;
+            }
+            let mut background = self.background.lock();
+            if background.len() < BACKGROUND_KEYS_MAX {
+                background.insert(key.clone(), task);
+                return attempt;
+            }
+        };
+
+        let outcome;
+        (outcome, attempt.took) =
+            joined.unwrap_or_else(|error| (Err(anyhow::Error::new(error).into()), Duration::ZERO));
+        match outcome {
+            Ok(is_sent) => (attempt.done, attempt.has_success) = (group, is_sent),
+            Err(error) => attempt.failed = Some((group, error)),
+        }
+        attempt
     }
 
     /// Notes what a round says about the target itself.
@@ -632,7 +691,12 @@ impl Follower {
         if item.error.as_deref().map(cause_of) != Some(cause_of(error)) {
             let change = item.change.clone().filter(|change| !is_replication || is_marker(change));
             let (error, time_ms) = (error.to_owned(), wire::clock::now_ms());
-            self.outcomes.push((id.clone(), Some(FailedDelivery { id, change, error, time_ms })));
+            let complete_before = match error == NEEDS_CUSTOMER_KEY {
+                true => Some(u64::MAX),
+                false => item.complete_before.filter(|_| is_replication),
+            };
+            let failure = FailedDelivery { id, change, error, time_ms, complete_before };
+            self.outcomes.push((failure.id.clone(), Some(failure)));
         }
     }
 

@@ -48,6 +48,10 @@ const NO_BUCKET: &str = "none";
 /// Maximum length of a bucket's date of creation in characters.
 const DATE_CHARS_MAX: usize = 64;
 
+/// The error of a key of which all other versions have arrived.
+pub(crate) const NEEDS_CUSTOMER_KEY: &str =
+    "a version has SSE-C encryption, and only its client has the key";
+
 /// The connection to an S3 target.
 pub(crate) struct RemoteTarget {
     client: S3Client,
@@ -103,10 +107,12 @@ pub(crate) struct Replicator {
     context: Arc<DeliveryContext>,
     target: Arc<RemoteTarget>,
     bucket: (BucketName, BucketId),
-    rules: Vec<ReplicationRule>,
+    rules: Arc<[ReplicationRule]>,
     access_key: String,
     /// Whether the bucket had an object lock when the round began.
     has_locks: bool,
+    /// Whether the target was a Ferrozone then.
+    is_to_ferrozone: bool,
     /// The client of the source, and when its credentials were issued.
     source: Option<(S3Client, UnixMs)>,
     /// When the list of the target's buckets was last read.
@@ -125,9 +131,10 @@ impl Replicator {
             context,
             target,
             bucket,
-            rules,
+            rules: rules.into(),
             access_key,
             has_locks: false,
+            is_to_ferrozone: false,
             source: None,
             listed_at: None,
         }
@@ -158,6 +165,10 @@ impl Replicator {
             versioning == Versioning::Enabled,
             "the versioning of the target's bucket is not enabled"
         );
+
+        self.is_to_ferrozone = headers.contains_key(BUCKET_CREATED_HEADER);
+        // What fails here is tried again before the next round.
+        let _ = self.target.shared.abandoned.abort(client).await;
 
         // The date of its creation tells a bucket from an earlier one with the same name.
         let created = match headers.get(BUCKET_CREATED_HEADER) {
@@ -258,38 +269,45 @@ impl Replicator {
         self.rules.iter().any(|rule| key.as_str().starts_with(&rule.prefix))
     }
 
-    /// Compares a key because of these changes. None compares the tags and locks of all its
-    /// versions. Returns false if no rule asks for the key.
-    pub(crate) async fn replicate(
+    /// Returns the work of comparing a key because of these changes. None compares the tags and
+    /// locks of all its versions. The work returns false if no rule asks for the key.
+    pub(crate) fn replicate(
         &self,
-        key: &KeyName,
-        changes: Vec<Option<&Change>>,
+        key: KeyName,
+        changes: Option<Vec<Change>>,
         has_new_marker: bool,
-    ) -> Result<bool, AttemptError> {
-        if !self.wants(key) {
-            return Ok(false);
-        }
-        let (source, _) = self.source.as_ref().context("the source has no credentials")?;
+    ) -> impl Future<Output = Result<bool, AttemptError>> + Send + use<> {
+        let (is_wanted, source) = (self.wants(&key), self.source.clone());
+        let (target, bucket, rules) =
+            (self.target.clone(), self.bucket.0.clone(), self.rules.clone());
+        let (has_locks, is_to_ferrozone) = (self.has_locks, self.is_to_ferrozone);
 
-        let replication = KeyReplication {
-            source: RemoteBucket { client: source, name: self.bucket.0.as_str() },
-            target: RemoteBucket { client: &self.target.client, name: &self.target.bucket },
-            shared: &self.target.shared,
-            rules: &self.rules,
-            key: key.as_str(),
-            changes: changes.into_iter().collect(),
-            has_new_marker,
-            has_locks: self.has_locks,
-        };
-        let _turn = self.target.turns.acquire().await;
-        match replication.run().await {
-            Ok(()) => Ok(true),
-            Err(error) if error.downcast_ref::<NeedsCustomerKey>().is_some() => {
-                let message = "a version has SSE-C encryption, and only its client has the key";
-                Err(AttemptError::new(Blame::Permanent, message))
+        async move {
+            if !is_wanted {
+                return Ok(false);
             }
-            // The target has answered `prepare` in this round, so it is not down.
-            Err(error) => Err(AttemptError::of(Blame::Message, error)),
+            let (source, _) = source.context("the source has no credentials")?;
+
+            let replication = KeyReplication {
+                source: RemoteBucket { client: &source, name: bucket.as_str() },
+                target: RemoteBucket { client: &target.client, name: &target.bucket },
+                shared: &target.shared,
+                rules: &rules,
+                key: key.as_str(),
+                changes: changes.as_ref().map(|changes| changes.iter().collect()),
+                has_new_marker,
+                has_locks,
+                is_to_ferrozone,
+            };
+            let _turn = target.turns.acquire().await;
+            match replication.run().await {
+                Ok(()) => Ok(true),
+                Err(error) if error.downcast_ref::<NeedsCustomerKey>().is_some() => {
+                    Err(AttemptError::new(Blame::Permanent, NEEDS_CUSTOMER_KEY))
+                }
+                // The target has answered `prepare` in this round, so it is not down.
+                Err(error) => Err(AttemptError::of(Blame::Message, error)),
+            }
         }
     }
 }

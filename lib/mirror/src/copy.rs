@@ -1,4 +1,5 @@
 //! Copies one version from server to server, with its metadata, tags, encryption, lock and time.
+//! Ferrozone also gets its storage class and its checksum.
 //!
 //! The bytes pass through this machine in a stream, so memory does not grow with the size of
 //! objects. An object that was sent in parts is sent in the same parts. So the copy gets the same
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -25,13 +26,14 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use s3_client::{Error, GetObject, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
+use wire::om::{COPY_HEADER, REPLICA_HEADER, StorageClass};
 
 use crate::Location;
 use crate::bandwidth::Transfer;
-use crate::history::{
-    ORIGIN, SOURCE_ETAG, SOURCE_ID, SOURCE_LOCATION, SOURCE_TIME, id_of, location_digest, time_of,
-};
+use crate::listing::{id_of, time_of};
 use crate::lock::VersionLock;
+use crate::origin::{ORIGIN, SOURCE_ETAG, SOURCE_ID, SOURCE_LOCATION, SOURCE_TIME, SourceBucket};
+use crate::uploads::AbandonedUploads;
 
 /// Objects up to this length in bytes are held in memory, so that a request can be sent again.
 const SHORT_BYTES: u64 = 1 << 20;
@@ -46,7 +48,12 @@ pub(crate) const REPLICA_OF: &str = "x-amz-meta-ferrozone-replica-of";
 pub const ENCRYPTION: &str = "x-amz-server-side-encryption";
 /// The header that names the key of SSE-KMS.
 pub const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
-/// The header by which Ferrozone lets an admin set the time of a version. Other servers ignore it.
+const BUCKET_KEY: &str = "x-amz-server-side-encryption-bucket-key-enabled";
+/// The header that names a storage class.
+pub const STORAGE_CLASS: &str = "x-amz-storage-class";
+const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
+const TRUE: HeaderValue = HeaderValue::from_static("true");
+/// The header by which Ferrozone lets a copy keep its time. Other servers ignore it.
 const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 
 /// Headers of an object that its copy gets too, besides the metadata.
@@ -85,6 +92,14 @@ impl fmt::Display for NeedsCustomerKey {
     }
 }
 
+/// How a copy says where it is from.
+pub enum CopyMark<'a> {
+    /// By the metadata of `mirror`.
+    Mirrored(&'a SourceBucket),
+    /// By these headers of a replica. They take the place of others with the same names.
+    Replica(HeaderMap),
+}
+
 /// Copies versions from a bucket to another one.
 pub struct VersionCopier<'a> {
     /// The server that has the versions.
@@ -99,9 +114,14 @@ pub struct VersionCopier<'a> {
     pub locks_for_good: bool,
     /// Whether copies get the times of their sources. It ends when the target refuses that.
     pub copies_times: &'a AtomicBool,
-    /// The headers of a replica. They take the place of the metadata by which `mirror` knows its
-    /// copies.
-    pub replica_headers: Option<HeaderMap>,
+    /// Whether the target is a Ferrozone. Other servers may refuse the kinds of checksums it has.
+    pub is_to_ferrozone: bool,
+    /// Whether copies get the storage classes of their sources, as far as Ferrozone has these.
+    pub copies_classes: bool,
+    /// How copies say where they are from.
+    pub mark: CopyMark<'a>,
+    /// Gets the uploads of copies that are interrupted.
+    pub abandoned: &'a AbandonedUploads,
     /// Limits the speed, and sees the progress.
     pub transfer: Arc<Transfer>,
 }
@@ -111,6 +131,11 @@ impl VersionCopier<'_> {
     /// source lacks and that nobody can lift.
     pub fn would_lock(&self, headers: &HeaderMap) -> bool {
         self.locks_for_good && !VersionLock::of_headers(headers).is_retained()
+    }
+
+    /// Returns whether copies keep this storage class.
+    pub fn keeps_class(&self, name: &str) -> bool {
+        self.copies_classes && StorageClass::from_name(name).is_some()
     }
 
     /// Adds a version or a delete marker to a key whose current object has the entity tag
@@ -143,6 +168,10 @@ impl VersionCopier<'_> {
     ) -> anyhow::Result<Option<String>> {
         // These headers go with the request that makes the version visible.
         let mut condition = HeaderMap::new();
+        condition.insert(COPY_HEADER, TRUE);
+        if let CopyMark::Replica(_) = self.mark {
+            condition.insert(REPLICA_HEADER, TRUE);
+        }
         if let Some(time) = time_of(version).filter(|time| time.as_second() >= 0)
             && self.copies_times.load(Ordering::Relaxed)
         {
@@ -222,7 +251,7 @@ impl VersionCopier<'_> {
 
         // Send a checksum of the whole object if there is one, so that the target verifies it.
         let found = &object.head.headers;
-        let is_composite = found.get("x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
+        let is_composite = found.get(CHECKSUM_TYPE).is_some_and(|kind| kind == "COMPOSITE");
         let checksum =
             CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?.clone())));
         let md5 = hex::decode(version.etag.trim_matches('"')).ok().filter(|md5| md5.len() == 16);
@@ -249,13 +278,16 @@ impl VersionCopier<'_> {
         parts: u16,
         first: GetObject,
         to: Location<'_>,
-        headers: HeaderMap,
-        condition: HeaderMap,
+        mut headers: HeaderMap,
+        mut condition: HeaderMap,
     ) -> anyhow::Result<String> {
         let (bucket, key) = (to.bucket, to.key);
         let is_encrypted = is_encrypted(&first.head.headers);
+        self.add_checksum_of_parts(version, &first, &mut headers, &mut condition).await?;
+
         // An upload that is there already may be another client's, with other metadata.
         let id = self.target.create_multipart_upload(bucket, key, headers).await?;
+        let upload = self.abandoned.watch(to, &id);
 
         let mut first = Some(first);
         let parts: Vec<_> = (1..=parts)
@@ -268,27 +300,51 @@ impl VersionCopier<'_> {
         let is_other = |sent: &Vec<UploadedPart>| {
             etag_of_parts(sent).is_some_and(|etag| etag != version.etag.trim_matches('"'))
         };
-        let sent = match sent {
-            Ok(sent) if !is_encrypted && is_other(&sent) => Err(anyhow!(
+        let completed = async {
+            let sent = sent?;
+            ensure!(
+                is_encrypted || !is_other(&sent),
                 "the parts that arrived are not those that the source has stored: try again"
-            )),
-            sent => sent,
-        };
-        let sent = match sent {
-            Ok(sent) => sent,
-            Err(error) => {
-                // If this fails, too, the parts stay until somebody aborts the upload.
-                let _ = self.target.abort_multipart_upload(bucket, key, &id).await;
-                return Err(error);
-            }
+            );
+            let target = self.target;
+            Ok(target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
         };
 
-        let completed =
-            self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await;
-        if completed.is_err() {
-            let _ = self.target.abort_multipart_upload(bucket, key, &id).await;
+        let completed: anyhow::Result<String> = completed.await;
+        if completed.is_ok() || self.target.abort_multipart_upload(bucket, key, &id).await.is_ok() {
+            upload.finish();
         }
-        Ok(completed?)
+        completed
+    }
+
+    /// Between two Ferrozones, adds the headers that give an upload the checksum of its source: to
+    /// `create` its kind, and to `complete` its value, which the target verifies.
+    async fn add_checksum_of_parts(
+        &self,
+        version: &VersionEntry,
+        first: &GetObject,
+        create: &mut HeaderMap,
+        complete: &mut HeaderMap,
+    ) -> anyhow::Result<()> {
+        let of_part = &first.head.headers;
+        if !self.is_to_ferrozone || of_part.get("x-amz-id-2").is_none_or(|id| id != wire::HOST_ID) {
+            return Ok(());
+        }
+        let head = self.source.head_version_with_checksum(self.bucket, version).await;
+        let found = head.map_err(unreadable)?.headers;
+        let checksum = CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?)));
+        let (Some((name, value)), Some(kind)) = (checksum, found.get(CHECKSUM_TYPE)) else {
+            return Ok(());
+        };
+
+        // Every object has the first of the checksums. Its parts show it only if it was asked for.
+        complete.insert(name, value.clone());
+        if name != CHECKSUMS[0] || of_part.contains_key(name) {
+            let algorithm = name.trim_start_matches("x-amz-checksum-").to_ascii_uppercase();
+            create.insert("x-amz-checksum-algorithm", algorithm.try_into()?);
+            create.insert(CHECKSUM_TYPE, kind.clone());
+        }
+        Ok(())
     }
 
     /// Copies one part. `read` is its content if that was asked for already.
@@ -305,7 +361,11 @@ impl VersionCopier<'_> {
             None => self.read(version, Some(number)).await?,
         };
         let payload = self.payload(part).await?;
-        Ok(self.target.upload_part(to.bucket, to.key, upload, number, payload).await?)
+        let headers = HeaderMap::from_iter([(HeaderName::from_static(COPY_HEADER), TRUE)]);
+        Ok(self
+            .target
+            .upload_part_with(to.bucket, to.key, upload, number, payload, headers)
+            .await?)
     }
 
     /// Returns the body of an object as that of a request.
@@ -343,8 +403,11 @@ impl VersionCopier<'_> {
             .filter(|(name, _)| is_kept(name))
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
-        if self.replica_headers.is_none() {
-            self.add_origin(version, &mut headers)?;
+        headers.insert(COPY_HEADER, TRUE);
+        if let Some(class) = found.get(STORAGE_CLASS)
+            && class.to_str().is_ok_and(|name| self.keeps_class(name))
+        {
+            headers.insert(STORAGE_CLASS, class.clone());
         }
 
         if self.copies_locks {
@@ -356,6 +419,9 @@ impl VersionCopier<'_> {
         if let Some(key) = found.get(KMS_KEY) {
             headers.insert(KMS_KEY, HeaderValue::from_str(key_name(key.to_str()?))?);
         }
+        if let Some(value) = found.get(BUCKET_KEY).filter(|_| self.is_to_ferrozone) {
+            headers.insert(BUCKET_KEY, value.clone());
+        }
 
         if found.contains_key("x-amz-tagging-count") {
             let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
@@ -366,16 +432,24 @@ impl VersionCopier<'_> {
                 .collect();
             headers.insert("x-amz-tagging", HeaderValue::from_str(&tags.join("&"))?);
         }
-        headers.extend(self.replica_headers.clone().unwrap_or_default());
+
+        match &self.mark {
+            CopyMark::Mirrored(source) => Self::add_origin(source, version, &mut headers)?,
+            CopyMark::Replica(own) => headers.extend(own.clone()),
+        }
         Ok(headers)
     }
 
     /// Adds the metadata by which `mirror` knows its copies.
-    fn add_origin(&self, version: &VersionEntry, headers: &mut HeaderMap) -> anyhow::Result<()> {
+    fn add_origin(
+        source: &SourceBucket,
+        version: &VersionEntry,
+        headers: &mut HeaderMap,
+    ) -> anyhow::Result<()> {
         headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
         headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
         headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
-        headers.insert(SOURCE_LOCATION, location_digest(self.bucket, &version.key).try_into()?);
+        headers.insert(SOURCE_LOCATION, source.location_of(&version.key).try_into()?);
 
         // Omit the origin if the metadata would exceed S3's limit with it.
         let length =

@@ -4,19 +4,22 @@
 //! * [`copy`]: one version, with its metadata, tags, encryption, lock and time. [`bandwidth`]
 //!   limits its speed.
 //! * [`remote`], [`lock`]: reading and updating what a listing does not show.
-//! * [`history`]: the versions of keys, and which of them `mirror` must copy. It never covers what
-//!   others have written.
-//! * [`replica`], `replica_plan`: the same for replication, where both sides may be written.
+//! * [`plan`]: which versions of a key the target lacks. It is the only planner.
+//! * [`listing`], [`origin`]: how `mirror` finds keys, and recognises its copies for the planner.
+//! * [`replica`]: the same for replication, and the steps for one key.
+//! * [`uploads`]: the uploads that interrupted copies have left.
 //!
 //! Invariant: nothing here deletes a version.
 
 pub mod bandwidth;
 pub mod copy;
-pub mod history;
+pub mod listing;
 pub mod lock;
+pub mod origin;
+pub mod plan;
 pub mod remote;
 pub mod replica;
-mod replica_plan;
+pub mod uploads;
 
 /// A bucket with a key, or with a prefix of keys.
 #[derive(Debug, Clone, Copy)]

@@ -159,10 +159,18 @@ impl VersionLock {
 }
 
 impl LockChange {
-    /// Makes this change to a version.
-    pub async fn apply(self, bucket: RemoteBucket<'_>, copy: &VersionEntry) -> anyhow::Result<()> {
+    /// Makes this change to a version. `is_ferrozone_replica` tells whether that is a replica on a
+    /// Ferrozone, where a stricter mode needs no right to bypass governance.
+    pub async fn apply(
+        self,
+        bucket: RemoteBucket<'_>,
+        copy: &VersionEntry,
+        is_ferrozone_replica: bool,
+    ) -> anyhow::Result<()> {
         let mut headers = HeaderMap::new();
-        if self.bypasses {
+        if self.bypasses && is_ferrozone_replica {
+            headers.insert(wire::om::REPLICA_HEADER, HeaderValue::from_static("true"));
+        } else if self.bypasses {
             headers.insert("x-amz-bypass-governance-retention", HeaderValue::from_static("true"));
         }
         let written = bucket.client.put_version_document(

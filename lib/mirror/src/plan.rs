@@ -1,19 +1,24 @@
-//! Decides what replication does about one key. It does no I/O.
+//! Decides what `mirror` and replication do about one key. It does no I/O.
 //!
-//! S3 only adds versions at the end, and both sides may be written. So each object has an
-//! [`Origin`], which all its copies share and which orders it among the others. The greatest one is
-//! put on top of the target again if a late copy covers it.
+//! Each object has an [`Origin`], which all its copies share. The planner pairs the versions of both
+//! sides by it, and copies what is missing in the source's order. S3 only adds versions at the end,
+//! so the two [`Mode`]s differ in what they do if the target has something newer:
 //!
-//! A delete marker cannot say where it is from. So it deletes only the objects below it, and a
-//! write wins over a deletion that has not seen it.
+//! * `mirror` appends. It never covers what others have written, and says what stays different.
+//! * Replication merges, because both sides may be written. The object with the greatest origin is
+//!   put on top of the target again if a late copy covers it. A delete marker cannot say where it
+//!   is from. So it deletes only the objects below it, and a write wins over a deletion that has
+//!   not seen it.
 //!
-//! Invariant: a replica is never sent, so two buckets that replicate to each other come to rest.
+//! Invariant: a copy is never sent, so two buckets that replicate to each other come to rest.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::ops::Range;
 
 /// Identifies and orders an object across servers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Origin {
+pub struct Origin {
     /// The time of its first write in milliseconds, raised above all that its server had then.
     pub(crate) rank: i64,
     /// The version id of its first write.
@@ -37,20 +42,78 @@ impl Origin {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlannedObject {
     pub(crate) origin: Origin,
-    pub(crate) is_replica: bool,
-    /// Whether a rule asks for it, and it can be read. It is false in the target.
+    /// Whether replication or `mirror` has written it.
+    pub(crate) is_copy: bool,
+    /// Whether a rule asks for it, and it can be read. It means nothing in the target.
     pub(crate) is_wanted: bool,
 }
 
 /// One request to the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Copy the source's version at this index.
     Copy(usize, Origin),
     /// Copy the target's own version at this index on top again.
     Raise(usize, Origin),
-    /// Add a delete marker.
-    Delete,
+    /// Copy the source's delete marker at this index.
+    CopyMarker(usize),
+    /// Copy the target's own delete marker at this index on top again.
+    RaiseMarker(usize),
+}
+
+/// What the planner does about versions that only the target has.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Mode {
+    /// The target gets the source's history, with each delete marker, as far as that can be done by
+    /// adding to its end.
+    Append,
+    /// The target gets every wanted object, and the newest of both sides is current.
+    Merge(Deletions),
+}
+
+/// Why appending cannot make the target equal to the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Others have written or deleted the key in the target.
+    NewerInTarget,
+    /// The newest copy is of a version that the source no longer has.
+    DeletedInSource,
+    /// A version is missing below one that the target has.
+    OlderMissing,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::NewerInTarget => {
+                "the target has newer versions that are not from the source, so nothing was added"
+            }
+            Self::DeletedInSource => {
+                "the newest version in the target was deleted from the source, and only --delete \
+                 removes it"
+            }
+            Self::OlderMissing => "the target lacks older versions, which S3 cannot insert",
+        })
+    }
+}
+
+/// What to do about a key.
+#[derive(Debug)]
+pub struct Plan {
+    /// The requests to the target, in their order.
+    pub steps: Vec<Step>,
+    /// For each version of the source, the index of its copy in the target before the steps.
+    pub copies: Vec<Option<usize>>,
+    /// Why the two differ even after the steps.
+    pub obstacle: Option<Obstacle>,
+}
+
+impl Plan {
+    /// Returns the versions of the target that are no copy of one in the source, the oldest first.
+    pub fn surplus<'a, T>(&self, target: &'a [T]) -> Vec<&'a T> {
+        let paired: HashSet<_> = self.copies.iter().flatten().collect();
+        target.iter().enumerate().filter(|(at, _)| !paired.contains(at)).map(|(_, it)| it).collect()
+    }
 }
 
 /// How deletions are treated.
@@ -72,23 +135,22 @@ const TIME_STEP_MS: i64 = 1000;
 /// Gives each object its final rank, so that the order of each server's own writes is kept.
 fn rank(source: &mut [Option<PlannedObject>], target: &mut [Option<PlannedObject>]) {
     let mut ranks: HashMap<String, i64> = HashMap::new();
-    for object in source.iter().chain(&*target).flatten().filter(|object| object.is_replica) {
+    for object in source.iter().chain(&*target).flatten().filter(|object| object.is_copy) {
         let known = ranks.entry(object.origin.id.clone()).or_insert(i64::MIN);
         *known = object.origin.rank.max(*known);
     }
 
     // The source may have written and removed a version in the second of its next one.
-    let in_source: std::collections::HashSet<_> =
-        source.iter().flatten().map(|it| &it.origin.id).collect();
+    let in_source: HashSet<_> = source.iter().flatten().map(|it| &it.origin.id).collect();
     let removed =
-        target.iter().flatten().filter(|it| it.is_replica && !in_source.contains(&it.origin.id));
+        target.iter().flatten().filter(|it| it.is_copy && !in_source.contains(&it.origin.id));
     let mut removed: Vec<i64> = removed.map(|object| object.origin.rank).collect();
     removed.sort_unstable();
 
     for (history, removed) in [(&mut *source, &removed[..]), (&mut *target, &[])] {
         let mut highest = i64::MIN;
-        for PlannedObject { origin, is_replica, .. } in history.iter_mut().flatten() {
-            if !*is_replica {
+        for PlannedObject { origin, is_copy, .. } in history.iter_mut().flatten() {
+            if !*is_copy {
                 let in_second = removed
                     .partition_point(|rank| *rank < origin.rank.saturating_add(TIME_STEP_MS));
                 let floor = match ranks.get(&origin.id) {
@@ -106,64 +168,145 @@ fn rank(source: &mut [Option<PlannedObject>], target: &mut [Option<PlannedObject
     }
 }
 
-/// Returns the steps that give the target all wanted objects, and the right current one. Both
-/// histories have the oldest version first.
+/// Returns for each object of the source the index of its newest copy in the target.
+pub(crate) fn pair(
+    source: &[Option<PlannedObject>],
+    target: &[Option<PlannedObject>],
+) -> Vec<Option<usize>> {
+    let by_id: HashMap<_, _> = objects(target).map(|(at, it)| (&it.origin.id, at)).collect();
+    source.iter().map(|version| by_id.get(&version.as_ref()?.origin.id).copied()).collect()
+}
+
+fn objects(history: &[Option<PlannedObject>]) -> impl Iterator<Item = (usize, &PlannedObject)> {
+    history.iter().enumerate().filter_map(|(at, version)| Some((at, version.as_ref()?)))
+}
+
+/// Returns what to do about a key. Both histories have the oldest version first.
 pub(crate) fn plan(
     mut source: Vec<Option<PlannedObject>>,
     mut target: Vec<Option<PlannedObject>>,
-    deletions: Deletions,
-) -> Vec<Step> {
-    rank(&mut source, &mut target);
-    let origins = |history: &[Option<PlannedObject>]| -> Vec<(Origin, usize)> {
-        let objects = history.iter().enumerate();
-        objects.filter_map(|(at, object)| Some((object.as_ref()?.origin.clone(), at))).collect()
+    mode: Mode,
+) -> Plan {
+    let mut copies = pair(&source, &target);
+    let (first, obstacle) = match mode {
+        Mode::Append => align(&source, &target, &mut copies),
+        Mode::Merge(_) => {
+            rank(&mut source, &mut target);
+            (0, None)
+        }
     };
-    let present: std::collections::BTreeMap<_, _> = origins(&target).into_iter().collect();
 
-    // Copy what is missing. `top` is the target's current object.
+    // Copy what is missing. `top` is the target's current object, and `marker` the first delete
+    // marker since the source's `previous` object.
     let mut steps = Vec::new();
     let mut top = target.last().and_then(|object| Some(&object.as_ref()?.origin));
-    let mut newest =
-        present.last_key_value().map(|(origin, at)| (origin, Step::Raise(*at, origin.clone())));
-    let (mut previous, mut follows_marker) = (None, false);
-    for (at, version) in source.iter().enumerate() {
-        let Some(PlannedObject { origin, is_replica, is_wanted }) = version else {
-            follows_marker = true;
+    let (mut previous, mut marker) = (None, None);
+    for (at, version) in source.iter().enumerate().skip(first) {
+        let Some(PlannedObject { origin, is_copy, is_wanted }) = version else {
+            match mode {
+                Mode::Append => steps.push(Step::CopyMarker(at)),
+                Mode::Merge(deletions) if deletions.are_replicated => marker = marker.or(Some(at)),
+                Mode::Merge(_) => {}
+            }
             continue;
         };
-        if *is_wanted && !is_replica && !present.contains_key(origin) {
-            if deletions.are_replicated && follows_marker && top.is_some() && top == previous {
-                steps.push(Step::Delete);
-            }
+        if *is_wanted && !is_copy && copies[at].is_none() {
+            steps.extend(marker.filter(|_| top.is_some() && top == previous).map(Step::CopyMarker));
             steps.push(Step::Copy(at, origin.clone()));
             top = Some(origin);
-            if newest.as_ref().is_none_or(|(other, _)| *other < origin) {
-                newest = Some((origin, Step::Copy(at, origin.clone())));
-            }
         }
-        (previous, follows_marker) = (Some(origin), false);
+        (previous, marker) = (Some(origin), None);
     }
-    let Some((newest, raise)) = newest else { return steps };
 
-    // Decide whether the key is deleted. A deletion in the target stays, because it may be on its
-    // way to the source.
-    let is_seen = origins(&source).iter().any(|(origin, _)| origin >= newest);
+    if let Mode::Merge(deletions) = mode {
+        let last = choose_current(&source, &target, &steps, (top, marker), deletions);
+        steps.extend(last);
+    }
+    Plan { steps, copies, obstacle }
+}
+
+/// Keeps only the pairs that are in the same order on both sides, and adds those of delete markers.
+/// Returns the index in the source from which versions can be appended.
+fn align(
+    source: &[Option<PlannedObject>],
+    target: &[Option<PlannedObject>],
+    copies: &mut [Option<usize>],
+) -> (usize, Option<Obstacle>) {
+    // Go down from the common object that is newest in the target.
+    let newest = (0..source.len()).filter(|at| copies[*at].is_some()).max_by_key(|at| copies[*at]);
+    let mut pairs: Vec<(usize, usize)> = Vec::new();
+    for (at, copy) in copies.iter_mut().enumerate().rev() {
+        let is_in_order =
+            |copy: &usize| Some(at) <= newest && pairs.last().is_none_or(|(_, last)| copy < last);
+        *copy = copy.filter(is_in_order);
+        pairs.extend(copy.map(|copy| (at, copy)));
+    }
+
+    // Delete markers look alike, so those between the same objects are paired, the newest first.
+    let markers = |history: &[Option<PlannedObject>], range: Range<usize>| -> Vec<usize> {
+        range.filter(|at| history[*at].is_none()).collect()
+    };
+    let mut pair_markers = |own: &[usize], stored: &[usize]| {
+        for (at, copy) in own.iter().rev().zip(stored.iter().rev()) {
+            copies[*at] = Some(*copy);
+        }
+    };
+    let (mut own_from, mut stored_from) = (0, 0);
+    for (at, copy) in pairs.into_iter().rev() {
+        pair_markers(&markers(source, own_from..at), &markers(target, stored_from..copy));
+        (own_from, stored_from) = (at + 1, copy + 1);
+    }
+    // Above the last of these objects, the target may still lack the newer markers.
+    let stored = markers(target, stored_from..target.len());
+    let own = (own_from..source.len()).take_while(|at| source[*at].is_none()).take(stored.len());
+    pair_markers(&own.collect::<Vec<_>>(), &stored);
+
+    let first = copies.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+    let newer = &target[copies.iter().flatten().max().map_or(0, |last| last + 1)..];
+    if newer.iter().any(|version| version.as_ref().is_none_or(|object| !object.is_copy)) {
+        (source.len(), Some(Obstacle::NewerInTarget))
+    } else if first == source.len() && !newer.is_empty() {
+        (first, Some(Obstacle::DeletedInSource))
+    } else {
+        (first, copies[..first].contains(&None).then_some(Obstacle::OlderMissing))
+    }
+}
+
+/// Returns the step that gives the target the right current version after `steps`. `top` is its
+/// current object then, and `marker` the delete marker that covers the source's objects.
+fn choose_current(
+    source: &[Option<PlannedObject>],
+    target: &[Option<PlannedObject>],
+    steps: &[Step],
+    (top, marker): (Option<&Origin>, Option<usize>),
+    deletions: Deletions,
+) -> Option<Step> {
+    let present = objects(target).map(|(at, it)| (&it.origin, at, false));
+    let copied = steps.iter().filter_map(|step| match step {
+        Step::Copy(at, origin) => Some((origin, *at, true)),
+        _ => None,
+    });
+    let (newest, at, is_new) = present.chain(copied).max()?;
+
     // The source has also seen what it has sent and then removed.
-    let is_targets_own = target.iter().flatten().any(|it| it.origin == *newest && !it.is_replica);
+    let is_seen = objects(source).any(|(_, it)| it.origin >= *newest);
+    let is_targets_own = objects(target).any(|(_, it)| it.origin == *newest && !it.is_copy);
     let covers_newest = is_seen || (deletions.was_made && !is_targets_own);
-    let is_deleted_in_source = deletions.are_replicated && follows_marker && covers_newest;
-    let is_own_current = matches!(source.last(), Some(Some(current)) if !current.is_replica);
+    let deleted_in_source = marker.filter(|_| covers_newest).map(Step::CopyMarker);
+
+    // A deletion in the target stays, because it may be on its way to the source.
+    let is_own_current = matches!(source.last(), Some(Some(current)) if !current.is_copy);
     let may_be_undone = deletions.was_undone || (deletions.are_unknown && is_own_current);
     let is_restored = deletions.are_replicated && may_be_undone && is_seen;
-    let is_deleted_in_target =
-        target.last() == Some(&None) && matches!(raise, Step::Raise(..)) && !is_restored;
-    match top {
-        Some(_) if is_deleted_in_source || is_deleted_in_target => steps.push(Step::Delete),
-        None if is_deleted_in_source || is_deleted_in_target => {}
-        top if top != Some(newest) => steps.push(raise),
-        _ => {}
+    let deleted_in_target = (target.last() == Some(&None) && !is_new && !is_restored)
+        .then(|| Step::RaiseMarker(target.len() - 1));
+
+    match deleted_in_source.or(deleted_in_target) {
+        Some(deletion) => top.map(|_| deletion),
+        None if top == Some(newest) => None,
+        None if is_new => Some(Step::Copy(at, newest.clone())),
+        None => Some(Step::Raise(at, newest.clone())),
     }
-    steps
 }
 
 #[cfg(test)]
@@ -179,7 +322,7 @@ mod tests {
 
     fn original(second: i64, id: impl ToString) -> Option<PlannedObject> {
         let origin = Origin { rank: second * TIME_STEP_MS, id: id.to_string() };
-        Some(PlannedObject { origin, is_replica: false, is_wanted: true })
+        Some(PlannedObject { origin, is_copy: false, is_wanted: true })
     }
 
     /// Makes a history from letters, which are written in their order. A capital is a replica, and
@@ -188,7 +331,7 @@ mod tests {
         let version = |letter: char| {
             let name = letter.to_ascii_lowercase();
             let object = original(name as i64, name).filter(|_| letter != '-')?;
-            Some(PlannedObject { is_replica: letter != name, ..object })
+            Some(PlannedObject { is_copy: letter != name, ..object })
         };
         text.chars().map(version).collect()
     }
@@ -201,12 +344,12 @@ mod tests {
         deletions: Deletions,
         limit: usize,
     ) -> bool {
-        let steps = plan(source.clone(), target.clone(), deletions);
+        let steps = plan(source.clone(), target.clone(), Mode::Merge(deletions)).steps;
         target.extend(steps.iter().take(limit).map(|step| match step.clone() {
             Step::Copy(_, origin) | Step::Raise(_, origin) => {
-                Some(PlannedObject { origin, is_replica: true, is_wanted: true })
+                Some(PlannedObject { origin, is_copy: true, is_wanted: true })
             }
-            Step::Delete => None,
+            Step::CopyMarker(_) | Step::RaiseMarker(_) => None,
         }));
         steps.is_empty()
     }

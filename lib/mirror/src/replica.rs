@@ -8,35 +8,42 @@
 //! * A lock at the target never gets weaker.
 //! * No request to either server can take forever, and no listing can fill the memory.
 //!
-//! Not here: which steps are needed (`replica_plan`), when keys are compared (the crate
-//! `delivery`).
+//! Not here: which steps are needed (`plan`), when keys are compared (the crate `delivery`).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use http::{HeaderMap, HeaderValue, StatusCode};
+use jiff::Timestamp;
 use quick_cache::sync::Cache;
-use s3_client::VersionEntry;
+use s3_client::{Element, VersionEntry};
 use wire::om::{Change, EventType, REPLICA_HEADER, ReplicationRule};
 
 use crate::Location;
 use crate::bandwidth::{Bandwidth, Transfer};
-use crate::copy::{ENCRYPTION, KMS_KEY, NeedsCustomerKey, REPLICA_OF, VersionCopier};
-use crate::history::{id_of, time_of};
+use crate::copy::{
+    CopyMark, ENCRYPTION, KMS_KEY, NeedsCustomerKey, REPLICA_OF, STORAGE_CLASS, VersionCopier,
+};
+use crate::listing::{id_of, time_of};
 use crate::lock::VersionLock;
+use crate::plan::{Deletions, Mode, Origin, PlannedObject, Step, pair, plan};
 use crate::remote::RemoteBucket;
-use crate::replica_plan::{Deletions, Origin, PlannedObject, Step, plan};
+use crate::uploads::AbandonedUploads;
 
-/// How far a replica's rank may be ahead of its own time. Clocks differ, but the rank is metadata
+/// How far a replica's rank may be ahead of its arrival. Clocks differ, but the rank is metadata
 /// that a writer can forge, and a greater one would cover all later writes.
 const RANK_AHEAD_MAX_MS: i64 = 3_600_000;
 /// How long a request may take, and how long a copy may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of versions of one key on one server.
+/// Number of a key's newest versions that are listed for a change. More follow only if needed.
+const VERSIONS_MIN: usize = 64;
+/// Maximum number of versions of one key that are listed on one server.
 const VERSIONS_MAX: usize = 100_000;
+/// Maximum number of versions in one page of a listing, as in S3.
+const PAGE_SIZE_MAX: usize = 1000;
 /// Maximum length of the texts of a listed version in bytes.
 const ENTRY_BYTES_MAX: usize = 1024;
 /// Maximum number of times that a key is changed in the target before it is compared a last time.
@@ -60,6 +67,8 @@ pub struct ReplicaTarget {
     /// each older version of a key.
     provenances: Cache<(bool, u64, String), Provenance>,
     copies_times: AtomicBool,
+    /// The uploads that interrupted copies have left.
+    pub abandoned: AbandonedUploads,
 }
 
 impl ReplicaTarget {
@@ -69,6 +78,7 @@ impl ReplicaTarget {
             bandwidth: bandwidth.map(|limit| Arc::new(Bandwidth::new(limit))),
             provenances: Cache::new(ORIGINS_MAX),
             copies_times: AtomicBool::new(true),
+            abandoned: AbandonedUploads::default(),
         }
     }
 }
@@ -91,13 +101,24 @@ pub struct KeyReplication<'a> {
     pub has_new_marker: bool,
     /// Whether the source has an object lock.
     pub has_locks: bool,
+    /// Whether the target is a Ferrozone.
+    pub is_to_ferrozone: bool,
 }
 
-/// The versions of the key on one server, the oldest first.
+/// The newest versions of the key on one server, the oldest of them first.
 struct Side {
+    /// Whether there are no older ones.
+    is_complete: bool,
     entries: Vec<VersionEntry>,
     objects: Vec<Option<PlannedObject>>,
     has_unreadable: bool,
+}
+
+impl Side {
+    /// Returns a version, and whether it is a replica.
+    fn version(&self, at: usize) -> (&VersionEntry, bool) {
+        (&self.entries[at], self.objects[at].as_ref().is_some_and(|object| object.is_copy))
+    }
 }
 
 /// Fails if a request takes too long.
@@ -125,32 +146,70 @@ impl KeyReplication<'_> {
         };
 
         let mut earlier = Vec::new();
+        let mut limit = if self.changes.is_some() { VERSIONS_MIN } else { VERSIONS_MAX };
         for pass in 0.. {
-            let target = self.read_side(false).await.context("read the target")?;
-            let mut source = self.read_side(true).await.context("read the source")?;
+            let (mut source, target) = self.read_sides(&mut limit).await?;
             let rules = self.choose(&mut source, &target).await?;
-            let steps = plan(source.objects.clone(), target.objects.clone(), deletions);
+            let plan = plan(source.objects.clone(), target.objects.clone(), Mode::Merge(deletions));
 
             // A key that clients keep writing has later changes in the journal.
-            if steps.is_empty() || (pass == PASSES_MAX && source.entries != earlier) {
-                self.update_settings(&source, &target).await?;
+            if plan.steps.is_empty() || (pass == PASSES_MAX && source.entries != earlier) {
+                self.update_settings(&source, &target, &plan.copies).await?;
                 ensure!(!source.has_unreadable, NeedsCustomerKey);
                 return Ok(());
             }
             if pass == PASSES_MAX {
                 break;
             }
-            self.take_steps(steps, &source, &target, &rules).await?;
+            self.take_steps(plan.steps, &source, &target, &rules).await?;
             earlier = source.entries;
         }
         bail!("the target does not list the versions, or keep the metadata, that it has accepted")
     }
 
-    async fn read_side(&self, is_source: bool) -> anyhow::Result<Side> {
-        let bucket = if is_source { self.source } else { self.target };
-        let entries = within_timeout(list_versions(bucket, self.key)).await?;
+    /// Reads the newest `limit` versions of the source and the target. Raises the limit until they
+    /// reach back to an object that both have and that is no newer than any changed version.
+    async fn read_sides(&self, limit: &mut usize) -> anyhow::Result<(Side, Side)> {
+        loop {
+            let target = self.read_side(false, *limit).await.context("read the target")?;
+            let mut source = self.read_side(true, *limit).await.context("read the source")?;
+            if source.is_complete && target.is_complete {
+                return Ok((source, target));
+            }
 
-        let mut side = Side { entries: Vec::new(), objects: Vec::new(), has_unreadable: false };
+            let common = pair(&source.objects, &target.objects).iter().position(Option::is_some);
+            let is_enough = |common: &usize| {
+                *limit == VERSIONS_MAX || self.has_changed_versions(&source.entries[*common..])
+            };
+            if let Some(common) = common.filter(is_enough) {
+                // The target may have the older objects below what was listed.
+                let older = source.objects[..common].iter_mut().flatten();
+                older.for_each(|object| object.is_wanted &= target.is_complete);
+                return Ok((source, target));
+            }
+            ensure!(
+                *limit < VERSIONS_MAX,
+                "the target has none of the newest {VERSIONS_MAX} versions of the key"
+            );
+            *limit = (*limit * 16).min(VERSIONS_MAX);
+        }
+    }
+
+    /// Returns whether all changed versions are among these, unless they were removed.
+    fn has_changed_versions(&self, entries: &[VersionEntry]) -> bool {
+        let changes = || self.changes.iter().flatten();
+        let removed = changes().filter(|change| change.event == EventType::Delete);
+        let known: HashSet<_> =
+            entries.iter().map(id_of).chain(removed.map(|change| changed_id(change))).collect();
+        changes().all(|change| known.contains(changed_id(change)))
+    }
+
+    async fn read_side(&self, is_source: bool, limit: usize) -> anyhow::Result<Side> {
+        let bucket = if is_source { self.source } else { self.target };
+        let (entries, is_complete) = within_timeout(list_versions(bucket, self.key, limit)).await?;
+
+        let mut side =
+            Side { is_complete, entries: Vec::new(), objects: Vec::new(), has_unreadable: false };
         for entry in &entries {
             if entry.is_delete_marker {
                 side.objects.push(None);
@@ -158,15 +217,20 @@ impl KeyReplication<'_> {
             }
             let provenance = self.provenance(is_source, bucket, entry).await?;
             let is_wanted = is_source && matches!(provenance, Provenance::Original);
-            if matches!(provenance, Provenance::Unreadable) && is_source {
+            if matches!(provenance, Provenance::Unreadable)
+                && is_source
+                && self.is_changed(entry, |_| true)
+            {
                 side.has_unreadable |= self.rule_for(entry).await?.is_some();
             }
             side.objects.push(Some(match provenance {
                 Provenance::Replica(mut origin) => {
-                    origin.rank = origin.rank.min(own_origin(entry).rank + RANK_AHEAD_MAX_MS);
-                    PlannedObject { origin, is_replica: true, is_wanted }
+                    let arrived = entry.arrived.as_ref().and_then(|time| time.parse().ok());
+                    let own_ms = arrived.map_or(own_origin(entry).rank, Timestamp::as_millisecond);
+                    origin.rank = origin.rank.min(own_ms + RANK_AHEAD_MAX_MS);
+                    PlannedObject { origin, is_copy: true, is_wanted }
                 }
-                _ => PlannedObject { origin: own_origin(entry), is_replica: false, is_wanted },
+                _ => PlannedObject { origin: own_origin(entry), is_copy: false, is_wanted },
             }));
         }
         Ok(Side { entries, ..side })
@@ -208,9 +272,8 @@ impl KeyReplication<'_> {
 
     /// Returns whether a version may have had an event of some kind.
     fn is_changed(&self, entry: &VersionEntry, is_kind: impl Fn(EventType) -> bool) -> bool {
-        let is_about = |change: &&Change| {
-            is_kind(change.event) && change.version_id.as_deref().unwrap_or("null") == id_of(entry)
-        };
+        let is_about =
+            |change: &&Change| is_kind(change.event) && changed_id(change) == id_of(entry);
         self.changes.as_ref().is_none_or(|changes| changes.iter().any(is_about))
     }
 
@@ -238,19 +301,17 @@ impl KeyReplication<'_> {
         source: &mut Side,
         target: &Side,
     ) -> anyhow::Result<HashMap<usize, &ReplicationRule>> {
-        let copies = copies_by_origin(target);
+        let copies = pair(&source.objects, &target.objects);
         let mut rules = HashMap::new();
 
-        // What the target's own lifecycle rules have removed is not sent again at each change.
-        let is_copied = |object: &Option<PlannedObject>| {
-            object.as_ref().is_some_and(|it| copies.contains_key(it.origin.id.as_str()))
-        };
-        let last_copied = source.objects.iter().rposition(is_copied);
+        // What the target's own lifecycle rules have removed is not sent again.
+        let last_copied = copies.iter().rposition(Option::is_some);
+        let expired = self.expired_at_target(source, &copies).await?;
         for (at, entry) in source.entries.iter().enumerate() {
             let Some(object) = source.objects[at].as_mut().filter(|it| it.is_wanted) else {
                 continue;
             };
-            match copies.get(object.origin.id.as_str()) {
+            match copies[at].map(|copy| target.version(copy)) {
                 Some((_, false)) if id_of(entry) != "null" => {
                     bail!("the target is the source bucket itself")
                 }
@@ -262,6 +323,7 @@ impl KeyReplication<'_> {
                 None if Some(at) < last_copied && !self.is_changed(entry, |_| true) => {
                     object.is_wanted = false;
                 }
+                None if expired.contains(&at) => object.is_wanted = false,
                 None => match self.rule_for(entry).await? {
                     Some(rule) => drop(rules.insert(at, rule)),
                     None => object.is_wanted = false,
@@ -271,6 +333,43 @@ impl KeyReplication<'_> {
         Ok(rules)
     }
 
+    /// In a comparison, returns the indexes of the source's objects that the target must have got
+    /// and then removed by a lifecycle rule.
+    ///
+    /// Objects are sent and expire in their order. So these are the ones below the oldest that the
+    /// target has, unless an earlier rule of replication may have left them out for their tags.
+    async fn expired_at_target(
+        &self,
+        source: &Side,
+        copies: &[Option<usize>],
+    ) -> anyhow::Result<HashSet<usize>> {
+        let mut expired = HashSet::new();
+        let is_wanted = |at: &usize| source.objects[*at].as_ref().is_some_and(|it| it.is_wanted);
+        let oldest = (0..copies.len()).filter(is_wanted).find(|at| copies[*at].is_some());
+        let older: Vec<_> = (0..oldest.unwrap_or(0)).filter(is_wanted).collect();
+        let Some(oldest) = oldest.filter(|_| self.changes.is_none() && !older.is_empty()) else {
+            return Ok(expired);
+        };
+
+        // The key need not be allowed to read the rules. Everything is sent then.
+        let rules = within_timeout(self.target.xml(None, "lifecycle")).await.unwrap_or_default();
+        if !rules.children.iter().any(|rule| expires_old_versions(rule, self.key)) {
+            return Ok(expired);
+        }
+
+        let sent_tags = within_timeout(self.source.tags(&source.entries[oldest])).await?;
+        for at in older {
+            if !sent_tags.is_empty() {
+                let tags = within_timeout(self.source.tags(&source.entries[at])).await?;
+                if sent_tags.iter().any(|(name, value)| tags.get(name) != Some(value)) {
+                    continue;
+                }
+            }
+            expired.insert(at);
+        }
+        Ok(expired)
+    }
+
     async fn take_steps(
         &self,
         steps: Vec<Step>,
@@ -278,7 +377,6 @@ impl KeyReplication<'_> {
         target: &Side,
         rules: &HashMap<usize, &ReplicationRule>,
     ) -> anyhow::Result<()> {
-        let marker = VersionEntry { is_delete_marker: true, ..VersionEntry::default() };
         let top = target.entries.last().filter(|entry| !entry.is_delete_marker);
         let mut current = top.map(|entry| entry.etag.clone());
 
@@ -294,7 +392,8 @@ impl KeyReplication<'_> {
                 Step::Raise(at, origin) => {
                     (self.target, &target.entries[at], replica_headers(&origin, None)?)
                 }
-                Step::Delete => (self.source, &marker, HeaderMap::new()),
+                Step::CopyMarker(at) => (self.source, &source.entries[at], HeaderMap::new()),
+                Step::RaiseMarker(at) => (self.target, &target.entries[at], HeaderMap::new()),
             };
 
             let limit = &self.shared.bandwidth;
@@ -310,7 +409,10 @@ impl KeyReplication<'_> {
                 copies_locks: true,
                 locks_for_good: false,
                 copies_times: &self.shared.copies_times,
-                replica_headers: Some(headers),
+                is_to_ferrozone: self.is_to_ferrozone,
+                copies_classes: self.is_to_ferrozone,
+                mark: CopyMark::Replica(headers),
+                abandoned: &self.shared.abandoned,
                 transfer: transfer.clone(),
             };
             let to = Location { bucket: self.target.name, key: self.key };
@@ -326,16 +428,19 @@ impl KeyReplication<'_> {
     }
 
     /// Gives the newest copy of each changed version the tags and the lock that it has now.
-    async fn update_settings(&self, source: &Side, target: &Side) -> anyhow::Result<()> {
+    async fn update_settings(
+        &self,
+        source: &Side,
+        target: &Side,
+        copies: &[Option<usize>],
+    ) -> anyhow::Result<()> {
         use EventType::{DeleteTags, PutLegalHold, PutRetention, PutTags};
         let is_setting =
             |event| matches!(event, PutTags | DeleteTags | PutRetention | PutLegalHold);
-        let copies = copies_by_origin(target);
-        for (entry, object) in source.entries.iter().zip(&source.objects) {
-            if let Some(object) = object
-                && !object.is_replica
+        for (at, copy) in copies.iter().enumerate() {
+            if let (entry, false) = source.version(at)
                 && self.is_changed(entry, is_setting)
-                && let Some((copy, true)) = copies.get(object.origin.id.as_str())
+                && let Some((copy, true)) = copy.map(|copy| target.version(copy))
             {
                 within_timeout(self.update_version(entry, copy)).await?;
             }
@@ -360,16 +465,35 @@ impl KeyReplication<'_> {
         let changes = wanted.changes_of(&VersionLock::of_headers(&found));
         for change in changes.collect::<Vec<_>>() {
             if !change.is_weakening {
-                change.apply(target, copy).await?;
+                change.apply(target, copy, self.is_to_ferrozone).await?;
             }
         }
         Ok(())
     }
 }
 
-/// Returns the versions of one key, the oldest first.
-async fn list_versions(bucket: RemoteBucket<'_>, key: &str) -> anyhow::Result<Vec<VersionEntry>> {
-    let mut pages = bucket.client.version_pages(bucket.name, key);
+/// Returns the id of the version that a change is about.
+fn changed_id(change: &Change) -> &str {
+    change.version_id.as_deref().unwrap_or("null")
+}
+
+/// Returns whether a lifecycle rule removes the old versions of a key, whatever their tags and sizes.
+fn expires_old_versions(rule: &Element, key: &str) -> bool {
+    let filter = rule.find(&["Filter"]).map_or(&[][..], |filter| &filter.children);
+    let mut conditions = filter.iter().chain(rule.find(&["Prefix"]));
+    rule.find(&["Status"]).is_some_and(|status| status.text == "Enabled")
+        && rule.find(&["NoncurrentVersionExpiration"]).is_some()
+        && conditions.all(|it| it.name == "Prefix" && key.starts_with(&it.text))
+}
+
+/// Returns the newest `limit` versions of one key, the oldest first, and whether these are all.
+async fn list_versions(
+    bucket: RemoteBucket<'_>,
+    key: &str,
+    limit: usize,
+) -> anyhow::Result<(Vec<VersionEntry>, bool)> {
+    let page_size = PAGE_SIZE_MAX.min(limit + 1);
+    let mut pages = bucket.client.version_pages(bucket.name, key).with_page_size(page_size);
     let mut versions = Vec::new();
     while let Some(page) = pages.next().await? {
         // Longer keys come after the key itself.
@@ -385,13 +509,15 @@ async fn list_versions(bucket: RemoteBucket<'_>, key: &str) -> anyhow::Result<Ve
             ensure!(length <= ENTRY_BYTES_MAX, "the listing has a version with too long an id");
             versions.push(version);
         }
-        ensure!(versions.len() <= VERSIONS_MAX, "the key has more than {VERSIONS_MAX} versions");
-        if is_last {
+        if is_last || versions.len() > limit {
             break;
         }
     }
+
+    let is_complete = versions.len() <= limit;
+    versions.truncate(limit);
     versions.reverse();
-    Ok(versions)
+    Ok((versions, is_complete))
 }
 
 /// Returns the origin of a version that is no replica.
@@ -405,23 +531,12 @@ fn own_origin(entry: &VersionEntry) -> Origin {
     Origin { rank, id }
 }
 
-/// Returns the newest object for each origin's id, and whether it is a replica.
-fn copies_by_origin(side: &Side) -> HashMap<&str, (&VersionEntry, bool)> {
-    let mut copies = HashMap::new();
-    for (entry, object) in side.entries.iter().zip(&side.objects) {
-        if let Some(object) = object {
-            copies.insert(object.origin.id.as_str(), (entry, object.is_replica));
-        }
-    }
-    copies
-}
-
 fn replica_headers(origin: &Origin, rule: Option<&ReplicationRule>) -> anyhow::Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     headers.insert(REPLICA_OF, HeaderValue::from_str(&origin.text())?);
     headers.insert(REPLICA_HEADER, HeaderValue::from_static("true"));
     if let Some(class) = rule.and_then(|rule| rule.storage_class) {
-        headers.insert("x-amz-storage-class", HeaderValue::from_static(class.name()));
+        headers.insert(STORAGE_CLASS, HeaderValue::from_static(class.name()));
     }
     if let Some(key) = rule.and_then(|rule| rule.kms_key.as_deref()) {
         headers.insert(ENCRYPTION, HeaderValue::from_static("aws:kms"));

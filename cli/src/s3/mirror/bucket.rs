@@ -13,7 +13,7 @@
 //! the copies, and defaults would encrypt and lock what is plain and free in the source.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, bail, ensure};
@@ -22,7 +22,8 @@ use http::{HeaderMap, StatusCode};
 use s3_client::{Element, Error, ListRequest, S3Client, VersionEntry, Versioning};
 
 use super::MirrorArgs;
-use super::delete::remaining;
+use super::cleanup::Cleanup;
+use super::delete::{is_clients_marker, remaining};
 use super::properties::Property;
 use super::report::MirrorReport;
 use super::settings::{BucketSettings, expiring_prefixes};
@@ -30,13 +31,13 @@ use crate::address::S3Address;
 use crate::s3::steps::{is_fatal, run_concurrently};
 use crate::show::count;
 use mirror::bandwidth::Transfer;
-use mirror::copy::{NeedsCustomerKey, VersionCopier};
-use mirror::history::{
-    HistoryPairs, HistoryReader, KeyHistory, MirrorPlan, ORIGIN, SOURCE_LOCATION, TargetVersion,
-    copies, id_of, location_digest, plan, surplus, time_of,
-};
-use mirror::lock::VersionLock;
+use mirror::copy::{CopyMark, NeedsCustomerKey, VersionCopier};
+use mirror::listing::{HistoryPairs, HistoryReader, KeyHistory, id_of, time_of};
+use mirror::lock::{COMPLIANCE, VersionLock};
+use mirror::origin::{SourceBucket, TargetVersion, plan_mirror};
+use mirror::plan::Step;
 use mirror::remote::RemoteBucket;
+use wire::om::BUCKET_CREATED_HEADER;
 
 /// Maximum number of times that a key is looked at again because a copy failed.
 const RETRIES_MAX: u32 = 3;
@@ -51,17 +52,24 @@ pub(super) struct MirrorRun<'a> {
     /// The region of new buckets.
     pub(super) region: &'a str,
     pub(super) report: &'a MirrorReport,
+    pub(super) cleanup: &'a Cleanup,
 }
 
 /// A run over one bucket, or over a folder in it.
 pub(super) struct BucketMirror<'a> {
     pub(super) args: &'a MirrorArgs,
     pub(super) report: &'a MirrorReport,
+    pub(super) cleanup: &'a Cleanup,
     pub(super) from: &'a S3Address,
     pub(super) to: &'a S3Address,
     pub(super) source: RemoteBucket<'a>,
     pub(super) target: RemoteBucket<'a>,
     pub(super) copier: VersionCopier<'a>,
+    /// What copies say about the source.
+    origin: &'a SourceBucket,
+    /// Whether the target has the source's default retention in governance mode. It is lifted from
+    /// a new copy whose source has no retention.
+    lifts_default: bool,
     /// Whether the source and the target keep versions.
     pub(super) lists_versions: (bool, bool),
     /// Whether the target's bucket does not exist, which happens only in a dry run.
@@ -91,7 +99,7 @@ pub(super) struct BucketMirror<'a> {
 
 impl MirrorRun<'_> {
     pub(super) async fn mirror(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<()> {
-        let Self { args, report, .. } = *self;
+        let Self { args, report, cleanup, .. } = *self;
         let source = RemoteBucket { client: self.source, name: &from.bucket };
         let target = RemoteBucket { client: self.target, name: &to.bucket };
 
@@ -116,11 +124,17 @@ impl MirrorRun<'_> {
             )?,
             false => Vec::new(),
         };
-        let locks_for_good = present == Some(Versioning::Enabled)
-            && args.wants(Property::Locks)
-            && target.has_compliance_default().await.context(
+        let default = match present == Some(Versioning::Enabled) && args.wants(Property::Locks) {
+            true => target.default_retention().await.context(
                 "read the target's default retention (--ignore locks copies without that)",
-            )?;
+            )?,
+            false => None,
+        };
+        let mode = default.as_ref().and_then(|default| default.find(&["Mode"]));
+        let locks_for_good = mode.is_some_and(|mode| mode.text == COMPLIANCE);
+        let lifts_default = default.is_some()
+            && !locks_for_good
+            && source.default_retention().await.is_ok_and(|own| own == default);
 
         let is_versioned = state != Versioning::Unversioned;
         if is_versioned && present.is_some_and(|old| old != Versioning::Enabled && old != state) {
@@ -136,6 +150,8 @@ impl MirrorRun<'_> {
                 created.with_context(|| format!("make {to}"))?;
             }
             if is_versioned && present != Some(Versioning::Enabled) {
+                let suspension = (state == Versioning::Suspended).then(|| to.bucket.clone());
+                cleanup.suspension.replace(suspension);
                 target
                     .client
                     .set_versioning(target.name, true)
@@ -148,10 +164,22 @@ impl MirrorRun<'_> {
             }
         }
 
+        let is_absent = present.is_none() && args.dry_run;
+        let is_to_ferrozone = is_absent || ferrozone_created(target).await.is_some();
+        let created = match is_minio {
+            true => minio_created(source).await,
+            false => ferrozone_created(source).await,
+        };
+        let endpoint = source.client.endpoint().to_string();
+        let origin = &SourceBucket::new(source.name, &endpoint, created.as_deref());
+
         let copies_times = AtomicBool::new(args.wants(Property::Times));
         let mirror = BucketMirror {
             args,
             report,
+            cleanup,
+            origin,
+            lifts_default,
             from,
             to,
             source,
@@ -163,14 +191,17 @@ impl MirrorRun<'_> {
                 copies_locks: args.wants(Property::Locks),
                 locks_for_good,
                 copies_times: &copies_times,
-                replica_headers: None,
+                is_to_ferrozone,
+                copies_classes: is_to_ferrozone && args.wants(Property::StorageClass),
+                mark: CopyMark::Mirrored(origin),
+                abandoned: &cleanup.uploads,
                 transfer: Transfer::new(None),
             },
             lists_versions: (
                 is_versioned,
                 is_versioned || present.is_some_and(|state| state != Versioning::Unversioned),
             ),
-            is_absent: present.is_none() && args.dry_run,
+            is_absent,
             is_from_minio: is_minio || args.iam.is_some(),
             may_have_locks: has_lock != Some(false),
             expiring_prefixes,
@@ -183,10 +214,15 @@ impl MirrorRun<'_> {
             late_copies: Cell::default(),
             errors: RefCell::default(),
         };
+        let has_quota = mirror.is_from_minio && mirror.is_whole_bucket();
+        if has_quota && args.wants(Property::Quotas) && present.is_some() && !args.dry_run {
+            mirror.lift_quota().await?;
+        }
         let mut differences = mirror.mirror_objects().await?;
+        cleanup.run(target.client, &args.server).await?;
 
-        if state == Versioning::Suspended {
-            differences.extend(mirror.suspend_versioning(present).await?);
+        if state == Versioning::Suspended && present == Some(Versioning::Enabled) {
+            differences.extend(mirror.suspend_versioning().await?);
         }
         // The settings of a bucket are no part of a folder in it.
         if mirror.is_whole_bucket() {
@@ -213,6 +249,19 @@ async fn versioning(bucket: RemoteBucket<'_>) -> Result<Versioning, Error> {
         }
         found => found,
     }
+}
+
+/// Returns when a bucket was created, if its server is a Ferrozone.
+async fn ferrozone_created(bucket: RemoteBucket<'_>) -> Option<String> {
+    let (_, headers) = bucket.client.bucket_versioning_with_headers(bucket.name).await.ok()?;
+    Some(headers.get(BUCKET_CREATED_HEADER)?.to_str().ok()?.to_owned())
+}
+
+/// Returns when a bucket of MinIO was created, if the key may know that. Other servers, such as
+/// AWS, change that date when a setting changes.
+async fn minio_created(bucket: RemoteBucket<'_>) -> Option<String> {
+    let all = bucket.client.list_buckets().await.ok()?;
+    Some(all.into_iter().find(|it| it.name == bucket.name)?.creation_date)
 }
 
 /// Returns whether the server of a bucket is MinIO.
@@ -244,24 +293,19 @@ impl BucketMirror<'_> {
         self.from.key.is_empty() && self.to.key.is_empty()
     }
 
-    /// Suspends versioning as in the source, unless other objects in the target rely on it.
-    /// `former` is the target's state before this run. Returns what differs.
-    async fn suspend_versioning(
-        &self,
-        former: Option<Versioning>,
-    ) -> anyhow::Result<Option<String>> {
-        if former == Some(Versioning::Enabled) {
-            if !self.is_whole_bucket() {
-                return Ok(None);
-            }
-            if self.has_foreign_objects.get() {
-                let difference = "versioning: it is suspended in the source, and stays enabled \
-                                  because the target has objects from others";
-                return Ok(self.args.wants(Property::Settings).then(|| difference.to_owned()));
-            }
-            let note = format!("{} gets its versioning suspended, as in the source", self.to);
-            self.report.note_once(note)?;
+    /// Suspends versioning that was enabled before this run, as in the source, unless other objects
+    /// in the target rely on it. Returns what differs.
+    async fn suspend_versioning(&self) -> anyhow::Result<Option<String>> {
+        if !self.is_whole_bucket() {
+            return Ok(None);
         }
+        if self.has_foreign_objects.get() {
+            let difference = "versioning: it is suspended in the source, and stays enabled because \
+                              the target has objects from others";
+            return Ok(self.args.wants(Property::Settings).then(|| difference.to_owned()));
+        }
+        let note = format!("{} gets its versioning suspended, as in the source", self.to);
+        self.report.note_once(note)?;
 
         if !self.args.dry_run {
             let RemoteBucket { client, name } = self.target;
@@ -405,14 +449,17 @@ impl BucketMirror<'_> {
         mut present: Vec<VersionEntry>,
     ) -> anyhow::Result<u64> {
         let (from, to) = self.locations(&source.name);
+        let earlier: Option<HashSet<_>> = (self.lifts_default && !self.args.dry_run)
+            .then(|| present.iter().map(|version| version.version_id.clone()).collect());
+
         let mut copied = 0;
         for attempt in 0.. {
             let current = present.last().filter(|version| !version.is_delete_marker);
             let current = current.map(|version| version.etag.clone());
-            let MirrorPlan { done, .. } =
-                plan(&source.versions, &self.with_headers(present).await?);
+            let plan = plan_mirror(&source.versions, &self.with_headers(present).await?);
 
-            match self.add(&source.versions[done..], &to, current, &mut copied).await {
+            match self.add(&missing(&source.versions, &plan.steps), &to, current, &mut copied).await
+            {
                 Ok(()) => break,
                 Err(error) if attempt < RETRIES_MAX && may_have_changed(&error) => {
                     present = self.versions_of(&to).await?
@@ -421,6 +468,9 @@ impl BucketMirror<'_> {
             }
         }
 
+        if let Some(earlier) = earlier.filter(|_| copied > 0) {
+            self.lift_default_retention(source, &earlier).await?;
+        }
         if copied > 0 {
             let what = format!("{from} -> {to} ({})", count(copied, "version"));
             self.report.change(["", "would copy "], &what)?;
@@ -428,9 +478,32 @@ impl BucketMirror<'_> {
         Ok(copied)
     }
 
+    /// Gives the copies that were just made the locks of their sources, in place of the target's
+    /// default. `earlier` has the ids of the versions that the target had before.
+    async fn lift_default_retention(
+        &self,
+        source: &KeyHistory,
+        earlier: &HashSet<String>,
+    ) -> anyhow::Result<()> {
+        let stored = self.versions_of(&self.locations(&source.name).1).await?;
+        let stored = self.with_headers(stored).await?;
+        for (version, copy) in
+            source.versions.iter().zip(plan_mirror(&source.versions, &stored).copies)
+        {
+            if let Some(copy) = copy.map(|at| &stored[at])
+                && copy.is_from_mirror()
+                && !earlier.contains(&copy.entry.version_id)
+            {
+                // The comparison names what stays different.
+                self.update_lock(version, copy, true).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn add(
         &self,
-        missing: &[VersionEntry],
+        missing: &[&VersionEntry],
         to: &S3Address,
         mut current: Option<String>,
         copied: &mut u64,
@@ -494,17 +567,18 @@ impl BucketMirror<'_> {
             target = remaining(source, &target);
         }
 
-        let MirrorPlan { done, difference } = plan(source, &target);
-        let (present, missing) = source.split_at(done);
-        let mut pairs = copies(present, &target);
-        reasons.extend(difference.filter(|_| !source.is_empty()).map(str::to_owned));
+        let plan = plan_mirror(source, &target);
+        let missing = missing(source, &plan.steps);
+        let copies = plan.copies.iter().map(|copy| copy.map(|at| &target[at]));
+        let pairs: Vec<_> = source.iter().zip(copies).collect();
+        reasons.extend(plan.obstacle.filter(|_| !source.is_empty()).map(|it| it.to_string()));
         let is_replaced = !self.lists_versions.1 && !missing.is_empty();
         if !is_replaced {
-            reasons.extend(self.note_surplus(&surplus(source, &target)));
+            reasons.extend(self.note_surplus(&plan.surplus(&target), &target));
         }
 
-        let to_come = if self.args.dry_run { 0 } else { missing.len() };
-        let absent = pairs.iter().filter(|(_, copy)| copy.is_none()).count() + to_come;
+        let to_come = if self.args.dry_run { missing.len() } else { 0 };
+        let absent = pairs.iter().filter(|(_, copy)| copy.is_none()).count() - to_come;
         if absent > 0 {
             reasons.push(format!("{} missing in the target", count(absent as u64, "version")));
         }
@@ -516,7 +590,6 @@ impl BucketMirror<'_> {
         });
         self.late_copies.set(self.late_copies.get() + late.count() as u64);
 
-        pairs.extend(missing.iter().map(|version| (version, None)));
         for (version, copy) in pairs.into_iter().filter(|(version, _)| !version.is_delete_marker) {
             let found = self.update_version(version, copy).await?;
             reasons.extend(found.into_iter().map(|reason| match source.len() {
@@ -528,7 +601,7 @@ impl BucketMirror<'_> {
     }
 
     /// Counts a key with versions that only the target has. Returns why `--delete` has left them.
-    fn note_surplus(&self, surplus: &[&TargetVersion]) -> Option<String> {
+    fn note_surplus(&self, surplus: &[&TargetVersion], all: &[TargetVersion]) -> Option<String> {
         if surplus.is_empty() {
             return None;
         }
@@ -542,6 +615,9 @@ impl BucketMirror<'_> {
             |stored: &&TargetVersion| VersionLock::of_headers(&stored.headers).is_locked();
         let why = match () {
             () if is_foreign => ", because somebody else has written to the key",
+            () if surplus.iter().any(|stored| is_clients_marker(stored, all)) => {
+                ", because a delete marker may be from somebody else"
+            }
             () if surplus.iter().any(is_locked) => ", because of an object lock",
             () => "",
         };
@@ -562,13 +638,9 @@ impl BucketMirror<'_> {
                 headers = head.context("read the target")?.headers;
             }
 
-            // A copy from another bucket or folder is like an object that others have written.
             let name = entry.key.get(self.to.key.len()..).unwrap_or_default();
-            let own = location_digest(self.source.name, &self.locations(name).0.key);
-            if headers.get(SOURCE_LOCATION).is_some_and(|location| *location != own) {
-                ORIGIN.iter().for_each(|name| drop(headers.remove(*name)));
-            }
-            stored.push(TargetVersion { entry, headers });
+            let key = self.locations(name).0.key;
+            stored.push(TargetVersion::new(entry, headers, self.origin, &key));
         }
         Ok(stored)
     }
@@ -581,6 +653,15 @@ impl BucketMirror<'_> {
         let first = histories.next().await?.filter(|history| history.name.is_empty());
         Ok(first.map(|history| history.versions).unwrap_or_default())
     }
+}
+
+/// Returns the versions of the source that the steps of a plan copy.
+fn missing<'v>(source: &'v [VersionEntry], steps: &[Step]) -> Vec<&'v VersionEntry> {
+    let copied = steps.iter().filter_map(|step| match step {
+        Step::Copy(at, _) | Step::CopyMarker(at) => Some(&source[*at]),
+        Step::Raise(..) | Step::RaiseMarker(_) => None,
+    });
+    copied.collect()
 }
 
 /// Returns whether a failed copy may have changed the target, or failed because the target changed.

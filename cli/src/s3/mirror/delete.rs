@@ -4,6 +4,7 @@
 //! * Nothing is deleted unless both sides were listed to their ends and every copy succeeded.
 //! * An object is deleted only if this command wrote it, if it is not locked, and if the source has
 //!   just said once more that it lacks the version.
+//! * No object comes back that a client of the target may have deleted.
 
 use std::collections::HashSet;
 
@@ -14,8 +15,9 @@ use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
 use super::overlaps;
-use mirror::history::{KeyHistory, SOURCE_ID, TargetVersion, id_of, surplus};
+use mirror::listing::{KeyHistory, id_of};
 use mirror::lock::VersionLock;
+use mirror::origin::{SOURCE_ID, TargetVersion, plan_mirror};
 
 impl BucketMirror<'_> {
     /// Fails if nothing may be deleted in this bucket. `failed` counts the keys that were not
@@ -48,8 +50,7 @@ impl BucketMirror<'_> {
             return Ok(());
         }
         let stored = self.with_headers(target.versions).await?;
-        let surplus = surplus(&source.versions, &stored);
-        let removable = removable(&surplus);
+        let removable = removable(&source.versions, &stored);
 
         for copy in &removable {
             if !copy.entry.is_delete_marker {
@@ -110,10 +111,27 @@ impl BucketMirror<'_> {
     }
 }
 
+/// Returns whether a version may be a client's delete marker. This command's own have the time of
+/// their source, which Ferrozone shows, or they lie below one of its copies.
+pub(super) fn is_clients_marker(version: &TargetVersion, all: &[TargetVersion]) -> bool {
+    let mut newest = all.iter().rev().take_while(|stored| !stored.is_from_mirror());
+    version.entry.is_delete_marker
+        && version.entry.arrived.is_none()
+        && newest.any(|stored| stored.entry == version.entry)
+}
+
 /// Returns those of a key's surplus versions that may be deleted.
-fn removable<'a>(surplus: &[&'a TargetVersion]) -> Vec<&'a TargetVersion> {
-    // The key is in use in the target.
-    if surplus.iter().any(|stored| stored.is_foreign()) {
+fn removable<'a>(source: &[VersionEntry], target: &'a [TargetVersion]) -> Vec<&'a TargetVersion> {
+    let surplus = plan_mirror(source, target).surplus(target);
+
+    // The key is in use in the target. A delete marker matters only while it hides an object.
+    let is_object = |stored: &&TargetVersion| !stored.entry.is_delete_marker;
+    let keeps_objects =
+        target.iter().filter(is_object).count() > surplus.iter().copied().filter(is_object).count();
+    let is_of_others = |stored: &&TargetVersion| {
+        stored.is_foreign() || (keeps_objects && is_clients_marker(stored, target))
+    };
+    if surplus.iter().any(is_of_others) {
         return Vec::new();
     }
 
@@ -128,7 +146,7 @@ fn removable<'a>(surplus: &[&'a TargetVersion]) -> Vec<&'a TargetVersion> {
 
 /// Returns the versions of a key that `--delete` leaves in the target.
 pub(super) fn remaining(source: &[VersionEntry], target: &[TargetVersion]) -> Vec<TargetVersion> {
-    let removed = removable(&surplus(source, target));
+    let removed = removable(source, target);
     let removed: HashSet<_> = removed.iter().map(|it| id_of(&it.entry)).collect();
     target.iter().filter(|stored| !removed.contains(id_of(&stored.entry))).cloned().collect()
 }

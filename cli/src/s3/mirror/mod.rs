@@ -4,16 +4,19 @@
 //! is continued by the same command.
 //!
 //! Code map: `bucket` has the passes over one bucket. They use the crate `mirror` (which
-//! versions are missing, and copying them), `delete`, `properties` (what a listing does not show)
-//! and `settings`. `minio` imports users and translates policies. `source` finds the other server.
+//! versions are missing, and copying them), `delete`, `properties` (what a listing does not show),
+//! `settings` and `quota`. `cleanup` undoes what was changed only for copying. `minio` imports users
+//! and translates policies. `source` finds the other server.
 //!
 //! Invariant: whatever is not copied or cannot be compared counts as a difference, unless the user
 //! chose to ignore it.
 
 mod bucket;
+mod cleanup;
 mod delete;
 mod minio;
 mod properties;
+mod quota;
 mod report;
 mod settings;
 mod source;
@@ -27,6 +30,7 @@ use clap::Args;
 use s3_client::S3Client;
 
 use self::bucket::MirrorRun;
+use self::cleanup::Cleanup;
 use self::minio::{IamExport, IamImport};
 use self::properties::Property;
 use self::report::MirrorReport;
@@ -48,12 +52,12 @@ s3:// means only the caller's own buckets, as the source lists them. Name the bu
 users one by one, or run the command with their keys.
 
 Versions and delete markers are copied in their order, with metadata, tags, encryption, object
-locks and times. The settings of the bucket follow, such as its policy and lifecycle rules. What
+locks, storage classes and times. The settings of the bucket follow, such as its policy. What
 others wrote in the target is never covered or deleted. An interrupted run continues when the same
 command is given again. Run it once more when clients have stopped writing to the old server.
 
 The report names all that is left behind, such as objects with SSE-C, objects with SSE-KMS whose
-key the target lacks, ACLs and storage classes.
+key the target lacks, and ACLs.
 
 Exit codes: 0 the target has all that the source has; 1 it does not, and the report says what
 differs. A dry run exits with 1 if it finds something that a real run would leave.";
@@ -80,8 +84,8 @@ pub(crate) struct MirrorArgs {
     /// default retention if they differ. Imported keys are disabled.
     #[arg(long)]
     delete: bool,
-    /// Do not count these as differences. Locks, times and the settings of buckets are then not
-    /// copied either.
+    /// Do not count these as differences. Locks, times, storage classes, quotas and the settings of
+    /// buckets are then not copied either.
     #[arg(long, value_name = "WHAT", value_delimiter = ',')]
     ignore: Vec<Property>,
     #[command(flatten)]
@@ -128,7 +132,8 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     let region = args.server.server()?.region();
     let api = export.as_ref().map(|_| args.server.admin_client()).transpose()?;
 
-    steps::run(&args.server, true, async |transfers| {
+    let cleanup = &Cleanup::default();
+    let outcome = steps::run(&args.server, true, async |transfers| {
         let report = &MirrorReport::new(args.dry_run, args.server.json, transfers.bar.clone());
         if let Some(api) = &api {
             api.call(admin_api::GetAccount { account: None }).await?;
@@ -136,14 +141,16 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
 
         if let (Some((source, _)), Some(scope)) = (&source, &args.source) {
             let target = &transfers.client;
-            let run = MirrorRun { args: &args, source, target, region: &region, report };
+            let run = MirrorRun { args: &args, source, target, region: &region, report, cleanup };
             let locations = locations(source, scope, args.target.as_ref()).await?;
             if locations.iter().any(|(from, to)| overlaps(from, to)) {
                 require_two_servers(source, target)?;
             }
 
             for (from, to) in &locations {
-                match run.mirror(from, to).await {
+                let outcome = run.mirror(from, to).await;
+                let cleaned = cleanup.run(target, &args.server).await;
+                match outcome.and(cleaned) {
                     Ok(()) => {}
                     // A server is unreachable, so the other buckets would fail too.
                     Err(error) if is_fatal(&error) => {
@@ -167,7 +174,11 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
         }
         Ok(if report.finish()? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     })
-    .await
+    .await;
+
+    // This has work only after an interruption.
+    let cleaned = async { cleanup.run(&args.server.s3_client()?, &args.server).await }.await;
+    outcome.and_then(|code| cleaned.map(|()| code))
 }
 
 /// Returns whether one location contains the other, if both are on one server.

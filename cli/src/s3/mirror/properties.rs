@@ -11,9 +11,11 @@ use http::header::CONTENT_TYPE;
 use s3_client::VersionEntry;
 
 use super::bucket::BucketMirror;
-use mirror::copy::{ENCRYPTION, KMS_KEY, WOULD_BE_LOCKED, is_kept, key_name, unreadable};
-use mirror::history::{ORIGIN, TargetVersion};
+use mirror::copy::{
+    ENCRYPTION, KMS_KEY, STORAGE_CLASS, WOULD_BE_LOCKED, is_kept, key_name, unreadable,
+};
 use mirror::lock::VersionLock;
+use mirror::origin::{ORIGIN, TargetVersion};
 
 const NOT_A_COPY: &str = "somebody else has written the target's object, so it stays as it is";
 
@@ -28,6 +30,7 @@ pub(super) enum Property {
     StorageClass,
     Settings,
     Quotas,
+    AdminActions,
 }
 
 impl BucketMirror<'_> {
@@ -54,7 +57,7 @@ impl BucketMirror<'_> {
                 differences.extend(self.update_tags(version, copy).await?);
             }
             if self.may_have_locks {
-                differences.extend(self.update_lock(version, copy).await?);
+                differences.extend(self.update_lock(version, copy, self.may_delete.get()).await?);
             }
         } else if let Some(key) = text(&headers, KMS_KEY).map(key_name) {
             self.report.note_once(format!(
@@ -68,7 +71,7 @@ impl BucketMirror<'_> {
             differences.push(WOULD_BE_LOCKED.to_owned());
         }
 
-        // The rest is never copied, but somebody may have set it in the target.
+        // ACLs are never copied, but somebody may have set them in the target.
         if self.args.wants(Property::Acls) {
             let expected = self.source.grants(Some(version)).await?;
             let found = match copy.filter(|_| !expected.is_empty()) {
@@ -80,7 +83,10 @@ impl BucketMirror<'_> {
 
         if self.args.wants(Property::StorageClass)
             && let Some(class) = storage_class(&headers)
-            && copy.is_none_or(|copy| storage_class(&copy.headers) != Some(class))
+            && match copy {
+                Some(copy) => storage_class(&copy.headers) != Some(class),
+                None => !self.copier.keeps_class(class),
+            }
         {
             differences.push(format!("the target lacks the storage class {class}"));
         }
@@ -109,10 +115,12 @@ impl BucketMirror<'_> {
         Ok(None)
     }
 
-    async fn update_lock(
+    /// Gives a copy the lock of its source, and returns how they still differ.
+    pub(super) async fn update_lock(
         &self,
         version: &VersionEntry,
         stored: &TargetVersion,
+        may_weaken: bool,
     ) -> anyhow::Result<Vec<String>> {
         let copy = &stored.entry;
         let (lock, found) = tokio::try_join!(
@@ -127,11 +135,11 @@ impl BucketMirror<'_> {
                 differences.push(format!("{}, but {NOT_A_COPY}", change.difference));
             } else if change.is_impossible {
                 differences.push(change.difference);
-            } else if change.is_weakening && !self.may_delete.get() {
+            } else if change.is_weakening && !may_weaken {
                 differences.push(format!("{}, which only --delete changes", change.difference));
             } else {
                 if !self.args.dry_run {
-                    change.apply(self.target, copy).await?;
+                    change.apply(self.target, copy, false).await?;
                 }
                 self.report.updated(format!("the lock of {}", self.shown(copy)))?;
             }
@@ -145,7 +153,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 fn storage_class(headers: &HeaderMap) -> Option<&str> {
-    text(headers, "x-amz-storage-class").filter(|class| *class != "STANDARD")
+    text(headers, STORAGE_CLASS).filter(|class| *class != "STANDARD")
 }
 
 /// Returns the encryption of the source if the copy has none, or not the same named key.

@@ -14,8 +14,6 @@ use s3_client::Element;
 use super::bucket::BucketMirror;
 use super::minio;
 use super::properties::Property;
-use crate::show::size;
-use mirror::lock::COMPLIANCE;
 use mirror::remote::RemoteBucket;
 
 /// A kind of setting.
@@ -142,7 +140,8 @@ pub(super) trait BucketSettings {
     /// Returns the enabled lifecycle rules that delete by age, without their ids.
     async fn expiration_rules(&self) -> anyhow::Result<Vec<Element>>;
 
-    async fn has_compliance_default(&self) -> anyhow::Result<bool>;
+    /// Returns the default retention, with its mode and period.
+    async fn default_retention(&self) -> anyhow::Result<Option<Element>>;
 
     /// Returns a setting, or `None` if it sets nothing.
     async fn setting(&self, name: &str) -> anyhow::Result<Option<String>>;
@@ -169,10 +168,9 @@ impl BucketSettings for RemoteBucket<'_> {
         Ok(rules)
     }
 
-    async fn has_compliance_default(&self) -> anyhow::Result<bool> {
+    async fn default_retention(&self) -> anyhow::Result<Option<Element>> {
         let root = self.xml(None, OBJECT_LOCK).await?;
-        let mode = root.find(&["Rule", "DefaultRetention", "Mode"]);
-        Ok(mode.is_some_and(|mode| mode.text == COMPLIANCE))
+        Ok(root.find(&["Rule", "DefaultRetention"]).cloned())
     }
 
     async fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
@@ -226,7 +224,7 @@ impl BucketMirror<'_> {
             check("versioning", self.check_minio_versioning().await);
         }
         if self.is_from_minio && self.args.wants(Property::Quotas) {
-            check("quota", self.check_minio_quota().await);
+            check("quota", self.update_quota().await);
         }
         differences
     }
@@ -371,18 +369,5 @@ impl BucketMirror<'_> {
             bail!("the source excludes some keys from it, and the target keeps versions of all");
         }
         Ok(())
-    }
-
-    async fn check_minio_quota(&self) -> anyhow::Result<()> {
-        let text = self.source.client.get_minio_quota(self.source.name).await;
-        let quota: serde_json::Value = serde_json::from_str(&text.context("read it")?)?;
-        let bytes = ["quota", "size"].iter().filter_map(|name| quota[name].as_u64()).max();
-        match bytes.filter(|bytes| *bytes > 0) {
-            Some(bytes) => bail!(
-                "{} in the source. Set it by `ferrozone bucket quota`, and give --ignore quotas",
-                size(bytes)
-            ),
-            None => Ok(()),
-        }
     }
 }

@@ -9,8 +9,10 @@
 //!
 //! Invariants:
 //! * No key may do more than it could in MinIO.
-//! * Only entities with the path `/minio/` change. Each run makes them equal to the export.
+//! * Only entities with the path `/minio/` change. Each run makes them equal to the export, but
+//!   keeps the policies, groups and tags that the operator has given them here.
 
+mod admin;
 mod export;
 mod limit;
 mod users;
@@ -23,11 +25,13 @@ use admin_api::{
 };
 use anyhow::{Context, ensure};
 pub(super) use auth::minio::bucket_policy;
-use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind};
+use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 
+use self::admin::{ADMIN_POLICY, ADMIN_TAG};
 pub(super) use self::export::IamExport;
-use self::users::{ImportedKey, PATH, identity};
+use self::users::{INLINE_POLICY, ImportedKey, PATH, identity};
 use super::MirrorArgs;
+use super::properties::Property;
 use super::report::MirrorReport;
 use crate::admin::iam::AccountEntities;
 use crate::provision::entity::difference;
@@ -39,6 +43,18 @@ pub(super) struct IamImport<'a> {
     report: &'a MirrorReport,
     entities: BTreeMap<(&'static str, String), Entity>,
     keys: BTreeMap<String, AccessKeyInfo>,
+}
+
+/// Returns whether this is the policy by which an import has made a user an administrator.
+fn is_given_by_import(user: &Entity, policy: &PolicyRef) -> bool {
+    policy.name == ADMIN_POLICY && user.tags.contains_key(ADMIN_TAG)
+}
+
+/// Returns whether the operator has given a user one of the ready-made policies for the admin API.
+fn is_admin_by_hand(user: &Entity) -> bool {
+    user.attached_policies.iter().any(|policy| {
+        policy.is_built_in && policy.name.starts_with("admin-") && !is_given_by_import(user, policy)
+    })
 }
 
 impl<'a> IamImport<'a> {
@@ -63,6 +79,12 @@ impl<'a> IamImport<'a> {
         let of_others = self.entities.values().filter(|entity| entity.path != PATH);
         let plan = users::plan(export, root, of_others, wire::clock::now_ms());
         plan.differences.iter().try_for_each(|(what, reason)| self.report.left(what, reason))?;
+        for (name, reason) in &plan.admin_differences {
+            let user = self.entities.get(&(EntityKind::User.name(), name.to_ascii_lowercase()));
+            if self.args.wants(Property::AdminActions) && !user.is_some_and(is_admin_by_hand) {
+                self.report.left(&format!("user {name}"), reason)?;
+            }
+        }
         plan.notes.into_iter().try_for_each(|note| self.report.note_once(note))?;
 
         // Keys that must stop working do so before any policy changes.
@@ -105,11 +127,39 @@ impl<'a> IamImport<'a> {
         user.is_some_and(|user| user.path == PATH)
     }
 
+    /// Returns an entity as it shall be, with its keys and with what no import has given it.
+    fn with_additions(&self, wanted: &Entity, existing: &Entity) -> Entity {
+        let is_imported = |kind: EntityKind, name: &str| {
+            let entity = self.entities.get(&(kind.name(), name.to_ascii_lowercase()));
+            entity.is_some_and(|entity| entity.path == PATH)
+        };
+        let mut merged = Entity { access_keys: existing.access_keys.clone(), ..wanted.clone() };
+
+        let policies = existing.attached_policies.iter().filter(|policy| {
+            !is_imported(EntityKind::Policy, &policy.name) && !is_given_by_import(existing, policy)
+        });
+        for policy in policies {
+            if policy.name == ADMIN_POLICY {
+                merged.tags.remove(ADMIN_TAG);
+            }
+            merged.attached_policies.retain(|other| other.name != policy.name);
+            merged.attached_policies.push(policy.clone());
+        }
+        let groups = existing.groups.iter().filter(|name| !is_imported(EntityKind::Group, name));
+        merged.groups.extend(groups.cloned());
+
+        let inline = existing.inline_policies.iter().filter(|(name, _)| *name != INLINE_POLICY);
+        merged.inline_policies.extend(inline.map(|(name, it)| (name.clone(), it.clone())));
+        let tags = existing.tags.iter().filter(|(name, _)| !name.starts_with("minio-"));
+        merged.tags.extend(tags.map(|(name, value)| (name.clone(), value.clone())));
+        merged
+    }
+
     /// Creates or changes an entity with one call, apart from its keys.
     async fn write(&self, wanted: &Entity, what: &str) -> anyhow::Result<()> {
         let existing = self.entities.get(&identity(wanted));
-        let access_keys = existing.map(|user| user.access_keys.clone()).unwrap_or_default();
-        let (_, mut edits) = difference(&Entity { access_keys, ..wanted.clone() }, existing);
+        let merged = existing.map(|existing| self.with_additions(wanted, existing));
+        let (_, mut edits) = difference(merged.as_ref().unwrap_or(wanted), existing);
         // `${aws:username}` has the case of the name.
         if existing.is_some_and(|it| it.kind == EntityKind::User && it.name != wanted.name) {
             edits.push(Edit::Rename(wanted.name.clone()));

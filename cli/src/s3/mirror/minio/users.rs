@@ -23,11 +23,14 @@ use wire::om::{
     PolicyVersion, Secret, built_in_policy,
 };
 
+use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
 use super::export::{IamExport, PolicyMapping, ServiceAccount};
 use super::limit::denials;
 
 /// The path of all imported entities. An import changes no others.
 pub(super) const PATH: &str = "/minio/";
+/// The name of the only inline policy that an import writes.
+pub(super) const INLINE_POLICY: &str = "service-account";
 /// The policies that every MinIO has. They are imported only if somebody uses them.
 const CANNED: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
 /// Maximum number of users that a note names.
@@ -48,6 +51,8 @@ pub(super) struct ImportPlan {
     pub(super) entities: Vec<(Entity, Vec<ImportedKey>)>,
     /// What is left out or allows less, and why.
     pub(super) differences: Vec<(String, String)>,
+    /// The users who lose some of MinIO's admin actions, and which.
+    pub(super) admin_differences: Vec<(String, String)>,
     pub(super) notes: Vec<String>,
 }
 
@@ -56,6 +61,7 @@ struct ImportedPolicy {
     statements: Vec<Statement>,
     /// `None` if no statement is left.
     reference: Option<PolicyRef>,
+    admin: AdminRights,
 }
 
 /// What MinIO lets a user do.
@@ -167,7 +173,8 @@ impl<'a> ImportPlanner<'a> {
     }
 
     fn add_policy(&mut self, name: &'a str, document: &Value) -> anyhow::Result<BTreeSet<String>> {
-        let Translation { statements, losses, .. } = translate(document)?;
+        let (document, admin) = admin::split(document);
+        let Translation { statements, losses, .. } = translate(&document)?;
         let mut reference = None;
         if !statements.is_empty() {
             // Our ready-made policies with these names allow other things.
@@ -179,7 +186,7 @@ impl<'a> ImportPlanner<'a> {
             reference = Some(PolicyRef::named(&policy.name));
             self.add(policy, Vec::new())?;
         }
-        self.policies.insert(name, ImportedPolicy { statements, reference });
+        self.policies.insert(name, ImportedPolicy { statements, reference, admin });
         Ok(losses)
     }
 
@@ -233,10 +240,38 @@ impl<'a> ImportPlanner<'a> {
             policies.extend(self.mapped(export.group_policies.get(group)));
         }
 
+        self.add_admin_rights(&mut user, &policies)?;
         let position =
             self.add(user, vec![key(name, &export.users[name].secret_key, is_active)?])?;
         self.users.insert(name, UserRights { position, policies, is_active });
         Ok(BTreeSet::new())
+    }
+
+    /// Makes a user an administrator if these policies did, or else names the admin actions that it
+    /// loses.
+    fn add_admin_rights(
+        &mut self,
+        user: &mut Entity,
+        policies: &BTreeSet<&str>,
+    ) -> anyhow::Result<()> {
+        let rights: Vec<_> = self.imported(policies)?.into_iter().map(|it| &it.admin).collect();
+        let is_admin =
+            rights.iter().any(|it| it.allows_all) && !rights.iter().any(|it| it.may_deny);
+        let allowed: BTreeSet<_> = rights.iter().flat_map(|it| it.allowed.clone()).collect();
+
+        if is_admin {
+            user.attached_policies.push(PolicyRef::named(ADMIN_POLICY));
+            user.tags.insert(ADMIN_TAG.to_owned(), "true".to_owned());
+            self.plan.notes.push(format!("{} is an administrator, as in MinIO", user.name));
+        } else if !allowed.is_empty() {
+            let reason = format!(
+                "there is nothing like {} here. Attach admin-monitoring or admin-full, or give \
+                 --ignore admin-actions",
+                Vec::from_iter(allowed).join(", ")
+            );
+            self.plan.admin_differences.push((user.name.clone(), reason));
+        }
+        Ok(())
     }
 
     fn add_service_account(
@@ -279,7 +314,9 @@ impl<'a> ImportPlanner<'a> {
             }
             Some(parent) => {
                 // A policy with the parent's name in it cannot be shared.
-                for ImportedPolicy { statements, reference } in self.imported(&parent.policies)? {
+                for ImportedPolicy { statements, reference, .. } in
+                    self.imported(&parent.policies)?
+                {
                     match for_parent(statements) {
                         filled if filled != *statements => inline.extend(filled),
                         _ => user.attached_policies.extend(reference.clone()),
@@ -295,7 +332,7 @@ impl<'a> ImportPlanner<'a> {
 
         if !inline.is_empty() || rest.is_some() {
             let document = in_dialect(identity_policy(&inline, rest)?);
-            user.inline_policies.insert("service-account".to_owned(), document);
+            user.inline_policies.insert(INLINE_POLICY.to_owned(), document);
         }
         self.add(user, vec![key])?;
         Ok(own.unwrap_or_default().losses)

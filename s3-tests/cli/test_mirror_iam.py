@@ -130,12 +130,16 @@ def test_what_has_no_translation_allows_less(imported, target):
     )
 
     found = {key: readable(target, key) for key in [*users, *accounts, *plenty]}
-    expected = {"ann": "a", "ben": "a", "hal": "ab"} | dict.fromkeys(plenty, "ab")
+    expected = {"ann": "a", "ben": "a", "hal": "ab", "narrowed": "ab"} | dict.fromkeys(plenty, "ab")
     assert {key: folders for key, folders in found.items() if folders} == expected
     assert set(left) == {
         *[f"policy {name}" for name in policies if name not in ("all", "admin")],
         *[f"user {name}" for name in ("dan", "eva", "fay", "gil", "uid=x")],
-        *[f"service account {key}" for key in accounts if key not in ("empty", "expired")],
+        *[
+            f"service account {key}"
+            for key in accounts
+            if key not in ("narrowed", "empty", "expired")
+        ],
         "group team",
         "entry iam-assets/future.json",
     }
@@ -178,6 +182,24 @@ def test_later_changes_arrive(imported, target):
 
     assert imported("--delete", **export)[1] == {} and readable(target, "old") == ""
     assert imported(**export)[0]["updated"] == 0
+
+
+def test_a_service_account_follows_its_parent_and_ends_with_it(imported, target):
+    both = policy(statement("Allow", "s3:GetObject", "data/*"))
+    export = dict(
+        policies={"all": ALL},
+        users={"ann": USER},
+        user_mappings=mappings(ann="all"),
+        svcaccts={"own": account("ann", both), "inherits": account("ann")},
+    )
+    assert imported(**export)[1] == {} and imported(**export)[0]["updated"] == 0
+    assert [readable(target, key) for key in export["svcaccts"]] == ["ab"] * 2
+
+    iam, denial = Caller(target).iam, policy(statement("Deny", "s3:*", "data/a/*"))
+    iam.put_user_policy(UserName="ann", PolicyName="less", PolicyDocument=json.dumps(denial))
+    assert [readable(target, key) for key in export["svcaccts"]] == ["b"] * 2
+    iam.update_access_key(UserName="ann", AccessKeyId="ann", Status="Inactive")
+    assert [readable(target, key) for key in export["svcaccts"]] == [""] * 2
 
 
 def is_admin(server, key):
@@ -228,7 +250,10 @@ def test_what_the_operator_has_given_stays(imported, target):
     iam.attach_group_policy(GroupName="ours", PolicyArn=everything)
     iam.add_user_to_group(GroupName="ours", UserName="cem")
 
+    key = iam.create_access_key(UserName="ben")["AccessKey"]
+
     report, left = imported("--delete", **export)
+    assert readable(target, key["AccessKeyId"], key["SecretAccessKey"]) == "ab"
     assert (report["updated"], left) == (0, {}) and is_admin(target, "ann")
     assert readable(target, "ben") == readable(target, "cem") == "ab"
 

@@ -319,7 +319,8 @@ def import_service_accounts(theirs, ours, draw, tmp_path):
     }
     words += ["--iam", tmp_path / "m-iam-info.zip", "--data-dir", ours.server.data]
     done = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=300)
-    names = {user["UserName"] for user in ours.root.iam.list_users()["Users"]}
+    names = {name for name in policies if f"service account {name}:" not in done.stdout}
+    assert " set, " in done.stdout, done
     assert len(names & policies.keys()) > POLICIES_PER_KIND * 3 // 4, done
     return [(name, text) for name, text in policies.items() if name in names]
 

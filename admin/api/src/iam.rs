@@ -274,7 +274,7 @@ pub struct NewAccessKey {
 pub struct ImportAccessKey {
     /// The account. The default is the first one.
     pub account: Option<String>,
-    /// The user.
+    /// The user. It is empty for a service account of the account's root.
     pub user: String,
     /// The access key id.
     pub access_key: String,
@@ -282,6 +282,9 @@ pub struct ImportAccessKey {
     pub secret_key: Secret,
     /// When it expires. By default it does not.
     pub expires_ms: Option<UnixMs>,
+    /// Set if the key is a service account. Its user must exist then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<wire::om::ServiceAccount>,
 }
 
 impl Endpoint for ImportAccessKey {

@@ -461,15 +461,26 @@ async fn create_bucket_if_missing(
 }
 
 async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResult<()> {
-    let ImportAccessKey { account, user, access_key, secret_key, expires_ms } = request;
-    let add = KeyEdit::Add {
-        access_key,
-        secret: KeySecret::Plain(secret_key),
-        expires_ms,
-        service_account: None,
-    };
+    let ImportAccessKey { account, user, access_key, secret_key, expires_ms, service_account } =
+        request;
+    if let Some(policy) = service_account.as_ref().and_then(|it| it.policy.as_ref()) {
+        auth::Policy::parse_stored(policy, om::PolicyDialect::MinioOnly).map_err(|error| {
+            ApiError::BadRequest(format!("the policy is not valid: {}", error.with_details()))
+        })?;
+    }
+
+    let is_service_account = service_account.is_some();
+    let secret = KeySecret::Plain(secret_key);
+    let add = KeyEdit::Add { access_key, secret, expires_ms, service_account };
     let account = account_of(context, &account).await?;
-    edit_user(context, account, user, vec![Edit::CreateIfMissing, Edit::Key(add)]).await.map(drop)
+    let edits = match is_service_account {
+        true if user.is_empty() => {
+            return edit_account(context, account, vec![AccountEdit::Key(add)]).await;
+        }
+        true => vec![Edit::Key(add)],
+        false => vec![Edit::CreateIfMissing, Edit::Key(add)],
+    };
+    edit_user(context, account, user, edits).await.map(drop)
 }
 
 async fn compare_key(

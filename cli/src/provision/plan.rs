@@ -305,6 +305,7 @@ impl Planner<'_> {
             if let Some(secret_key) = self.missing_key(id, &declared.account, &subject).await? {
                 details.push(format!("+ key {id}"));
                 steps.push(Step::ImportKey(ImportAccessKey {
+                    service_account: None,
                     account: None,
                     user: declared.name.clone(),
                     access_key: id.clone(),

@@ -163,7 +163,16 @@ pub(crate) async fn run(
             let lifetime_ms = expires.map(|span| span.0.as_millis() as u64);
             let expires_ms = lifetime_ms.map(|ms| clock::now_ms().saturating_add(ms));
             let access_key = id.clone();
-            api.call(ImportAccessKey { account, user, access_key, secret_key, expires_ms }).await?;
+            let service_account = None;
+            let import = ImportAccessKey {
+                account,
+                user,
+                access_key,
+                secret_key,
+                expires_ms,
+                service_account,
+            };
+            api.call(import).await?;
             (id, "imported. It may do what the policies of its user allow")
         }
         KeyCommand::Disable { access_key: id } => {

@@ -62,6 +62,8 @@ pub(super) struct ServiceAccount {
     #[serde(default)]
     pub(super) session_policy: Value,
     pub(super) expiration: Option<String>,
+    pub(super) name: Option<String>,
+    pub(super) description: Option<String>,
 }
 
 #[derive(Deserialize)]

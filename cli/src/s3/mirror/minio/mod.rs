@@ -4,7 +4,7 @@
 //! ```text
 //!   export (the zip) --> users (what shall exist) --> this file (make it so)
 //!                          |
-//!                          +--> auth::minio (translate), limit (service accounts)
+//!                          +--> auth::minio (translate), admin (administrators)
 //! ```
 //!
 //! Invariants:
@@ -14,7 +14,6 @@
 
 mod admin;
 mod export;
-mod limit;
 mod users;
 
 use std::collections::BTreeMap;
@@ -29,7 +28,7 @@ use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 
 use self::admin::{ADMIN_POLICY, ADMIN_TAG};
 pub(super) use self::export::IamExport;
-use self::users::{INLINE_POLICY, ImportedKey, PATH, identity};
+use self::users::{ImportedKey, PATH, ROOT_KEY_MARK, identity};
 use super::MirrorArgs;
 use super::properties::Property;
 use super::report::MirrorReport;
@@ -43,6 +42,13 @@ pub(super) struct IamImport<'a> {
     report: &'a MirrorReport,
     entities: BTreeMap<(&'static str, String), Entity>,
     keys: BTreeMap<String, AccessKeyInfo>,
+}
+
+/// Returns whether the operator has had this server make a further key for a user.
+fn is_made_here(key: &AccessKeyInfo) -> bool {
+    key.access_key.starts_with("AKIA")
+        && key.service_account.is_none()
+        && key.user.as_ref() != Some(&key.access_key)
 }
 
 /// Returns whether this is the policy by which an import has made a user an administrator.
@@ -88,13 +94,15 @@ impl<'a> IamImport<'a> {
         plan.notes.into_iter().try_for_each(|note| self.report.note_once(note))?;
 
         // Keys that must stop working do so before any policy changes.
-        let planned = plan.entities.iter().flat_map(|(_, keys)| keys);
+        let planned = plan.entities.iter().flat_map(|(_, keys)| keys).chain(&plan.root_keys);
         let planned: BTreeMap<_, _> = planned.map(|key| (&key.id, key.is_active)).collect();
-        for (id, _) in self.keys.iter().filter(|(_, key)| key.is_active && self.is_imported(key)) {
+        for (id, key) in self.keys.iter().filter(|(_, key)| key.is_active && self.is_imported(key))
+        {
             let is_exported =
                 export.users.contains_key(id) || export.service_accounts.contains_key(id);
             match planned.get(id) {
                 Some(true) => {}
+                None if !is_exported && is_made_here(key) => {}
                 None if !is_exported && !self.args.delete => {
                     let reason = "it works here but is not in the export, and only --delete \
                                   disables it";
@@ -111,19 +119,28 @@ impl<'a> IamImport<'a> {
         for (entity, keys) in &plan.entities {
             let what = format!("{} {}", entity.kind.name(), entity.name);
             self.write(entity, &what).await.context(what)?;
-            for key in keys {
-                if let Err(error) = self.write_key(entity, key).await {
-                    self.report.left(&format!("key {}", key.id), error)?;
-                }
+            self.write_keys(Some(&entity.name), keys).await?;
+        }
+        self.write_keys(None, &plan.root_keys).await
+    }
+
+    /// Gives a user or the root these keys, and names those that it cannot have.
+    async fn write_keys(&self, user: Option<&str>, keys: &[ImportedKey]) -> anyhow::Result<()> {
+        for key in keys {
+            if let Err(error) = self.write_key(user, key).await {
+                self.report.left(&format!("key {}", key.id), error)?;
             }
         }
         Ok(())
     }
 
-    /// Returns whether a key belongs to an imported user.
+    /// Returns whether a key belongs to an imported user, or is an imported one of the root.
     fn is_imported(&self, key: &AccessKeyInfo) -> bool {
-        let name = key.user.as_ref().map(|name| name.to_ascii_lowercase());
-        let user = name.and_then(|name| self.entities.get(&(EntityKind::User.name(), name)));
+        let Some(name) = &key.user else {
+            let account = key.service_account.as_ref();
+            return account.is_some_and(|it| it.description.starts_with(ROOT_KEY_MARK));
+        };
+        let user = self.entities.get(&(EntityKind::User.name(), name.to_ascii_lowercase()));
         user.is_some_and(|user| user.path == PATH)
     }
 
@@ -148,9 +165,8 @@ impl<'a> IamImport<'a> {
         let groups = existing.groups.iter().filter(|name| !is_imported(EntityKind::Group, name));
         merged.groups.extend(groups.cloned());
 
-        let inline = existing.inline_policies.iter().filter(|(name, _)| *name != INLINE_POLICY);
-        merged.inline_policies.extend(inline.map(|(name, it)| (name.clone(), it.clone())));
-        let tags = existing.tags.iter().filter(|(name, _)| !name.starts_with("minio-"));
+        merged.inline_policies.clone_from(&existing.inline_policies);
+        let tags = existing.tags.iter().filter(|(name, _)| *name != ADMIN_TAG);
         merged.tags.extend(tags.map(|(name, value)| (name.clone(), value.clone())));
         merged
     }
@@ -175,7 +191,7 @@ impl<'a> IamImport<'a> {
         self.report.updated(format!("the {what}"))
     }
 
-    async fn write_key(&self, user: &Entity, key: &ImportedKey) -> anyhow::Result<()> {
+    async fn write_key(&self, user: Option<&str>, key: &ImportedKey) -> anyhow::Result<()> {
         let (access_key, secret_key) = (key.id.clone(), key.secret.clone());
         let existing = self.keys.get(&key.id);
         if let Some(existing) = existing {
@@ -183,7 +199,8 @@ impl<'a> IamImport<'a> {
             // The secret of a disabled key cannot be compared.
             let compare =
                 CompareAccessKey { access_key: access_key.clone(), secret_key: secret_key.clone() };
-            let is_same = existing.user.as_ref() == Some(&user.name)
+            let is_same = existing.user.as_deref() == user
+                && existing.service_account == key.service_account
                 && existing.expires_ms == key.expires_ms
                 && (!key.is_active || self.api.call(compare).await? == KeyComparison::SameSecret);
             if is_same {
@@ -197,9 +214,16 @@ impl<'a> IamImport<'a> {
                     .call(DeleteAccessKey { account: None, access_key: key.id.clone() })
                     .await?;
             }
-            let (user, expires_ms) = (user.name.clone(), key.expires_ms);
-            let import =
-                ImportAccessKey { account: None, user, access_key, secret_key, expires_ms };
+            let (user, expires_ms) = (user.unwrap_or_default().to_owned(), key.expires_ms);
+            let service_account = key.service_account.clone();
+            let import = ImportAccessKey {
+                account: None,
+                user,
+                access_key,
+                secret_key,
+                expires_ms,
+                service_account,
+            };
             self.api.call(import).await.context("it was not imported")?;
             if !key.is_active {
                 self.disable(&key.id).await.context("disable it: it works until you do so")?;

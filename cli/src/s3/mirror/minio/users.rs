@@ -4,8 +4,7 @@
 //! | --- | --- |
 //! | policy, group | the same |
 //! | user | a user, and a key with the user's name |
-//! | service account without a policy | a further key of its parent |
-//! | other service account | a user with the parent's policies, and denials from its own |
+//! | service account | the same, with its own policy as it is |
 //!
 //! Invariant: a user is imported with all its policies and groups, or not at all. Any of them could
 //! hold a denial.
@@ -16,21 +15,22 @@ use anyhow::{Context, anyhow, bail, ensure};
 use auth::Action;
 use auth::minio::{Statement, Translation, identity_policy, translate};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::om::{
-    Entity, EntityKind, KEYS_PER_USER_MAX, PolicyDialect, PolicyDocument, PolicyMeaning, PolicyRef,
-    PolicyVersion, Secret, built_in_policy,
+    Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyMeaning, PolicyRef, PolicyVersion,
+    SERVICE_ACCOUNT_POLICY_BYTES_MAX, Secret, built_in_policy,
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
 use super::export::{IamExport, PolicyMapping, ServiceAccount};
-use super::limit::denials;
 
 /// The path of all imported entities. An import changes no others.
 pub(super) const PATH: &str = "/minio/";
-/// The name of the only inline policy that an import writes.
-pub(super) const INLINE_POLICY: &str = "service-account";
+/// How the description of an imported service account of the root begins. The root has no path.
+pub(super) const ROOT_KEY_MARK: &str = "From MinIO. ";
+/// Maximum number of characters that are kept of a service account's name and description.
+const LABEL_CHARS_MAX: usize = 60;
 /// The policies that every MinIO has. They are imported only if somebody uses them.
 const CANNED: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
 /// Maximum number of users that a note names.
@@ -42,6 +42,7 @@ pub(super) struct ImportedKey {
     pub(super) secret: Secret,
     pub(super) is_active: bool,
     pub(super) expires_ms: Option<UnixMs>,
+    pub(super) service_account: Option<wire::om::ServiceAccount>,
 }
 
 /// What the target shall have.
@@ -49,6 +50,8 @@ pub(super) struct ImportedKey {
 pub(super) struct ImportPlan {
     /// Policies, then groups, then users with their keys.
     pub(super) entities: Vec<(Entity, Vec<ImportedKey>)>,
+    /// The service accounts of the root user.
+    pub(super) root_keys: Vec<ImportedKey>,
     /// What is left out or allows less, and why.
     pub(super) differences: Vec<(String, String)>,
     /// The users who lose some of MinIO's admin actions, and which.
@@ -146,7 +149,13 @@ fn in_dialect(text: String) -> PolicyDocument {
 
 fn key(id: &str, secret: &Secret, is_active: bool) -> anyhow::Result<ImportedKey> {
     meta::check_access_key(id, Some(secret)).map_err(|error| anyhow!(error))?;
-    Ok(ImportedKey { id: id.to_owned(), secret: secret.clone(), is_active, expires_ms: None })
+    Ok(ImportedKey {
+        id: id.to_owned(),
+        secret: secret.clone(),
+        is_active,
+        expires_ms: None,
+        service_account: None,
+    })
 }
 
 impl<'a> ImportPlanner<'a> {
@@ -287,55 +296,22 @@ impl<'a> ImportPlanner<'a> {
             return Ok(BTreeSet::new());
         }
         ensure!(!self.export.users.contains_key(id), "a user has the same access key");
-        let mut own = own_policy(account)?;
+        let policy = own_policy(account)?;
         let parent = self.parent_of(account, root)?;
         let is_active = account.status.is_enabled() && parent.is_none_or(|user| user.is_active);
-        let key = ImportedKey { expires_ms, ..key(id, &account.secret_key, is_active)? };
 
-        if let (Some(&UserRights { position, .. }), None) = (parent, &own)
-            && self.plan.entities[position].1.len() < KEYS_PER_USER_MAX
-        {
-            self.plan.entities[position].1.push(key);
-            return Ok(BTreeSet::new());
-        }
+        let mark = if parent.is_none() { ROOT_KEY_MARK } else { "" };
+        let description = format!("{mark}{}", label(account.description.as_deref()));
+        let name = label(account.name.as_deref());
+        let service_account = Some(wire::om::ServiceAccount { policy, name, description });
+        let key =
+            ImportedKey { expires_ms, service_account, ..key(id, &account.secret_key, is_active)? };
 
-        let mut user = entity(EntityKind::User, id);
-        user.tags.insert("minio-parent".to_owned(), account.parent.clone());
-        let for_parent = |statements: &[Statement]| -> Vec<Statement> {
-            statements.iter().map(|statement| statement.for_user(&account.parent)).collect()
-        };
-        let (mut inline, mut rest) = (Vec::new(), None);
-        match parent {
-            // The root user may do everything, so the account's own policy alone counts.
-            None => {
-                let all =
-                    json!({"Statement": {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}});
-                inline = for_parent(&own.get_or_insert(translate(&all)?).statements);
-            }
-            Some(parent) => {
-                // A policy with the parent's name in it cannot be shared.
-                for ImportedPolicy { statements, reference, .. } in
-                    self.imported(&parent.policies)?
-                {
-                    match for_parent(statements) {
-                        filled if filled != *statements => inline.extend(filled),
-                        _ => user.attached_policies.extend(reference.clone()),
-                    }
-                }
-                if let Some(own) = &mut own {
-                    let (denials, last) = denials(own)?;
-                    inline.extend(for_parent(&denials));
-                    rest = Some(last);
-                }
-            }
+        match parent.map(|user| user.position) {
+            Some(position) => self.plan.entities[position].1.push(key),
+            None => self.plan.root_keys.push(key),
         }
-
-        if !inline.is_empty() || rest.is_some() {
-            let document = in_dialect(identity_policy(&inline, rest)?);
-            user.inline_policies.insert(INLINE_POLICY.to_owned(), document);
-        }
-        self.add(user, vec![key])?;
-        Ok(own.unwrap_or_default().losses)
+        Ok(BTreeSet::new())
     }
 
     /// Returns the parent of a service account, or `None` if that is the root user.
@@ -415,8 +391,13 @@ fn expiry(account: &ServiceAccount) -> anyhow::Result<Option<UnixMs>> {
     Ok(u64::try_from(time.as_millisecond()).ok().filter(|ms| *ms > 0))
 }
 
+/// Returns as much of a text for people as a service account can have.
+fn label(text: Option<&str>) -> String {
+    text.unwrap_or_default().chars().filter(|it| !it.is_control()).take(LABEL_CHARS_MAX).collect()
+}
+
 /// Returns the policy that limits a service account, if it has one.
-fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<Translation>> {
+fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<String>> {
     let policy = &account.session_policy;
     let claim = |name: &str| account.claims.as_ref().and_then(|claims| claims.get(name));
     if policy.is_null() {
@@ -427,8 +408,13 @@ fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<Translation>> {
 
     // MinIO takes a policy without a version and statements for none.
     let is_blank = |field: &Value| field.is_null() || field == "";
-    match policy.as_object().is_some_and(|fields| fields.values().all(is_blank)) {
-        true => Ok(None),
-        false => Ok(Some(translate(policy)?)),
+    if policy.as_object().is_some_and(|fields| fields.values().all(is_blank)) {
+        return Ok(None);
     }
+
+    let text = policy.to_string();
+    ensure!(text.len() <= SERVICE_ACCOUNT_POLICY_BYTES_MAX, "its policy is too large");
+    auth::Policy::parse_stored(&text, PolicyDialect::MinioOnly)
+        .map_err(|error| anyhow!("its policy is not understood: {}", error.with_details()))?;
+    Ok(Some(text))
 }

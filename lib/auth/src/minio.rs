@@ -362,16 +362,6 @@ impl Statement {
         }
         json
     }
-
-    /// Returns it for a key whose `${aws:username}` in MinIO is the name of another user.
-    pub fn for_user(&self, name: &str) -> Self {
-        let fill = |texts: &BTreeSet<String>| -> BTreeSet<String> {
-            texts.iter().map(|text| text.replace(USER_NAME, name)).collect()
-        };
-        let conditions =
-            self.conditions.iter().map(|(place, values)| (place.clone(), fill(values)));
-        Self { resources: fill(&self.resources), conditions: conditions.collect(), ..self.clone() }
-    }
 }
 
 fn document(statements: impl IntoIterator<Item = Value>) -> String {

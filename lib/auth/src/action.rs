@@ -86,6 +86,9 @@ actions! {
         ListBucketMultipartUploads
         ListBucketVersions
         ListTagsForResource
+        // MinIO's streams of events: that of one bucket, and a bucket's part in that of all.
+        ListenBucketNotification
+        ListenNotification
         PauseReplication
         PutAccelerateConfiguration
         PutAnalyticsConfiguration

@@ -94,7 +94,11 @@ fn write_query(query: &str, form: UriForm, out: &mut Vec<u8>) {
     }
 
     let text = |range: &Range<usize>| &scratch[range.clone()];
-    parts.sort_unstable_by(|a, b| (text(&a.0), text(&a.1)).cmp(&(text(&b.0), text(&b.1))));
+    match form {
+        UriForm::Recoded => parts.sort_unstable_by_key(|(name, value)| (text(name), text(value))),
+        // MinIO's client for Go leaves the values of one name in the order in which it sends them.
+        UriForm::Raw => parts.sort_by_key(|(name, _)| text(name)),
+    }
     for (position, (name, value)) in parts.iter().enumerate() {
         if position > 0 {
             out.push(b'&');
@@ -165,6 +169,8 @@ mod tests {
         let text =
             canonical("/b/a%2fb+c?prefix=d/e+%c3%a9", &[("host", "h")], "host", UriForm::Raw);
         assert!(text.starts_with("GET\n/b/a%2fb+c\nprefix=d/e+%c3%a9\n"), "{text}");
+        let text = canonical("/b?z=1&a=2&a=1", &[("host", "h")], "host", UriForm::Raw);
+        assert!(text.starts_with("GET\n/b\na=2&a=1&z=1\n"), "{text}");
     }
 
     #[test]

@@ -61,6 +61,11 @@ pub(crate) enum OwnVerdict {
 }
 
 impl Permissions {
+    /// Returns whether a session policy limits the principal's own policies.
+    pub fn has_session_policy(&self) -> bool {
+        !self.session.policies.is_empty()
+    }
+
     /// Returns the permissions of a credential. `parse` is [`Policy::parse_stored`], or a cache of it.
     pub fn of(credential: &Credential, parse: impl Fn(&EffectivePolicy) -> Option<Policy>) -> Self {
         let mut has_unknown_rule = false;

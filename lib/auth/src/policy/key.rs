@@ -322,7 +322,11 @@ impl ConditionKey {
             "s3:x-amz-content-sha256" => everywhere(RequestAttribute::PayloadHash),
             "s3:delimiter" => only(RequestAttribute::Delimiter, &LISTS),
             "s3:max-keys" => only(RequestAttribute::MaxKeys, &LISTS),
-            "s3:prefix" => only(RequestAttribute::Prefix, &LISTS),
+            "s3:prefix" => only(
+                RequestAttribute::Prefix,
+                &[&LISTS[..], &[Action::ListenBucketNotification, Action::ListenNotification]]
+                    .concat(),
+            ),
             "s3:versionid" => (
                 RequestAttribute::VersionId,
                 ActionSet::of(|action| action.name().contains("ObjectVersion")),

@@ -279,6 +279,7 @@ fn complete_for_iam(
         statement.actions = statement.actions.complement();
         statement.calls.is_negated = true;
     }
+    limit_listening(statement, &actions.list, actions.is_negated);
 
     // Admin actions have no resource, so a statement with nothing else needs none.
     let has_resources = object.get("Resource").or(object.get("NotResource")).is_some();
@@ -359,7 +360,7 @@ fn complete_for_bucket(
     });
 
     let mut set = ActionSet::default();
-    for text in actions {
+    for &text in &actions {
         let named = parse_action(text)
             .ok_or_else(|| PolicyError::new("Policy has invalid action").with_detail(text))?;
         set = set.union(named);
@@ -379,8 +380,24 @@ fn complete_for_bucket(
     }
 
     statement.actions = if is_opposite { set.complement() } else { set };
+    limit_listening(statement, &actions, is_opposite);
     (statement.resources, statement.conditions) = (resources, conditions);
     Ok(())
+}
+
+/// Takes MinIO's actions for listeners out of a permission that only happens to match them, such as
+/// `s3:*Notification` or a `NotAction`. AWS does not have them, and they tell the names of keys.
+fn limit_listening(statement: &mut Statement, texts: &[&str], is_negated: bool) {
+    let is_meant = |text: &&str| {
+        let text = text.to_ascii_lowercase();
+        text.starts_with("s3:listen") || text == "s3:*" || text == "*"
+    };
+    if statement.effect == Effect::Allow && (is_negated || !texts.iter().any(is_meant)) {
+        let others = ActionSet::of(|action| {
+            !matches!(action, Action::ListenBucketNotification | Action::ListenNotification)
+        });
+        statement.actions = statement.actions.intersection(others);
+    }
 }
 
 /// Returns the actions on buckets and objects that a text such as `s3:Get*` names. None if it names

@@ -11,7 +11,7 @@ use crate::action::Action::{self, *};
 use crate::policy::work::WorkBudget;
 
 /// The actions that have the same name and meaning in MinIO.
-const SAME: [Action; 37] = [
+const SAME: [Action; 39] = [
     AbortMultipartUpload,
     BypassGovernanceRetention,
     CreateBucket,
@@ -39,6 +39,8 @@ const SAME: [Action; 37] = [
     ListBucket,
     ListBucketMultipartUploads,
     ListMultipartUploadParts,
+    ListenBucketNotification,
+    ListenNotification,
     PutBucketObjectLockConfiguration,
     PutBucketPolicy,
     PutBucketTagging,

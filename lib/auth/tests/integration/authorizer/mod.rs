@@ -216,6 +216,10 @@ impl Case {
     fn draw(random: &mut SeededRandom) -> Self {
         let action = loop {
             let action = random.pick(Action::ALL);
+            // The model is AWS's, which does not have MinIO's listeners.
+            if action.name().starts_with("s3:Listen") {
+                continue;
+            }
             // Half of all actions change settings of buckets. They are all alike, so one in ten is
             // enough.
             let is_about_data = ["Object", "List", "Acl", "Policy", "Multipart"];

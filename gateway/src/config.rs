@@ -42,6 +42,8 @@ pub struct GatewayConfig {
     pub cors_origins: Vec<String>,
     /// Set if the server stands in for MinIO.
     pub minio: Option<MinioMode>,
+    /// What MinIO's records say about the server. Without an endpoint they name the port of S3.
+    pub event_origin: delivery::minio::EventOrigin,
     /// Where a browser that opens the address of S3 is led. None if there is no console.
     pub console: Option<ConsoleLocation>,
     /// The storage classes whose objects have one replica. Those of others have as many as the
@@ -160,6 +162,7 @@ impl Default for GatewayConfig {
             new_buckets_open: false,
             cors_origins: Vec::new(),
             minio: None,
+            event_origin: Default::default(),
             console: None,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             customer_keys_without_tls: false,

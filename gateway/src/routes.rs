@@ -33,7 +33,9 @@ use crate::bucket::config::{
     self, cors, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
     subscriptions, versioning,
 };
-use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions, watch};
+use crate::bucket::{
+    acl, basics, list_buckets, list_objects, list_uploads, list_versions, minio, watch,
+};
 use crate::config::GatewayConfig;
 use crate::identity;
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
@@ -81,7 +83,7 @@ impl RouteCondition {
         match self {
             Self::Always => true,
             Self::Header(name) => headers.contains_key(name),
-            Self::Parameter(name) => query.get_non_empty(name).is_some(),
+            Self::Parameter(name) => query.iter().any(|it| it.name == name && !it.value.is_empty()),
             Self::Value(name, value) => query.get(name) == Some(value),
         }
     }
@@ -230,6 +232,7 @@ macro_rules! routes {
 const ROUTES: &[Route] = routes! {
     Service "" {
         GET when Parameter "max-directory-buckets" => ListDirectoryBuckets [] not_built;
+        GET when Parameter "events" => ListenNotification [] {Listing} minio::listen::listen;
         GET => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
         // Identity services, which AWS runs separately from S3. Some other servers answer them on
         // the same port.
@@ -242,6 +245,8 @@ const ROUTES: &[Route] = routes! {
     Bucket "" {
         GET when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing}
             list_objects::list_objects_v2;
+        // This is MinIO's. Either of two permissions allows it, so its handler asks.
+        GET when Parameter "events" => ListenBucketNotification [] {Listing} minio::listen::listen;
         GET => ListObjects [ListBucket] {Listing} list_objects::list_objects;
         PUT => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
         HEAD => HeadBucket [ListBucket] basics::head_bucket;

@@ -42,6 +42,7 @@ pub mod hooks;
 pub mod identity;
 mod link_check;
 mod listeners;
+mod minio_targets;
 mod network;
 mod node;
 mod quorum_check;

@@ -322,6 +322,7 @@ impl Node {
         if config.is_minio() {
             operators.set_policy_dialect(wire::om::PolicyDialect::Minio);
         }
+        operators.set_test_event_sender(|target| Box::pin(gateway::send_test_event(target)));
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
         if !config.has_one_directory() {

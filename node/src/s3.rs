@@ -8,7 +8,9 @@ use anyhow::{Context, bail};
 use client::failover::OmClient;
 use client::service::{CallError, OmService, ScmService, call_om, call_scm};
 use client::session::Session;
-use gateway::{AccessLog, DatanodeList, Gateway, GatewayConfig, KeyService, MinioMode};
+use gateway::{
+    AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
+};
 use platform::open_files;
 use platform::worker::{Progress, Spec, Worker};
 use wire::names::BucketName;
@@ -55,6 +57,7 @@ pub(crate) async fn open_gateway(
         outcome => outcome.context("make the root user known")?,
     }
     create_buckets(config, cluster, &session).await?;
+    crate::minio_targets::store(config, &root_user(cluster).id, &session).await?;
     session.close().await;
     // If kept, it would be renewed, although OM has just ended it.
     drop(session);
@@ -67,6 +70,7 @@ pub(crate) async fn open_gateway(
             datanodes: Arc::new(ScmDatanodes(roles.scm.clone())),
         }),
         first_account: Some(root_user(cluster).id),
+        event_origin: event_origin(config, cluster),
         reserved_buckets: config.buckets.clone(),
         workers: roles.workers.clone(),
         ..gateway_config(config, roles, shared)?
@@ -90,6 +94,16 @@ impl std::fmt::Debug for ScmDatanodes {
 impl DatanodeList for ScmDatanodes {
     async fn list(&self) -> Result<Vec<DatanodeInfo>, CallError> {
         Ok(call_scm(&*self.0, ListDatanodes {}).await?)
+    }
+}
+
+/// Returns what MinIO's records say about this server.
+fn event_origin(config: &Config, cluster: &ClusterIdentity) -> EventOrigin {
+    let has_region = config.minio_events.has_region || !config.is_minio();
+    EventOrigin {
+        region: if has_region { config.s3.region.clone() } else { String::new() },
+        endpoint: config.console.s3_url.clone().unwrap_or_default(),
+        deployment_id: cluster.id.0.to_string(),
     }
 }
 

@@ -6,6 +6,7 @@ import os
 import pathlib
 import socket
 import subprocess
+from unittest.mock import ANY
 
 import pytest
 
@@ -224,6 +225,86 @@ def test_a_broker_gets_every_event_although_it_is_killed(make_server, tmp_path, 
 
     assert PASSWORD not in server.log()
     server.check_log()
+
+
+def minio_server(make_either, kind, **targets):
+    """Starts a server whose bucket `box` sends to targets, given as settings by their ids."""
+    variables = {
+        f"MINIO_NOTIFY_{kind.upper()}_{name}_{id}": value
+        for id, settings in targets.items()
+        for name, value in {"ENABLE": "on", **settings}.items()
+    }
+    s3 = Caller(make_either(**variables).start()).s3
+    s3.create_bucket(Bucket="box")
+    arns = [f"arn:minio:sqs::{id}:{kind}" for id in targets]
+    notify(s3, "box", *({"QueueArn": arn, "Events": CHANGES} for arn in arns))
+    return s3
+
+
+def test_minios_variables_fill_a_hash_and_a_list_of_redis(make_either, tmp_path, request):
+    import redis
+
+    broker = Redis(tmp_path)
+    broker.start()
+    request.addfinalizer(broker.kill)
+    client = redis.Redis("127.0.0.1", broker.port, password=PASSWORD)
+    where = {"ADDRESS": f"127.0.0.1:{broker.port}", "PASSWORD": PASSWORD}
+    keys, log = dict(KEY="keys", FORMAT="namespace"), dict(KEY="log", FORMAT="access")
+    s3 = minio_server(make_either, "redis", A=where | keys, B=where | log)
+
+    put(s3, "box", "a/b", b"x")
+    (record,) = json.loads(wait_until("the field", lambda: client.hget("keys", "box/a/b")))[
+        "Records"
+    ]
+    assert (record["eventName"], record["s3"]["object"]["key"]) == ("s3:ObjectCreated:Put", "a%2Fb")
+    first = json.loads(wait_until("the entry", lambda: client.lindex("log", 0)))
+    assert first == [{"Event": [record | {"eventTime": ANY}], "EventTime": ANY}]
+    s3.delete_object(Bucket="box", Key="a/b")
+    wait_until("the deletion", lambda: client.llen("log") == 2 and not client.exists("keys"))
+
+
+@pytest.mark.parametrize("jetstream", ["on", "off"])
+def test_minios_variables_publish_to_nats(make_either, tmp_path, request, jetstream):
+    import nats
+
+    broker = Nats(tmp_path)
+    broker.start()
+    request.addfinalizer(broker.kill)
+    if jetstream == "on":
+        broker.create()
+    address = f"127.0.0.1:{broker.port}"
+    settings = dict(ADDRESS=address, SUBJECT="events", USERNAME=USER, PASSWORD=PASSWORD)
+    s3 = minio_server(make_either, "nats", A=settings | {"JETSTREAM": jetstream})
+
+    async def receive():
+        client = await nats.connect(address, user=USER, password=PASSWORD)
+        subscription = await client.subscribe("events")
+        await client.flush()
+        put(s3, "box", "k", b"x")
+        message = await subscription.next_msg(30)
+        await client.close()
+        return json.loads(message.data)
+
+    expected = {"EventName": "s3:ObjectCreated:Put", "Key": "box/k", "Records": [ANY]}
+    assert asyncio.run(receive()) == expected
+
+
+def test_plain_nats_that_forbids_the_subject_fails_the_test_event(make_server, tmp_path, request):
+    server, broker = make_server().start(), Nats(tmp_path)
+    user = f'{{user: {USER}, password: "{PASSWORD}", permissions: {{publish: "open"}}}}'
+    config = tmp_path / "nats.conf"
+    config.write_text(f"listen: 127.0.0.1:{broker.port}\nauthorization {{users: [{user}]}}\n")
+    broker.words = lambda: ["nats-server", "-c", config]
+    broker.start()
+    request.addfinalizer(broker.kill)
+
+    def test(subject):
+        url, words = f"nats://127.0.0.1:{broker.port}/{subject}", ["--format", "minio-plain-nats"]
+        return Target(server, url, "--user", USER, *words, secret=PASSWORD).command("test")
+
+    assert "accepted" in test("open")
+    with pytest.raises(AssertionError, match="(?i)permissions violation"):
+        test("closed")
 
 
 def test_libraries_for_aws_and_for_webhooks_accept_the_events(server, s3, versioned, make_webhook):

@@ -2,6 +2,7 @@
 unknown length.
 """
 
+import concurrent.futures
 import datetime
 import io
 import urllib.request
@@ -10,6 +11,7 @@ import pytest
 
 from harness import server as servers
 from harness.clients import fresh_name, pattern
+from harness.waiting import wait_until
 
 pytestmark = pytest.mark.clients
 
@@ -20,6 +22,10 @@ MIB = 1 << 20
 
 @pytest.fixture
 def client(server):
+    return connect(server)
+
+
+def connect(server):
     return minio.Minio(
         endpoint=server.endpoint.removeprefix("http://"),
         access_key=servers.ROOT_ACCESS_KEY,
@@ -141,3 +147,24 @@ def test_versions_and_locks(client):
     )
     assert list(errors) == []
     client.remove_bucket(bucket_name=bucket)
+
+
+def test_a_listener_gets_events(either):
+    client, bucket = connect(either), fresh_name()
+    client.make_bucket(bucket_name=bucket)
+    with (
+        concurrent.futures.ThreadPoolExecutor() as pool,
+        client.listen_bucket_notification(bucket_name=bucket, suffix=".jpg") as events,
+    ):
+        event = pool.submit(next, events)
+
+        # The listener connects at its first read.
+        def upload():
+            for key in ("a.png", "a b.jpg"):
+                client.put_object(bucket_name=bucket, object_name=key, data=io.BytesIO(), length=0)
+            return event.done()
+
+        wait_until("an event", upload, pause_s=0.1)
+    (record,) = event.result()["Records"]
+    assert record["eventName"] == "s3:ObjectCreated:Put"
+    assert record["s3"]["object"]["key"] == "a b.jpg"

@@ -1,5 +1,6 @@
 """Targets for events and replicas: a webhook that records, a MinIO, and their state."""
 
+import http.client
 import http.server
 import json
 import os
@@ -12,6 +13,7 @@ from harness.clients import fresh_name
 from harness.iam import Caller
 from harness.ports import free_ports
 from harness.programs import program
+from harness.raw import TIMEOUT_S, Raw
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from harness.waiting import wait_until
 
@@ -32,6 +34,8 @@ class Webhook:
     def __init__(self, answer=lambda handler, record: 200, tls=None):
         self.answer = answer
         self.records, self.requests, self.attempts = [], [], 0
+        # The header Authorization and the body of each test event.
+        self.tests = []
         self.closed = threading.Event()
         webhook = self
 
@@ -60,7 +64,10 @@ class Webhook:
         threading.Thread(target=self.listener.serve_forever, args=(0.02,), daemon=True).start()
 
     def receive(self, handler, body):
-        (record,) = json.loads(body)["Records"]
+        message = json.loads(body)
+        if not message.get("Records"):
+            return self.receive_test(handler, message)
+        (record,) = message["Records"]
         self.attempts += 1
         status = self.answer(handler, record)
         if status is None:
@@ -69,6 +76,11 @@ class Webhook:
         if status == 200:
             self.requests.append((dict(handler.headers), body))
             self.records.append(record)
+        handler.wfile.write(f"HTTP/1.1 {status} \r\ncontent-length: 0\r\n\r\n".encode())
+
+    def receive_test(self, handler, message):
+        self.tests.append((handler.headers["authorization"], message))
+        status = self.answer(handler, None)
         handler.wfile.write(f"HTTP/1.1 {status} \r\ncontent-length: 0\r\n\r\n".encode())
 
     def first_deliveries(self):
@@ -143,6 +155,43 @@ def notify(s3, bucket, *rules):
     return s3.put_bucket_notification_configuration(
         Bucket=bucket, NotificationConfiguration={"QueueConfigurations": list(rules)}
     )
+
+
+class Stream:
+    """MinIO's stream of a bucket's events, or of all buckets if `bucket` is empty."""
+
+    def __init__(self, caller, bucket, events=CHANGES, presigned_s=None, **more):
+        # MinIO verifies a signature with the values of one name in the order of the request.
+        pairs = [*(("events", name) for name in sorted(events)), *more.items()]
+        query = urllib.parse.urlencode(pairs, quote_via=urllib.parse.quote)
+        raw, signer = Raw(caller.server.address), caller.signer()
+        target, headers = f"/{bucket}?{query}", []
+        if presigned_s:
+            target = signer.presign("GET", f"/{bucket}", raw.host, presigned_s, query)
+        else:
+            token = [("x-amz-security-token", caller.token)] if caller.token else []
+            headers = raw.signed("GET", target, token, signer=signer)
+
+        self.connection = http.client.HTTPConnection(*raw.address, timeout=TIMEOUT_S)
+        self.connection.request("GET", target, headers=dict(headers))
+        self.response = self.connection.getresponse()
+        self.status = self.response.status
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.connection.close()
+
+    def records(self):
+        """Yields the records until the stream ends."""
+        assert self.status == 200, self.response.read()
+        for line in self.response:
+            yield from (json.loads(line)["Records"] or []) if line.strip() else []
+
+    def take(self, count):
+        records = self.records()
+        return [next(records) for _ in range(count)]
 
 
 class Minio:

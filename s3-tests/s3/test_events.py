@@ -9,6 +9,7 @@ import datetime
 import hashlib
 import hmac
 import json
+import pathlib
 import signal
 import socket
 import ssl
@@ -213,6 +214,75 @@ def test_rules_filter_and_are_returned_and_removed(site, s3, bucket, make_webhoo
     assert found == {("in/a.jpg", "photos"), ("in/a.png", "gone")}
     assert stored() is None
     target.command("delete")
+
+
+def test_a_filter_is_url_encoded(s3, bucket, subscribe):
+    webhook, target = subscribe(Prefix="day%3D2/a+b/", Suffix="%2B%C3%BC%")
+    for key in ("day%3D2/a+b/%2B%C3%BC%", "day=2/a+b/+ü%", "day=2/a b/r ü%", "day=2/a b/r+ü%"):
+        put(s3, bucket, key, b"")
+    target.wait_until_idle()
+    assert list(events_of(webhook.records)) == ["day=2/a b/r+ü%"]
+
+    (rule,) = s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"]
+    assert rule["Filter"]["Key"]["FilterRules"][0]["Value"] == "day%3D2/a+b/"
+    assert refusal(notify, s3, bucket, target.rule(prefix="%ff")) == INVALID
+    assert (
+        refusal(notify, s3, bucket, target.rule(prefix="="), target.rule(prefix="%3D")) == INVALID
+    )
+
+
+def test_a_webhook_gets_a_token_that_stays_secret(site, s3, bucket, make_webhook, tmp_path):
+    def secret(text):
+        (tmp_path / "secret").write_text(f"{text}\n")
+        return str(tmp_path / "secret")
+
+    def tested_header():
+        target.command("test")
+        header, message = webhook.tests.pop()
+        assert (message["Service"], message["Event"]) == ("Amazon S3", "s3:TestEvent")
+        return header
+
+    webhook, token = make_webhook(), "t0ken" * 1000
+    target = Target(site, webhook.url, "--bearer-token-file", secret(token))
+    notify(s3, bucket, target.rule())
+    put(s3, bucket, "k", b"")
+    webhook.wait_for(1)
+    headers, _ = webhook.requests[0]
+    assert headers["authorization"] == f"Bearer {token}" and headers["webhook-signature"]
+
+    assert "t0ken" not in admin(site, "target", "list", "--json") + site.log()
+    for file in filter(pathlib.Path.is_file, site.directory.rglob("*")):
+        with contextlib.suppress(FileNotFoundError):
+            assert file.stat().st_size > 64 << 20 or b"t0kent0ken" not in file.read_bytes(), file
+
+    # It stays while the URL does, and never goes to another one.
+    target.command("set", webhook.url)
+    assert tested_header() == f"Bearer {token}"
+    target.command("set", f"{webhook.url}c")
+    assert tested_header() is None
+    target.command("set", webhook.url, "--basic-auth-file", secret("me:pä:ss"))
+    assert tested_header() == f"Basic {base64.b64encode('me:pä:ss'.encode()).decode()}"
+    target.command("set", webhook.url, "--no-authorization")
+    assert tested_header() is None
+
+    for url, flag, text in [
+        (webhook.url, "--basic-auth-file", "no-colon"),
+        (webhook.url, "--bearer-token-file", "a\rb: c"),
+        (webhook.url, "--bearer-token-file", "long" * 3000),
+        ("nats://host/subject", "--bearer-token-file", "t0ken"),
+    ]:
+        done = run_admin(site, "target", "set", target.name, url, flag, secret(text))
+        assert done.returncode == 2 and text not in done.stderr
+
+
+def test_a_test_event_that_is_not_accepted_says_why(site, make_webhook):
+    for name, reason in [
+        (Target(site, make_webhook(lambda *_: 401).url).name, "401"),
+        (Target(site, unreachable_url()).name, "refused"),
+        ("unknown", "there is no target"),
+    ]:
+        done = run_admin(site, "target", "test", name)
+        assert done.returncode != 0 and reason in done.stderr
 
 
 def test_a_rule_that_is_not_understood_is_refused(site, s3, bucket, subscribe):

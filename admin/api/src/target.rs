@@ -26,6 +26,10 @@ pub struct SetTarget {
     /// Its secret. Without one, the stored secret stays if the URL, the user and the authorities
     /// stay.
     pub secret: Option<Secret>,
+    /// The value of a webhook's header `Authorization`, such as `Bearer TOKEN`. It is kept like the
+    /// secret. An empty one removes it.
+    #[serde(default)]
+    pub authorization: Option<Secret>,
     /// Only checks and compares it.
     #[serde(default)]
     pub dry_run: bool,
@@ -39,6 +43,25 @@ impl Endpoint for SetTarget {
 impl Endpoint for ChangeTarget {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/targets/{name}");
     type Response = ();
+}
+
+/// Sends a test event to a target, from the node that answers this call.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct TestTarget {
+    /// The target.
+    pub name: String,
+}
+
+impl Endpoint for TestTarget {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/targets/{name}/test");
+    type Response = TargetTestResult;
+}
+
+/// What became of a test event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetTestResult {
+    /// Why the target has not accepted it. None if it has.
+    pub error: Option<String>,
 }
 
 /// Lists what could not be delivered to a target, by bucket and key.

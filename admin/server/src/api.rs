@@ -37,7 +37,13 @@ pub struct AdminContext {
     disk_set: OnceLock<(Option<HostPort>, DiskSetSource)>,
     /// The dialect in which policies are stored, unless it is the default.
     policy_dialect: OnceLock<wire::om::PolicyDialect>,
+    /// How a test event is sent.
+    pub(crate) test_event_sender: OnceLock<TestEventSender>,
 }
+
+/// Sends a test event to a target, or says why that has failed.
+type TestEventSender =
+    fn(wire::om::Target) -> futures_util::future::BoxFuture<'static, Result<(), String>>;
 
 /// Returns the present state of a server's disks.
 type DiskSetSource = Box<dyn Fn() -> DiskSetStatus + Send + Sync>;
@@ -66,6 +72,7 @@ impl AdminContext {
             gateways,
             disk_set,
             policy_dialect: OnceLock::new(),
+            test_event_sender: OnceLock::new(),
         })
     }
 
@@ -73,6 +80,12 @@ impl AdminContext {
     pub fn set_backups(&self, backups: Arc<dyn Backups>) {
         // If it is already set, the first value stays.
         let _ = self.backups.set(backups);
+    }
+
+    /// Sets how a test event is sent. Only the first call counts.
+    pub fn set_test_event_sender(&self, sender: TestEventSender) {
+        // If it is already set, the first value stays.
+        let _ = self.test_event_sender.set(sender);
     }
 
     /// Sets how gateways are reached. Only the first call counts.

@@ -1,7 +1,10 @@
 //! Routes for targets, and the warnings about them. No answer has a target's secret, or the path of a
 //! webhook.
 
-use admin_api::{ListTargetFailures, Page, Problem, ProblemCode, Reason, SetTarget, TargetFailure};
+use admin_api::{
+    ListTargetFailures, Page, Problem, ProblemCode, Reason, SetTarget, TargetFailure,
+    TargetTestResult, TestTarget,
+};
 use wire::ids::SubscriptionId;
 use wire::names::KeyName;
 use wire::om::{
@@ -27,11 +30,12 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(set),
         Route::new(change),
         Route::new(failures),
+        Route::new(test),
     ]
 }
 
 async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
-    let SetTarget { name, mut settings, mut secret, dry_run } = request;
+    let SetTarget { name, mut settings, mut secret, mut authorization, dry_run } = request;
     if settings.accounts.is_empty() {
         settings.accounts.push(context.root_user.0.clone());
     }
@@ -41,7 +45,7 @@ async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
 
     // A stored secret is never sent to another address. One that cannot be opened can be replaced.
     let old = match context.om(GetTarget { name: name.clone() }).await {
-        Err(_) if secret.is_some() && !dry_run => None,
+        Err(_) if (secret.is_some() || authorization.is_some()) && !dry_run => None,
         old => old?,
     };
     // An exported file has a webhook's URL as it is shown.
@@ -57,14 +61,31 @@ async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
             == (&settings.url, &settings.user, &settings.authorities)
     }) {
         secret = secret.or(old.secret.clone());
+        authorization = authorization.or(old.authorization.clone());
     }
-    settings.check(&name, secret.as_ref()).map_err(ApiError::BadRequest)?;
+    let authorization = authorization.filter(|value| !value.0.is_empty());
+    let target = PutTarget { name, settings, secret, authorization };
+    target.check().map_err(ApiError::BadRequest)?;
 
-    let is_changed = old.is_none_or(|old| (&old.settings, &old.secret) != (&settings, &secret));
+    let is_changed = old.is_none_or(|old| !target.is_same_as(&old));
     if is_changed && !dry_run {
-        context.om(PutTarget { name, settings, secret }).await?;
+        context.om(target).await?;
     }
     Ok(is_changed)
+}
+
+async fn test(context: &AdminContext, request: TestTarget) -> ApiResult<TargetTestResult> {
+    let TestTarget { name } = request;
+    let target = context.om(GetTarget { name: name.clone() }).await?;
+    let target =
+        target.ok_or_else(|| ApiError::NotFound(Reason::NoSuchTarget, format!("target {name}")))?;
+    if target.settings.kind == TargetKind::S3 {
+        return Err(ApiError::BadRequest(format!("the target {name} gets replicas, not events")));
+    }
+
+    let send = context.test_event_sender.get();
+    let send = send.ok_or_else(|| ApiError::NoRoute("test of targets on this node".to_owned()))?;
+    Ok(TargetTestResult { error: send(target).await.err() })
 }
 
 async fn find(context: &AdminContext, name: &str) -> ApiResult<TargetInfo> {
@@ -126,7 +147,7 @@ async fn failures(
 /// Returns what is wrong with the deliveries to targets.
 pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for TargetInfo { name, settings, subscriptions } in targets {
+    for TargetInfo { name, settings, subscriptions, .. } in targets {
         let is_replication = settings.kind == TargetKind::S3;
         let holds =
             if is_replication { ", and lifecycle rules remove no version that waits" } else { "" };

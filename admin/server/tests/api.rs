@@ -196,6 +196,11 @@ impl OmService for FakeServices {
                     serde_json::json!({"name": "t", "settings": settings, "subscriptions": []});
                 OmReply::ListTargets(vec![serde_json::from_value(target).unwrap()])
             }
+            Q::GetTarget(get) if get.name == "hook" => {
+                let target =
+                    serde_json::json!({"settings": {"kind": "webhook", "url": "http://host/"}});
+                OmReply::GetTarget(Some(serde_json::from_value(target).unwrap()))
+            }
             Q::GetTarget(_) => OmReply::GetTarget(None),
             Q::PutTarget(_) => OmReply::PutTarget(()),
             Q::ChangeTarget(_) => OmReply::ChangeTarget(()),
@@ -539,6 +544,7 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     let owner = UserId("root".into());
     let context = AdminContext::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
     context.set_backups(fake.clone());
+    context.set_test_event_sender(|_| Box::pin(async { Ok(()) }));
     if let Some(gateways) = gateways(fake.clone()) {
         context.set_gateways(gateways);
     }
@@ -720,6 +726,7 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         r#"{"action":"retry"}"#,
         "om ChangeTarget",
     ),
+    ("POST", "/api/v1/targets/{name}/test", "/api/v1/targets/hook/test", "", "om GetTarget"),
     ("GET", "/api/v1/targets/{name}/failures", "/api/v1/targets/t/failures", "", "om ListTargets"),
     ("GET", "/api/v1/where", "/api/v1/where?bucket=abc&key=a%2Fb", "", "scm GetContainers"),
     ("GET", "/api/v1/lifecycle", "/api/v1/lifecycle", "", "om GetLifecycle"),

@@ -1,10 +1,10 @@
 //! `ferrozone admin target`: defines where events and replicas may be sent, and shows how far they
 //! have come.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use admin_api::{ListTargetFailures, SetTarget, TargetFailure};
-use anyhow::Context;
+use admin_api::{ListTargetFailures, SetTarget, TargetFailure, TestTarget};
+use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::json;
 use wire::names::BucketName;
 use wire::om::{
-    ChangeTarget, ListTargets, Secret, SubscriptionStatus, TargetAction, TargetInfo, TargetKind,
-    TargetSettings,
+    ChangeTarget, EventFormat, ListTargets, PutTarget, Secret, SubscriptionStatus, TargetAction,
+    TargetInfo, TargetKind, TargetSettings,
 };
 
 use super::iam::key::{secret_of_file, secret_of_variable};
@@ -25,6 +25,7 @@ use crate::show::{count, printable, span, table, time};
 const SET_EXAMPLES: &str = "\
 Examples:
   ferrozone admin target set hook https://example.com/s3-events
+  ferrozone admin target set hook https://example.com/s3-events --bearer-token-env TOKEN
   ferrozone admin target set jobs nats://nats:4222/s3.events
   ferrozone admin target set jobs redis://redis:6379/events --secret-env REDIS_PASSWORD
   ferrozone admin target set jobs kafka://kafka:9092/events --account '*'
@@ -45,6 +46,11 @@ pub(crate) enum TargetCommand {
         name: String,
         #[command(flatten)]
         target: Box<TargetArgs>,
+    },
+    /// Send a test event to a target, and say whether it was accepted.
+    Test {
+        /// Its name.
+        name: String,
     },
     /// List the events or keys that have failed, and why.
     Failures {
@@ -88,6 +94,25 @@ pub(crate) struct TargetArgs {
     /// An environment variable with the secret.
     #[arg(long, value_name = "NAME", conflicts_with = "secret_file")]
     secret_env: Option<String>,
+    /// A file with a webhook's bearer token [default: the stored one, if the URL stays].
+    #[arg(long, value_name = "FILE", group = "authorization")]
+    bearer_token_file: Option<PathBuf>,
+    /// An environment variable with a webhook's bearer token.
+    #[arg(long, value_name = "NAME", group = "authorization")]
+    bearer_token_env: Option<String>,
+    /// A file with USER:PASSWORD for a webhook's basic authentication.
+    #[arg(long, value_name = "FILE", group = "authorization")]
+    basic_auth_file: Option<PathBuf>,
+    /// An environment variable with USER:PASSWORD for a webhook's basic authentication.
+    #[arg(long, value_name = "NAME", group = "authorization")]
+    basic_auth_env: Option<String>,
+    /// Remove a webhook's stored bearer token or basic authentication.
+    #[arg(long, group = "authorization")]
+    #[serde(default)]
+    no_authorization: bool,
+    /// Send MinIO's records: minio, minio-plain-nats, minio-redis-hash or minio-redis-list.
+    #[arg(long, value_parser = parse_format)]
+    format: Option<EventFormat>,
     /// The region of an S3 server [default: us-east-1].
     #[arg(id = "target_region", long = "target-region", value_name = "REGION")]
     region: Option<String>,
@@ -107,15 +132,49 @@ pub(crate) struct TargetArgs {
     buckets: Vec<BucketName>,
 }
 
+fn parse_format(text: &str) -> serde_json::Result<EventFormat> {
+    serde_json::from_value(text.into())
+}
+
+/// Reads the secret that the options `OPTION_file` and `OPTION_env` give.
+fn read_secret(
+    option: &str,
+    (file, variable): (&Option<PathBuf>, &Option<String>),
+    directory: &Path,
+) -> anyhow::Result<Option<Secret>> {
+    match (file, variable) {
+        (Some(file), None) => secret_of_file(&directory.join(file)).map(Some),
+        (None, Some(variable)) => secret_of_variable(variable).map(Some),
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => Err(usage(format!("give either {option}_file or {option}_env"))),
+    }
+}
+
 impl TargetArgs {
+    /// Returns the value of a webhook's header `Authorization`. An empty one removes it.
+    fn authorization(&self, directory: &Path) -> anyhow::Result<Option<Secret>> {
+        let token = (&self.bearer_token_file, &self.bearer_token_env);
+        let token = read_secret("bearer_token", token, directory)?;
+        let pair = (&self.basic_auth_file, &self.basic_auth_env);
+        let pair = read_secret("basic_auth", pair, directory)?;
+
+        Ok(Some(Secret(match (token, pair, self.no_authorization) {
+            (None, None, false) => return Ok(None),
+            (None, None, true) => String::new(),
+            (Some(token), None, false) => format!("Bearer {}", token.0),
+            (None, Some(pair), false) if pair.0.contains(':') => {
+                format!("Basic {}", STANDARD.encode(&pair.0))
+            }
+            (None, Some(_), false) => return Err(usage("basic authentication is USER:PASSWORD")),
+            _ => return Err(usage("give a bearer token or basic authentication, or remove both")),
+        })))
+    }
+
     /// Reads its files, whose relative paths begin in `directory`.
-    pub(crate) fn request(
-        self,
-        name: &str,
-        directory: &std::path::Path,
-    ) -> anyhow::Result<SetTarget> {
-        let Self { url, user, secret_file, secret_env, region, ca, bandwidth, accounts, buckets } =
-            self;
+    pub(crate) fn request(self, name: &str, directory: &Path) -> anyhow::Result<SetTarget> {
+        let secret = read_secret("secret", (&self.secret_file, &self.secret_env), directory)?;
+        let authorization = self.authorization(directory)?;
+        let Self { url, user, format, region, ca, bandwidth, accounts, buckets, .. } = self;
         let by_http = if user.is_some() { TargetKind::S3 } else { TargetKind::Webhook };
         let has_scheme = |kind: &TargetKind| {
             url.split_once("://").is_some_and(|(scheme, _)| kind.schemes().contains(&scheme))
@@ -127,27 +186,35 @@ impl TargetArgs {
             "the URL must begin with http, https, nats, tls, redis, rediss, kafka or kafkas";
         let kind = kind.ok_or_else(|| usage(schemes))?;
 
-        let secret = match (secret_file, secret_env) {
-            (Some(file), None) => Some(secret_of_file(&directory.join(file))?),
-            (None, Some(variable)) => Some(secret_of_variable(&variable)?),
-            (None, None) => None,
-            (Some(_), Some(_)) => return Err(usage("give either secret_file or secret_env")),
-        };
         let read = |file: PathBuf| {
             std::fs::read_to_string(directory.join(&file))
                 .with_context(|| format!("read {}", file.display()))
         };
         let (authorities, bandwidth) = (ca.map(read).transpose()?, bandwidth.map(|size| size.0));
-        let settings =
-            TargetSettings { kind, url, user, region, authorities, bandwidth, accounts, buckets };
+        let settings = TargetSettings {
+            kind,
+            url,
+            user,
+            region,
+            authorities,
+            bandwidth,
+            accounts,
+            buckets,
+            format,
+        };
 
         // Whether it needs a secret depends on the one that is stored.
         let stand_in = Secret("stored".to_owned());
         let needs_secret = kind == TargetKind::Webhook || settings.user.is_some();
-        settings
-            .check(name, secret.as_ref().or(needs_secret.then_some(&stand_in)))
-            .map_err(usage)?;
-        Ok(SetTarget { name: name.to_owned(), settings, secret, dry_run: false })
+        let checked = PutTarget {
+            name: name.to_owned(),
+            settings,
+            secret: secret.clone().or(needs_secret.then_some(stand_in)),
+            authorization: authorization.clone().filter(|value| !value.0.is_empty()),
+        };
+        checked.check().map_err(usage)?;
+        let PutTarget { name, settings, .. } = checked;
+        Ok(SetTarget { name, settings, secret, authorization, dry_run: false })
     }
 }
 
@@ -156,6 +223,13 @@ pub(super) async fn run(context: &CliContext, command: TargetCommand) -> anyhow:
         TargetCommand::List => return context.show(ListTargets {}, |all| list_text(all)).await,
         TargetCommand::Set { name, target } => {
             return set(context, target.request(&name, "".as_ref())?).await;
+        }
+        TargetCommand::Test { name } => {
+            let result = context.api.call(TestTarget { name: name.clone() }).await?;
+            if let Some(error) = &result.error {
+                bail!("{} has not accepted the test event: {}", printable(&name), printable(error));
+            }
+            return context.done(&result, &format!("{} accepted the test event", printable(&name)));
         }
         TargetCommand::Failures { name } => {
             let all = context
@@ -242,7 +316,7 @@ pub(super) fn lines(targets: &[TargetInfo]) -> impl Iterator<Item = String> {
 
 fn list_text(targets: &[TargetInfo]) -> String {
     let mut rows = Vec::new();
-    for TargetInfo { name, settings, subscriptions } in targets {
+    for TargetInfo { name, settings, subscriptions, .. } in targets {
         let row = |rest: [String; 3]| {
             [[name.clone(), word(&settings.kind), settings.url.clone()], rest].concat()
         };

@@ -434,8 +434,10 @@ fn notification_rule(
     let filters = [("Prefix", &prefix), ("Suffix", &suffix)]
         .into_iter()
         .filter(|(_, value)| !value.is_empty());
+    // A filter is URL-encoded. These two characters would be decoded.
+    let encoded = |value: &str| value.replace('%', "%25").replace('+', "%2B");
     let filters: Vec<_> =
-        filters.map(|(name, value)| json!({"Name": name, "Value": value})).collect();
+        filters.map(|(name, value)| json!({"Name": name, "Value": encoded(value)})).collect();
     json!({
         "Id": format!("{prefix}*{suffix} to {target}"),
         "Queue": arn_of(target, TargetKind::Webhook),

@@ -101,6 +101,7 @@ impl ReplicationArgs {
             bandwidth: self.bandwidth.map(|size| size.0),
             accounts: vec![account_id(&super::stored_bucket(&api, bucket).await?.owner.0)],
             buckets: vec![bucket.clone()],
+            format: None,
         };
         settings.check(name, Some(&secret)).map_err(usage)?;
         let is_taken = api.call(ListTargets {}).await?.iter().any(|old| {
@@ -131,6 +132,7 @@ impl ReplicationArgs {
             name: name.to_owned(),
             settings,
             secret: Some(secret),
+            authorization: None,
             dry_run: false,
         })
         .await?;

@@ -38,6 +38,9 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
     for target in &inventory.targets {
         text += &heading("targets", &target.name);
         text += &target_lines(&target.settings, &store.account.id);
+        if target.has_authorization {
+            text += "# For another server, add its bearer_token_file or basic_auth_file.\n";
+        }
     }
 
     for bucket in inventory.buckets.values().filter(|bucket| store.manages(bucket)) {
@@ -74,9 +77,10 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
 /// Returns the fields of a target. `first_account` is the default of its accounts.
 fn target_lines(settings: &TargetSettings, first_account: &str) -> String {
     let buckets: Vec<_> = settings.buckets.iter().map(ToString::to_string).collect();
-    let fields: [(_, Option<Value>); 6] = [
+    let fields: [(_, Option<Value>); 7] = [
         ("url", Some(settings.url.clone().into())),
         ("user", settings.user.clone().map(Into::into)),
+        ("format", settings.format.and_then(|format| Value::try_from(format).ok())),
         ("region", settings.region.clone().map(Into::into)),
         ("bandwidth", settings.bandwidth.map(|bytes| (bytes as i64).into())),
         (

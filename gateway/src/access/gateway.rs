@@ -3,14 +3,16 @@
 //!
 //! Not here: who may do what (see `permission`), connections (see `server`).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use client::key_reader::KeyReader;
 use client::key_writer::KeyWriter;
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
+use delivery::minio::EventOrigin;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use wire::gateway::ClusterSpace;
 
 use crate::access::authentication::SigningKeyCache;
@@ -35,6 +37,11 @@ const SLOW_READS_MAX: usize = 64;
 const VISITOR_LOOKUPS_MAX: usize = 128;
 /// Maximum number of signed calls of IAM and STS that are performed at once.
 const IDENTITY_CALLS_MAX: usize = 16;
+/// Maximum number of watches that wait at OM at once. Each takes one of the calls that a gateway
+/// may have open.
+const WAITING_WATCHES_MAX: usize = 128;
+/// Maximum number of the other watches that call OM at once.
+const POLLING_WATCHES_MAX: usize = 8;
 
 /// The S3 gateway.
 pub struct Gateway {
@@ -61,6 +68,10 @@ pub struct Gateway {
     pub(super) visitor_lookups: Arc<Budget>,
     /// The turns of accounts to make a call of IAM or STS.
     pub(crate) identity_calls: Arc<Budget>,
+    /// The turns of watches to wait at OM for a change.
+    pub(crate) waiting_watches: Arc<Budget>,
+    /// The turns of watches to ask OM without waiting.
+    pub(crate) polling_watches: Arc<Budget>,
     /// The memory for bodies and responses that are held as a whole, such as XML.
     pub(crate) document_memory: Arc<Budget>,
     /// The second of the steady clock in which SlowDown was last logged.
@@ -68,6 +79,12 @@ pub struct Gateway {
     pub(crate) metrics: RequestMetrics,
     /// Wakes the delivery to targets when a client has changed a bucket's rules.
     pub(crate) rules_changed: Arc<Notify>,
+    /// What MinIO's records say about the server, once its port is known.
+    pub(crate) event_origin: OnceLock<EventOrigin>,
+    /// Whether the log has said that some of MinIO's events are never sent.
+    pub(crate) has_named_unsent_events: AtomicBool,
+    /// Cancelled at the shutdown. It ends streams of events, which never end by themselves.
+    pub(crate) stopping: CancellationToken,
     next_request: AtomicU64,
 }
 
@@ -114,10 +131,15 @@ impl Gateway {
             slow_reads: Budget::new(SLOW_READS_MAX),
             visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
             identity_calls: Budget::new(IDENTITY_CALLS_MAX),
+            waiting_watches: Budget::new(WAITING_WATCHES_MAX),
+            polling_watches: Budget::new(POLLING_WATCHES_MAX),
             document_memory,
             slow_down_logged_s: AtomicU64::new(u64::MAX),
             metrics: RequestMetrics::default(),
             rules_changed: Arc::default(),
+            event_origin: OnceLock::new(),
+            has_named_unsent_events: AtomicBool::new(false),
+            stopping: CancellationToken::new(),
             next_request,
         }))
     }

@@ -66,7 +66,7 @@ const BUCKETS_MAX: usize = 100_000;
 pub(super) const AUTHORIZATION_ATTEMPTS_MAX: usize = 4;
 
 /// Number of keys of a batch that the policies of a user judge before other requests may run.
-const KEYS_PER_PAUSE: usize = 8;
+pub(super) const KEYS_PER_PAUSE: usize = 8;
 
 /// The admin action that allows a request to set the modification time of a new version.
 const BACKDATE_ACTION: &str = "admin:SetModificationTime";
@@ -206,6 +206,12 @@ impl<'a> AccessResource<'a> {
             version_id,
             condition: &WriteCondition::None,
         }
+    }
+
+    /// A bucket that the request is about, although it may not name it.
+    pub(crate) fn of_bucket(bucket: &'a BucketName) -> Self {
+        let condition = &WriteCondition::None;
+        Self { role: ResourceRole::Target, bucket, key: None, version_id: None, condition }
     }
 
     /// A key in the list of the request's body.
@@ -481,7 +487,8 @@ impl RequestContext {
         Ok(cached.is_none_or(|cached| cached.signer.identity.user_id == identity.user_id))
     }
 
-    async fn fetch_bucket(&self, name: &BucketName) -> Result<Arc<BucketInfo>, S3Error> {
+    /// Asks OM for a bucket, and for the caller's policies if they have changed.
+    pub(crate) async fn fetch_bucket(&self, name: &BucketName) -> Result<Arc<BucketInfo>, S3Error> {
         let buckets = &self.gateway.buckets;
         let look_up = |authority: Authority| async move {
             let key = (name.clone(), authority);
@@ -546,7 +553,7 @@ impl RequestContext {
             true => info.reference(Authority::default()),
         };
         if !self.parts.method.is_safe() && info.settings.has_journal() {
-            reference.changed_by = Some(Box::new(self.change_source()));
+            reference.changed_by = Some(Box::new(self.change_source(&info)));
         }
         let owner = info.owner.id.0.as_str();
         let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;

@@ -19,8 +19,8 @@ use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketInfo, ChangeSource, DataKeyHolder, KeySettings, RequestInfo, StorageClass, UploadInfo,
-    UserId, UserInfo,
+    BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeySettings, PrincipalKind, RequestInfo,
+    StorageClass, UploadInfo, UserId, UserInfo, WATCHED,
 };
 
 use crate::access::authentication::{Caller, VerifiedUser};
@@ -40,6 +40,9 @@ use crate::protocol::target::{Addressing, RequestTarget};
 /// Memory in bytes that an entry of a listing usually takes, in OM's page and in the response
 /// together.
 const LISTED_ENTRY_BYTES: usize = 1024;
+
+/// Maximum length of the user agent that a change records, in bytes.
+const USER_AGENT_BYTES_MAX: usize = 256;
 
 /// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
 /// delivers logs.
@@ -370,14 +373,31 @@ impl RequestContext {
     }
 
     /// Describes the request for the journal of a bucket that it changes.
-    pub(super) fn change_source(&self) -> ChangeSource {
+    pub(super) fn change_source(&self, bucket: &BucketInfo) -> ChangeSource {
+        // MinIO's records make the journal larger, so only buckets that can have them pay for it.
+        let has_minio_records =
+            self.gateway.config.minio.is_some() || bucket.settings.documents.contains(&WATCHED);
         let principal = self.caller.identity().map(|identity| identity.unique_id());
         ChangeSource::Request(RequestInfo {
             principal: principal.unwrap_or_else(|| "Anonymous".to_owned()),
             address: self.connection.address.map(|address| address.to_string()).unwrap_or_default(),
             id: self.id.as_ref().map_or("", RequestId::as_str).to_owned(),
             is_post: self.parts.method == Method::POST,
+            client: has_minio_records.then(|| self.client_info()),
         })
+    }
+
+    /// Names the caller as MinIO does, where the root user's name is its access key.
+    fn client_info(&self) -> ClientInfo {
+        let config = &self.gateway.config;
+        let name = self.caller.identity().map(|user| match (user.iam(), &config.minio) {
+            (Some(principal), _) if principal.kind != PrincipalKind::LimitedRoot => &principal.name,
+            (_, Some(minio)) if config.is_first_account(&user.user_id) => &minio.root_access_key,
+            _ => &user.account_id,
+        });
+        let user_agent = self.header(USER_AGENT.as_str()).unwrap_or_default();
+        let user_agent = user_agent.chars().take(USER_AGENT_BYTES_MAX).collect();
+        ClientInfo { name: name.cloned().unwrap_or_default(), user_agent }
     }
 
     /// Notes something for the access log.

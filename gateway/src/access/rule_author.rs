@@ -1,23 +1,28 @@
-//! Decides whether the author of notification rules may still list the keys that their events name.
+//! Decides whether the author of notification rules may still list the keys that their events name,
+//! and which details of the objects they may read.
 //!
 //! The question is that of a listing from the address at which the rules were set. It names the user
 //! or role and no access key, so events go on when a key is replaced or a session ends.
 //!
 //! Not here: the check when rules are set (`bucket::config::subscriptions`).
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, RequestProperties,
     Requester, SignatureInfo, SignatureScheme,
 };
 use client::service::CallError;
-use delivery::{ListingAccess, ListingQuestion};
+use delivery::{DetailsFilter, ListingAccess, ListingQuestion};
 use futures_util::future::BoxFuture;
-use wire::om::{GetPrincipal, IamErrorKind, Rejection, UserInfo};
+use wire::names::BucketName;
+use wire::om::{Change, GetPrincipal, IamErrorKind, Rejection, RuleAuthor, UserId, UserInfo};
 use wire::status::{Failure, Status};
 
+use crate::access::details::VersionDetails;
 use crate::access::gateway::Gateway;
+use crate::access::rules::BucketRules;
+use crate::access::signer::Signer;
 
 /// The gateway's authorizer, as delivery sees it.
 pub(crate) struct RuleAuthorAccess(pub(crate) Weak<Gateway>);
@@ -26,7 +31,7 @@ impl ListingAccess for RuleAuthorAccess {
     fn may_list<'a>(
         &'a self,
         question: ListingQuestion<'a>,
-    ) -> BoxFuture<'a, Result<bool, CallError>> {
+    ) -> BoxFuture<'a, Result<Option<DetailsFilter>, CallError>> {
         Box::pin(async move {
             let gone = || Failure::new(Status::NotReady, "the gateway is stopping");
             may_list(&*self.0.upgrade().ok_or_else(gone)?, question).await
@@ -34,7 +39,10 @@ impl ListingAccess for RuleAuthorAccess {
     }
 }
 
-async fn may_list(gateway: &Gateway, question: ListingQuestion<'_>) -> Result<bool, CallError> {
+async fn may_list(
+    gateway: &Gateway,
+    question: ListingQuestion<'_>,
+) -> Result<Option<DetailsFilter>, CallError> {
     let ListingQuestion { author, bucket: (name, id), owner, prefixes } = question;
 
     // Find the policies of the author.
@@ -42,7 +50,7 @@ async fn may_list(gateway: &Gateway, question: ListingQuestion<'_>) -> Result<bo
     if let Some(id) = author.id.clone() {
         let mut found = match gateway.session.call(GetPrincipal { id }).await {
             Err(CallError::Rejected(Rejection::Iam(IamErrorKind::NoSuchEntity, _))) => {
-                return Ok(false);
+                return Ok(None);
             }
             found => found?,
         };
@@ -61,37 +69,67 @@ async fn may_list(gateway: &Gateway, question: ListingQuestion<'_>) -> Result<bo
         Some(info) => Some(gateway.rules(info).await?),
         None => None,
     };
-    let rules = of_bucket.as_ref().map(|rules| rules.of_owner(&owner.0)).unwrap_or_default();
-    let rules =
-        AccessRules { owner: Some(&owner.0), permissions: Some(&signer.permissions), ..rules };
+    let (author, name, owner) = (author.clone(), name.clone(), owner.clone());
+    let region = gateway.config.region.clone();
+    let rights = AuthorRights { author, signer, name, owner, region, of_bucket };
 
-    let now_ms = wire::clock::now_ms();
-    let signature = SignatureInfo { scheme: SignatureScheme::HeaderV4, signed_ms: Some(now_ms) };
     for prefix in prefixes {
+        let listing = ListingArguments { prefix: Some(prefix), ..ListingArguments::default() };
+        let query = AccessQuery { listing, ..rights.query() };
+        if !matches!(auth::authorize(&query, &rights.rules()), AccessVerdict::Allowed(_)) {
+            return Ok(None);
+        }
+        tokio::task::yield_now().await;
+    }
+
+    let is_versioned = info.is_none_or(|info| info.settings.versioning.is_some());
+    Ok(Some(Box::new(move |change: &mut Change| {
+        if rights.author.is_limited {
+            change.details = None;
+        } else if let Some(version) = VersionDetails::of_change(change, is_versioned) {
+            version.hide_unreadable(&rights.query(), &rights.rules());
+        }
+    })))
+}
+
+/// What decides about an author's access to a bucket.
+struct AuthorRights {
+    author: RuleAuthor,
+    signer: Signer,
+    name: BucketName,
+    owner: UserId,
+    region: String,
+    /// None if the bucket is gone.
+    of_bucket: Option<Arc<BucketRules>>,
+}
+
+impl AuthorRights {
+    fn rules(&self) -> AccessRules<'_> {
+        let owner = &self.owner.0;
+        let rules = self.of_bucket.as_ref().map(|rules| rules.of_owner(owner)).unwrap_or_default();
+        AccessRules { owner: Some(owner), permissions: Some(&self.signer.permissions), ..rules }
+    }
+
+    /// Returns the question of a listing without a prefix.
+    fn query(&self) -> AccessQuery<'_> {
+        let now_ms = wire::clock::now_ms();
+        let signature =
+            SignatureInfo { scheme: SignatureScheme::HeaderV4, signed_ms: Some(now_ms) };
         let conditions = RequestProperties {
-            address: author.address,
+            address: self.author.address,
             time_ms: now_ms,
-            is_secure: author.is_secure,
+            is_secure: self.author.is_secure,
             signature: Some(signature),
             payload: None,
             referer: None,
             user_agent: None,
-            region: Some(&gateway.config.region),
+            region: Some(&self.region),
             head: None,
         };
-        let query = AccessQuery {
-            bucket: Some(name.as_str()),
-            listing: ListingArguments { prefix: Some(prefix), ..ListingArguments::default() },
-            ..AccessQuery::of_service(
-                Requester::User(&signer.identity),
-                Action::ListBucket,
-                conditions,
-            )
-        };
-        if !matches!(auth::authorize(&query, &rules), AccessVerdict::Allowed(_)) {
-            return Ok(false);
+        let requester = Requester::User(&self.signer.identity);
+        AccessQuery {
+            bucket: Some(self.name.as_str()),
+            ..AccessQuery::of_service(requester, Action::ListBucket, conditions)
         }
-        tokio::task::yield_now().await;
     }
-    Ok(true)
 }

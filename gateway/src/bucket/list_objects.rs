@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use wire::limits::LIST_ENTRIES_MAX;
-use wire::om::{KeyHead, KeyPage, ListItem, ListKeys};
+use wire::om::{KeyHead, KeyPage, ListItem, ListKeys, ObjectDetails};
 
 use crate::access::acl::ObjectOwners;
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{read_token, write_token};
 use crate::protocol::listing::{ListingEncoding, name_parameter, resume_after};
@@ -28,6 +29,8 @@ pub(super) struct ListingParameters {
     pub(super) delimiter: String,
     pub(super) encoding: ListingEncoding,
     pub(super) max: u32,
+    /// Whether entries have their metadata and tags, as in MinIO.
+    pub(super) has_metadata: bool,
 }
 
 impl ListingParameters {
@@ -38,7 +41,13 @@ impl ListingParameters {
             delimiter: arguments.delimiter.clone().unwrap_or_default(),
             encoding: ListingEncoding::of(query)?,
             max: arguments.max_keys.unwrap_or(LIST_ENTRIES_MAX),
+            has_metadata: metadata::is_wanted(context)?,
         })
+    }
+
+    /// Returns for how many plain entries a page needs memory.
+    pub(super) fn charged_entries(&self) -> u32 {
+        if self.has_metadata { 3 * self.max } else { self.max }
     }
 
     /// Writes the elements that repeat the request's parameters.
@@ -65,16 +74,18 @@ impl ListingParameters {
     }
 }
 
-/// Gets a page from OM. Also returns the bucket's configuration.
+/// Gets a page from OM. Also returns the details of its entries if they were asked for, and the
+/// bucket's configuration.
 async fn page(
     context: &RequestContext,
     parameters: &ListingParameters,
     after: &str,
-) -> Result<(KeyPage, AuthorizedBucket), S3Error> {
+) -> Result<(KeyPage, Vec<Option<ObjectDetails>>, AuthorizedBucket), S3Error> {
     if parameters.max == 0 {
         // AWS answers an empty page that is not truncated, even if the bucket has keys.
         let bucket = context.fresh_bucket().await?;
-        return Ok((KeyPage { items: Vec::new(), is_truncated: false, read_index: 0 }, bucket));
+        let page = KeyPage { items: Vec::new(), is_truncated: false, read_index: 0 };
+        return Ok((page, Vec::new(), bucket));
     }
 
     context
@@ -86,9 +97,21 @@ async fn page(
                 after: after.to_owned(),
                 max: parameters.max,
             };
-            let page = context.gateway.session.call(request).await?;
+            let mut page = context.gateway.session.call(request).await?;
             context.witness(page.read_index);
-            Ok::<_, CallError>((page, bucket))
+
+            let mut details = Vec::new();
+            if parameters.has_metadata {
+                let entries = page.items.iter().map(|item| match item {
+                    ListItem::Key(key, head) => Some((key, head, true)),
+                    ListItem::Prefix(_) => None,
+                });
+                let entries = entries.collect();
+                details = metadata::find(context, &bucket, entries).await?;
+                page.is_truncated |= details.len() < page.items.len();
+                page.items.truncate(details.len());
+            }
+            Ok::<_, AttemptError>((page, details, bucket))
         })
         .await
 }
@@ -133,8 +156,9 @@ fn write_contents(
     page: &KeyPage,
     encoding: ListingEncoding,
     owners: Option<&ObjectOwners>,
+    details: &[Option<ObjectDetails>],
 ) {
-    for item in &page.items {
+    for (position, item) in page.items.iter().enumerate() {
         let ListItem::Key(key, head) = item else { continue };
         xml.open("Contents");
         xml.text("Key", &encoding.show(key.as_str()));
@@ -143,6 +167,7 @@ fn write_contents(
             xml.owner("Owner", owners.of(&head.owner));
         }
         xml.text("StorageClass", head.storage_class.name());
+        metadata::write(xml, details, position);
         xml.close("Contents");
     }
 }
@@ -165,10 +190,10 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: BodySource) -
     }
 
     let parameters = ListingParameters::of(context)?;
-    let _memory = context.reserve_listing(parameters.max).await?;
+    let _memory = context.reserve_listing(parameters.charged_entries()).await?;
     let marker = name_parameter(&context.query, "marker")?;
     let after = resume_after(&marker, &parameters.prefix, &parameters.delimiter);
-    let (page, bucket) = page(context, &parameters, after).await?;
+    let (page, details, bucket) = page(context, &parameters, after).await?;
     let owners = owners_of(context, &page, bucket).await?;
 
     let mut xml = document("ListBucketResult", &page);
@@ -178,7 +203,7 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: BodySource) -
         xml.text("NextMarker", &parameters.encoding.show(last_name(&page)));
     }
     xml.boolean("IsTruncated", page.is_truncated);
-    write_contents(&mut xml, &page, parameters.encoding, Some(&owners));
+    write_contents(&mut xml, &page, parameters.encoding, Some(&owners), &details);
     parameters.write_prefixes(&mut xml, &page);
     xml.close("ListBucketResult");
     Ok(response::xml(xml))
@@ -187,7 +212,7 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: BodySource) -
 /// ListObjectsV2.
 pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let parameters = ListingParameters::of(context)?;
-    let _memory = context.reserve_listing(parameters.max).await?;
+    let _memory = context.reserve_listing(parameters.charged_entries()).await?;
     let token = context.query.get("continuation-token");
     let start_after = name_parameter(&context.query, "start-after")?;
 
@@ -200,7 +225,7 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: BodySource
     let fetch_owner =
         context.query.get("fetch-owner").is_some_and(|value| value.eq_ignore_ascii_case("true"));
 
-    let (page, bucket) = page(context, &parameters, &after).await?;
+    let (page, details, bucket) = page(context, &parameters, &after).await?;
     let owners = if fetch_owner { Some(owners_of(context, &page, bucket).await?) } else { None };
 
     let mut xml = document("ListBucketResult", &page);
@@ -217,7 +242,7 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: BodySource
 
     xml.number("KeyCount", page.items.len() as u64);
     xml.boolean("IsTruncated", page.is_truncated);
-    write_contents(&mut xml, &page, parameters.encoding, owners.as_ref());
+    write_contents(&mut xml, &page, parameters.encoding, owners.as_ref(), &details);
     parameters.write_prefixes(&mut xml, &page);
     xml.close("ListBucketResult");
     Ok(response::xml(xml))

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
-use wire::om::{KeyHead, ListVersions, VersionItem, VersionName, VersionPage};
+use wire::om::{KeyHead, ListVersions, ObjectDetails, VersionItem, VersionName, VersionPage};
 
 use crate::access::acl::ObjectOwners;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::list_objects::{ENTRY_BYTES, ListingParameters, write_head};
+use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
 use crate::protocol::listing::{name_parameter, resume_after};
@@ -25,7 +26,7 @@ pub(crate) async fn list_object_versions(
     _: BodySource,
 ) -> HandlerResult {
     let parameters = ListingParameters::of(context)?;
-    let _memory = context.reserve_listing(parameters.max).await?;
+    let _memory = context.reserve_listing(parameters.charged_entries()).await?;
     let key_marker = name_parameter(&context.query, "key-marker")?;
     let version_marker = context.query.get_non_empty("version-id-marker");
     if let Some(marker) = version_marker.filter(|_| key_marker.is_empty()) {
@@ -33,7 +34,7 @@ pub(crate) async fn list_object_versions(
         return Err(S3Error::invalid_argument(message, "version-id-marker", marker));
     }
 
-    let (page, bucket) = page(context, &parameters, &key_marker, version_marker).await?;
+    let (page, details, bucket) = page(context, &parameters, &key_marker, version_marker).await?;
     let info = bucket.info.clone();
     let owners = page.items.iter().filter_map(|item| match item {
         VersionItem::Object { head, .. } => Some(&head.owner),
@@ -63,7 +64,7 @@ pub(crate) async fn list_object_versions(
     }
     xml.boolean("IsTruncated", page.is_truncated);
 
-    for item in &page.items {
+    for (position, item) in page.items.iter().enumerate() {
         match item {
             VersionItem::Object { key, head, is_latest } => {
                 xml.open("Version");
@@ -72,6 +73,7 @@ pub(crate) async fn list_object_versions(
                 xml.boolean("IsLatest", *is_latest);
                 write_object(&mut xml, head, &owners);
                 write_arrival(&mut xml, head.arrived_ms);
+                metadata::write(&mut xml, &details, position);
                 xml.close("Version");
             }
             VersionItem::Marker { key, marker, is_latest } => {
@@ -117,10 +119,11 @@ async fn page(
     parameters: &ListingParameters,
     key_marker: &str,
     version_marker: Option<&str>,
-) -> Result<(VersionPage, AuthorizedBucket), S3Error> {
+) -> Result<(VersionPage, Vec<Option<ObjectDetails>>, AuthorizedBucket), S3Error> {
     if parameters.max == 0 {
         let bucket = context.fresh_bucket().await?;
-        return Ok((VersionPage { items: Vec::new(), is_truncated: false, read_index: 0 }, bucket));
+        let page = VersionPage { items: Vec::new(), is_truncated: false, read_index: 0 };
+        return Ok((page, Vec::new(), bucket));
     }
 
     let after = resume_after(key_marker, &parameters.prefix, &parameters.delimiter);
@@ -135,10 +138,22 @@ async fn page(
             version_after: version.filter(|_| after == key_marker),
             max: parameters.max,
         };
-        let page: VersionPage = context.gateway.session.call(request).await?;
+        let mut page: VersionPage = context.gateway.session.call(request).await?;
         context.witness(page.read_index);
         check_version_id(version_marker, &bucket.info.settings, "version-id-marker")?;
-        Ok((page, bucket))
+
+        let mut details = Vec::new();
+        if parameters.has_metadata {
+            let entries = page.items.iter().map(|item| match item {
+                VersionItem::Object { key, head, is_latest } => Some((key, head, *is_latest)),
+                VersionItem::Marker { .. } | VersionItem::Prefix(_) => None,
+            });
+            let entries = entries.collect();
+            details = metadata::find(context, &bucket, entries).await?;
+            page.is_truncated |= details.len() < page.items.len();
+            page.items.truncate(details.len());
+        }
+        Ok((page, details, bucket))
     };
     context.with_bucket::<_, AttemptError, _>(list).await
 }

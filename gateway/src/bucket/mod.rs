@@ -10,4 +10,5 @@ pub(crate) mod list_buckets;
 pub(crate) mod list_objects;
 pub(crate) mod list_uploads;
 pub(crate) mod list_versions;
+pub(crate) mod minio;
 pub(crate) mod watch;

@@ -8,6 +8,7 @@
 //! Not here: how long changes are kept (meta).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::Action;
 use http::header::CONTENT_TYPE;
@@ -19,15 +20,61 @@ use wire::om::{Change, WatchChanges, WatchPage};
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::limits::budget::BudgetGrant;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{HandlerResult, Response, iso_date_ms};
+
+/// How long a watch pauses after an empty page for which it has not waited at OM.
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Waits for a turn to ask OM for changes without waiting there. Idle streams ask without end, so
+/// their number must not decide how many calls are open.
+pub(super) async fn poll_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
+    let turn = context.gateway.polling_watches.reserve(&context.payer().ungrouped(), 1, 1).await;
+    turn.map_err(|_| S3Error::slow_down("too many watches are open"))
+}
+
+/// Reads the changes below a prefix from a cursor on. If `waits` is set and there are none, this
+/// takes a moment.
+pub(super) async fn read_changes(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    prefix: &str,
+    from: Option<ByteBuf>,
+    waits: bool,
+) -> Result<WatchPage, AttemptError> {
+    let identity = &context.user()?.identity;
+    let watcher = identity.iam().map_or(&identity.account_id, |principal| &principal.id);
+    let (gateway, waits) = (&context.gateway, waits && from.is_some());
+
+    // Thousands of watches must leave calls to OM for others. Those without a turn wait here.
+    let turn = waits.then(|| gateway.waiting_watches.try_reserve(&context.payer(), 1, 1)).flatten();
+    let request = WatchChanges {
+        bucket: bucket.reference.clone(),
+        prefix: prefix.to_owned(),
+        watcher: watcher.clone(),
+        from,
+        is_immediate: turn.is_none(),
+    };
+    let polling = if waits && turn.is_none() { Some(poll_turn(context).await?) } else { None };
+    let page = gateway.session.call(request).await?;
+    drop(polling);
+
+    if let WatchPage::Changes { changes, is_truncated: false, .. } = &page
+        && changes.is_empty()
+        && waits
+        && turn.is_none()
+    {
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    Ok(page)
+}
 
 /// Answers with the changes from `cursor` on. Without a cursor it only answers with the present
 /// one.
 pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     // A watch makes OM keep a journal, which strangers must not cause.
-    let identity = &context.user()?.identity;
-    let watcher = identity.iam().map_or(&identity.account_id, |principal| &principal.id);
+    context.user()?;
     if let Some(delimiter) = &context.arguments.delimiter {
         return Err(S3Error::invalid_argument("A watch has no delimiter.", "delimiter", delimiter));
     }
@@ -43,13 +90,7 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
         if bucket.info.settings.versioning.is_some() {
             context.authorize_prefix(Action::ListBucketVersions, prefix, &bucket)?;
         }
-        let request = WatchChanges {
-            bucket: bucket.reference,
-            prefix: prefix.to_owned(),
-            watcher: watcher.clone(),
-            from: from.clone().map(ByteBuf::from),
-        };
-        Ok::<_, AttemptError>(context.gateway.session.call(request).await?)
+        read_changes(context, &bucket, prefix, from.clone().map(ByteBuf::from), true).await
     };
     let (changes, next, is_truncated) = match context.with_bucket(read).await? {
         WatchPage::Changes { changes, next, is_truncated } => (changes, next, is_truncated),

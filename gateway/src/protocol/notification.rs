@@ -3,12 +3,15 @@
 //! Queues, topics and functions are all targets of the operator here. An ARN names one by its last
 //! field, or by the one before it if it is MinIO's, as in `arn:minio:sqs::NAME:webhook`.
 //!
-//! Invariant: a rule that asks for an event that is never sent is refused.
-
-use std::collections::BTreeMap;
+//! A rule with MinIO's ARN is read as MinIO reads it: its filter is not URL-encoded, it may overlap
+//! others, it gets no id, and it may name MinIO's events.
+//!
+//! Invariant: any other rule that asks for an event that is never sent is refused.
 
 use bytes::Bytes;
-use wire::om::{EventType, NotificationRule};
+use delivery::minio;
+use percent_encoding::percent_decode_str;
+use wire::om::{EventType, NotificationRule, minio_target_name};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::xml::{self, XmlElement, XmlWriter};
@@ -39,8 +42,29 @@ const OTHER_EVENTS: [&str; 6] = [
 pub(crate) struct NotificationConfig {
     /// The form that is stored and later returned.
     pub(crate) document: Bytes,
-    /// The rules by the names of their targets, each with an ARN of the target.
-    pub(crate) targets: BTreeMap<String, (String, Vec<NotificationRule>)>,
+    pub(crate) rules: Vec<ParsedRule>,
+}
+
+/// A rule whose target has not been looked up yet.
+pub(crate) struct ParsedRule {
+    pub(crate) arn: String,
+    /// The names that its target can have. The first one that exists counts.
+    pub(crate) targets: Vec<String>,
+    /// The rule for a target with AWS's format.
+    pub(crate) rule: NotificationRule,
+    /// Its events as it names them.
+    pub(crate) event_names: Vec<String>,
+}
+
+impl ParsedRule {
+    /// Returns its events if its target has MinIO's format.
+    pub(crate) fn minio_events(&self) -> Vec<EventType> {
+        let is_named = |event: &EventType| {
+            self.rule.events.contains(event)
+                || self.event_names.iter().any(|name| minio::covers(name, *event))
+        };
+        EventType::ALL.iter().copied().filter(is_named).collect()
+    }
 }
 
 /// Checks a document from a client.
@@ -51,7 +75,7 @@ pub(crate) fn read(root: &XmlElement) -> Result<NotificationConfig, S3Error> {
     let mut ids = given_ids(root.children.iter().map(|rule| rule.child_text("Id")))?;
 
     let mut out = XmlWriter::of(ROOT);
-    let mut targets = BTreeMap::<_, (String, Vec<_>)>::new();
+    let mut rules: Vec<ParsedRule> = Vec::new();
     for element in &root.children {
         let Some((name, arn_name)) = KINDS.into_iter().find(|(name, _)| *name == element.name)
         else {
@@ -66,31 +90,46 @@ pub(crate) fn read(root: &XmlElement) -> Result<NotificationConfig, S3Error> {
             XmlElement { name: name.to_owned(), children: others, ..XmlElement::default() };
         let [id, arn, filter] = xml::children(&others, ["Id", arn_name, "Filter"])?;
         let arn = &arn.ok_or_else(|| element.needs(arn_name))?.text;
-        let target = target_of(arn).ok_or_else(|| {
+        let targets = targets_of(arn).ok_or_else(|| {
             S3Error::invalid_argument("The ARN could not be parsed", arn_name, arn)
         })?;
-        let id = id_or_new(id.map(|id| id.text.as_str()), &mut ids);
+        let is_minio = arn.starts_with("arn:minio:");
+        let given_id = id.map(|id| id.text.as_str());
+        let id = id_or_new(given_id, &mut ids);
 
         out.open(name);
-        out.text("Id", &id);
+        out.text("Id", if is_minio { given_id.unwrap_or_default() } else { &id });
         out.text(arn_name, arn);
         let events: Vec<XmlElement> = events;
-        let events = read_events(element, &events, &mut out)?;
-        let [prefix, suffix] = read_filter(filter, arn, &mut out)?;
+        let event_names: Vec<_> = events.into_iter().map(|event| event.text).collect();
+        let events = read_events(element, &event_names, is_minio, &mut out)?;
+        let [prefix, suffix] = read_filter(filter, is_minio, &mut out)?;
         out.close(name);
 
         let rule = NotificationRule { id, events, prefix, suffix, author: None };
-        let (_, rules) =
-            targets.entry(target.to_owned()).or_insert_with(|| (arn.clone(), Vec::new()));
-        if rules.iter().any(|other| overlap(other, &rule)) {
+        let is_ambiguous =
+            |other: &ParsedRule| other.targets == targets && overlap(&other.rule, &rule);
+        if !is_minio && rules.iter().any(is_ambiguous) {
             let message = "Configuration is ambiguously defined. Cannot have overlapping suffixes \
                            in two rules if the prefixes are overlapping for the same event type.";
             return Err(S3Error::bad_request("InvalidArgument", message));
         }
-        rules.push(rule);
+
+        // `mc event add --ignore-existing` looks for this sentence.
+        let is_same = |other: &ParsedRule| {
+            (&other.targets, &other.event_names) == (&targets, &event_names)
+                && (&other.rule.prefix, &other.rule.suffix) == (&rule.prefix, &rule.suffix)
+        };
+        if rules.iter().any(is_same) {
+            let message = "An object key name filtering rule defined with overlapping prefixes, \
+                           overlapping suffixes, or overlapping combinations of prefixes and \
+                           suffixes for the same event types.";
+            return Err(S3Error::bad_request("InvalidArgument", message));
+        }
+        rules.push(ParsedRule { arn: arn.clone(), targets, rule, event_names });
     }
     out.close(ROOT);
-    Ok(NotificationConfig { document: out.finish(), targets })
+    Ok(NotificationConfig { document: out.finish(), rules })
 }
 
 /// Returns the ids that rules have. Fails if one is too long or not unique.
@@ -118,54 +157,61 @@ pub(super) fn id_or_new(given: Option<&str>, taken: &mut Vec<String>) -> String 
     })
 }
 
-/// Returns the name of the target in an ARN.
-fn target_of(arn: &str) -> Option<&str> {
-    match arn.split(':').collect::<Vec<_>>()[..] {
-        ["arn", "minio", "sqs", _, name, _]
-        | ["arn", _, "sqs" | "sns" | "lambda", _, _, name]
-        | ["arn", _, "lambda", _, _, "function", name] => {
-            Some(name).filter(|name| !name.is_empty())
-        }
-        _ => None,
-    }
+/// Returns the names that the target in an ARN can have.
+fn targets_of(arn: &str) -> Option<Vec<String>> {
+    let names = match arn.split(':').collect::<Vec<_>>()[..] {
+        ["arn", "minio", "sqs", _, id, kind] => vec![minio_target_name(id, kind), id.to_owned()],
+        ["arn", _, "sqs" | "sns" | "lambda", _, _, name]
+        | ["arn", _, "lambda", _, _, "function", name] => vec![name.to_owned()],
+        _ => return None,
+    };
+    (!names.contains(&String::new())).then_some(names)
 }
 
 fn read_events(
     rule: &XmlElement,
-    elements: &[XmlElement],
+    names: &[String],
+    is_minio: bool,
     out: &mut XmlWriter,
 ) -> Result<Vec<EventType>, S3Error> {
-    for XmlElement { text: name, .. } in elements {
-        if OTHER_EVENTS.iter().any(|other| name.starts_with(other)) {
-            let advice = if name.starts_with(OTHER_EVENTS[0]) {
-                " (give mc --event put,delete)"
-            } else {
-                ""
-            };
-            return Err(S3Error::not_implemented(&format!("the event {name:.80}{advice}")));
-        }
-        if !EventType::ALL.iter().any(|event| event.is_named_by(name)) {
-            let message = "The event is not supported for notifications";
-            return Err(S3Error::invalid_argument(message, "Event", name));
-        }
-        out.text("Event", name);
-    }
-    if elements.is_empty() {
+    if names.is_empty() {
         return Err(rule.needs("an Event"));
     }
-    let is_named = |event: &EventType| elements.iter().any(|it| event.is_named_by(&it.text));
-    Ok(EventType::ALL.iter().copied().filter(is_named).collect())
+
+    let all = EventType::ALL.iter().copied();
+    let mut named = Vec::new();
+    for name in names {
+        let mut events: Vec<_> = all.clone().filter(|event| event.is_named_by(name)).collect();
+        if is_minio && events.is_empty() {
+            events.extend(all.clone().filter(|event| minio::covers(name, *event)));
+        }
+        if events.is_empty() && !(is_minio && minio::is_unsent(name)) {
+            return Err(refuse_event(name));
+        }
+        named.extend(events);
+        out.text("Event", name);
+    }
+    Ok(all.filter(|event| named.contains(event)).collect())
+}
+
+fn refuse_event(name: &str) -> S3Error {
+    if !OTHER_EVENTS.iter().any(|other| name.starts_with(other)) {
+        let message = "The event is not supported for notifications";
+        return S3Error::invalid_argument(message, "Event", name);
+    }
+    let advice =
+        if name.starts_with(OTHER_EVENTS[0]) { " (give mc --event put,delete)" } else { "" };
+    S3Error::not_implemented(&format!("the event {name:.80}{advice}"))
 }
 
 /// Returns the prefix and the suffix.
 fn read_filter(
     filter: Option<&XmlElement>,
-    arn: &str,
+    is_minio: bool,
     out: &mut XmlWriter,
 ) -> Result<[String; 2], S3Error> {
     // AWS returns the names with a capital, but `mc` would not find its rule then.
-    let names =
-        if arn.starts_with("arn:minio:") { ["prefix", "suffix"] } else { ["Prefix", "Suffix"] };
+    let names = if is_minio { ["prefix", "suffix"] } else { ["Prefix", "Suffix"] };
     let [keys] = filter.map_or(Ok([None]), |filter| xml::children(filter, ["S3Key"]))?;
     let Some(keys) = keys.filter(|keys| !keys.children.is_empty()) else {
         return Ok(Default::default());
@@ -191,7 +237,27 @@ fn read_filter(
         out.close("FilterRule");
     }
     out.raw("</S3Key></Filter>");
-    Ok(values.map(Option::unwrap_or_default))
+
+    let [prefix, suffix] = values.map(Option::unwrap_or_default);
+    if is_minio {
+        return Ok(minio_filter(&prefix, &suffix));
+    }
+    Ok([decode_filter(&prefix)?, decode_filter(&suffix)?])
+}
+
+/// Decodes a filter, which is written like the key in a record: `a+b%3D` stands for `a b=`.
+fn decode_filter(value: &str) -> Result<String, S3Error> {
+    let spaced = value.replace('+', " ");
+    let decoded = percent_decode_str(&spaced).decode_utf8().map_err(|_| {
+        let message = "The value of a filter rule must be URL-encoded UTF-8.";
+        S3Error::invalid_argument(message, "FilterRule.Value", value)
+    })?;
+    Ok(decoded.into_owned())
+}
+
+/// Returns a prefix and a suffix without the `*` that MinIO allows at their open ends.
+pub(crate) fn minio_filter(prefix: &str, suffix: &str) -> [String; 2] {
+    [prefix.trim_end_matches('*'), suffix.trim_start_matches('*')].map(str::to_owned)
 }
 
 /// Returns whether two rules could both ask for one change.

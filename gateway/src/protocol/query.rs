@@ -48,7 +48,10 @@ impl Query {
             }
 
             let parameter = Parameter { name: decode(name)?, value: decode(value)? };
-            if parameters.iter().any(|other: &Parameter| other.name == parameter.name) {
+            // MinIO's listeners repeat `events`, whose order has no meaning.
+            if parameter.name != "events"
+                && parameters.iter().any(|other: &Parameter| other.name == parameter.name)
+            {
                 let message = "This query parameter may be given only once.";
                 return Err(S3Error::invalid_argument(message, &parameter.name, &parameter.value));
             }

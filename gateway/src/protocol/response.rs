@@ -1,8 +1,8 @@
 //! Responses: their bodies, common headers, and errors as XML.
 //!
 //! Invariants:
-//! * Every response carries `x-amz-request-id`, `x-amz-id-2`, `Server`, `Date` and a
-//!   Content-Length.
+//! * Every response carries `x-amz-request-id`, `x-amz-id-2`, `Server` and `Date`. All but streams
+//!   of events have a Content-Length.
 //! * If a body cannot be sent in full, the connection breaks, so the client cannot mistake it for a
 //!   complete one.
 //!
@@ -70,6 +70,8 @@ pub(crate) enum ResponseBody {
     Whole(Bytes),
     /// The body is streamed. The number says how many bytes are still to come.
     Stream(KeyStream, u64),
+    /// The body is streamed, and its length is not known.
+    Chunked(KeyStream),
 }
 
 impl From<Bytes> for ResponseBody {
@@ -89,6 +91,7 @@ impl HttpBody for ResponseBody {
         match self.get_mut() {
             Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Self::Chunked(stream) => stream.as_mut().poll_next(context).map_ok(Frame::data),
             Self::Stream(_, 0) => Poll::Ready(None),
             Self::Stream(stream, left) => match stream.as_mut().poll_next(context) {
                 Poll::Pending => Poll::Pending,
@@ -123,6 +126,7 @@ impl HttpBody for ResponseBody {
         match self {
             Self::Whole(bytes) => bytes.is_empty(),
             Self::Stream(_, left) => *left == 0,
+            Self::Chunked(_) => false,
         }
     }
 
@@ -133,6 +137,7 @@ impl HttpBody for ResponseBody {
             Self::Whole(bytes) if bytes.is_empty() => SizeHint::default(),
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Stream(_, left) => SizeHint::with_exact(*left),
+            Self::Chunked(_) => SizeHint::default(),
         }
     }
 }

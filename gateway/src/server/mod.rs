@@ -18,7 +18,7 @@ mod in_process;
 mod timeouts;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -96,6 +96,12 @@ impl Gateway {
             // An alert recognises gateways by this gauge, so it must exist before any connection.
             metrics::connections_changed(0.0);
 
+            let mut origin = self.config.event_origin.clone();
+            if origin.endpoint.is_empty() {
+                origin.endpoint = url_of(&listener, tls.is_some())?;
+            }
+            self.event_origin.get_or_init(|| origin.clone());
+
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let key_use = self.config.workers.start(&self, KeyUse);
@@ -104,6 +110,7 @@ impl Gateway {
                 own_s3: Arc::new(InProcessDial(Arc::downgrade(&self))),
                 access: Box::new(RuleAuthorAccess(Arc::downgrade(&self))),
                 region: self.config.region.clone(),
+                origin,
                 rules_changed: self.rules_changed.clone(),
             });
             let delivery = self.config.workers.start(&targets, Delivery::new(&targets));
@@ -154,6 +161,15 @@ impl Gateway {
             response
         })
     }
+}
+
+/// Returns the URL of a port. For one on all interfaces, that is the URL on this machine.
+fn url_of(listener: &Listener, has_tls: bool) -> io::Result<String> {
+    let mut address = listener.local_addr()?;
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    Ok(format!("{}://{address}", if has_tls { "https" } else { "http" }))
 }
 
 /// Accepts connections until `shutdown` is cancelled, then waits for open requests until the
@@ -241,6 +257,7 @@ async fn serve(
 
     // Stop accepting, and give open requests time to finish.
     drop(listener);
+    gateway.stopping.cancel();
     tasks.close();
     if tokio::time::timeout(gateway.config.shutdown_deadline, tasks.wait()).await.is_err() {
         tracing::warn!(

@@ -87,34 +87,6 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     }
 }
 
-/// Returns the verdict of a rule that forbids the action, if there is one. Where either of two
-/// actions permits a request, a permission for one must not lead around a denial of the other.
-pub fn explicit_denial(
-    question: &AccessQuery<'_>,
-    rules: &AccessRules<'_>,
-) -> Option<AccessVerdict> {
-    use VerdictReason::{
-        NoIdentityPolicy, NoRule, NoSessionPolicy, PublicAclIgnored, PublicPolicyRestricted,
-    };
-    let is_explicit = |verdict: &AccessVerdict| match verdict {
-        AccessVerdict::Allowed(_)
-        | AccessVerdict::Denied(
-            NoRule
-            | NoIdentityPolicy
-            | NoSessionPolicy
-            | PublicAclIgnored(_)
-            | PublicPolicyRestricted(_),
-        ) => false,
-        AccessVerdict::Denied(_) | AccessVerdict::NeedsObject => true,
-    };
-
-    // A session policy that lacks the action would hide the last two.
-    let of_source = AccessQuery { bucket: rules.source.or(question.bucket), ..*question };
-    [authorize(question, rules), authorize_account(question, rules), authorize(&of_source, rules)]
-        .into_iter()
-        .find(is_explicit)
-}
-
 /// Decides for an IAM user or role. `of_account` is what its account may do.
 fn authorize_member(
     question: &AccessQuery<'_>,

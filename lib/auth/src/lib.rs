@@ -67,7 +67,7 @@ mod verified;
 
 pub use acl::{Ownership, PublicAccessBlock};
 pub use action::{Action, ActionScope};
-pub use authorize::{AccessRules, authorize, explicit_denial, is_denied_explicitly, may_learn_absence};
+pub use authorize::{AccessRules, authorize, is_denied_explicitly, may_learn_absence};
 pub use chunk::{
     CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
     Trailer,

@@ -1,7 +1,8 @@
 //! Publishes events to NATS, Redis and Kafka.
 //!
-//! An event counts as delivered only when the broker has said that it stores it. After any error
-//! the connection is opened anew, so the libraries' own retries are not needed.
+//! An event counts as delivered only when the broker has said that it stores it. Only
+//! NATS without JetStream says nothing. After any error the connection is opened anew, so the
+//! libraries' own retries are not needed.
 
 #![expect(clippy::disallowed_methods, reason = "the libraries of brokers need real sockets")]
 
@@ -17,10 +18,11 @@ use rskafka::client::{ClientBuilder, Credentials, SaslConfig};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use wire::om::{Target, TargetKind};
+use wire::om::{EventFormat, Target, TargetKind};
 
 use crate::events::Message;
 use crate::retry::{AttemptError, Blame};
@@ -31,10 +33,14 @@ use crate::tls::url_and_tls;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// How long Kafka's client may retry by itself.
 const KAFKA_RETRY_TIME: Duration = Duration::from_secs(1);
+/// How long the events on a new connection to plain NATS wait for an error. NATS acknowledges
+/// nothing, but it says so if the user may not publish to the subject.
+const NATS_ERROR_TIME: Duration = Duration::from_secs(1);
 
 /// A broker, and the connection to it.
 pub(crate) struct Broker {
     kind: TargetKind,
+    format: Option<EventFormat>,
     host: String,
     port: u16,
     /// The subject, stream or topic.
@@ -47,9 +53,16 @@ pub(crate) struct Broker {
 }
 
 enum Connection {
-    Nats { client: async_nats::Client, closed: CancellationToken, _relay: AbortOnDropHandle<()> },
+    Nats { client: NatsClient, closed: CancellationToken, _relay: AbortOnDropHandle<()> },
     Redis { client: MultiplexedConnection, _driver: AbortOnDropHandle<()> },
     Kafka(Vec<PartitionClient>),
+}
+
+struct NatsClient {
+    inner: async_nats::Client,
+    /// The last error that the server has sent.
+    error: watch::Receiver<Option<String>>,
+    connected_at: Instant,
 }
 
 /// Drops a connection unless it is told that all went well. A timeout drops it too.
@@ -65,7 +78,7 @@ impl Drop for ConnectionGuard<'_> {
 }
 
 impl Broker {
-    pub(crate) fn new(Target { settings, secret }: Target) -> anyhow::Result<Self> {
+    pub(crate) fn new(Target { settings, secret, .. }: Target) -> anyhow::Result<Self> {
         let (url, tls) = url_and_tls(&settings)?;
         let address: http::uri::Authority = url.authority.parse()?;
         let default_port = match settings.kind {
@@ -75,6 +88,7 @@ impl Broker {
         };
         Ok(Self {
             kind: settings.kind,
+            format: settings.format,
             host: address.host().to_owned(),
             port: address.port_u16().unwrap_or(default_port),
             channel: url.path.to_owned(),
@@ -96,18 +110,24 @@ impl Broker {
                 sent.context("the connection was closed")??;
             }
             Connection::Redis { client, .. } => {
-                let mut command = redis::cmd("XADD");
-                command.arg(&self.channel).arg("*").arg("id").arg(message.id);
-                command.arg("event").arg(&message.body[..]);
-                command
-                    .query_async::<String>(&mut client.clone())
-                    .await
-                    .map_err(anyhow::Error::from)?;
+                let command = self.redis_command(&message);
+                command.exec_async(&mut client.clone()).await.map_err(anyhow::Error::from)?;
             }
             Connection::Kafka(partitions) => publish_to_kafka(partitions, message).await?,
         }
         guard.1 = None;
         Ok(())
+    }
+
+    fn redis_command(&self, Message { id, key, body, is_removal }: &Message) -> redis::Cmd {
+        let (mut command, name, body) = (redis::Cmd::new(), &self.channel, &body[..]);
+        match self.format {
+            Some(EventFormat::MinioRedisHash) if *is_removal => command.arg(("HDEL", name, key)),
+            Some(EventFormat::MinioRedisHash) => command.arg(("HSET", name, key)).arg(body),
+            Some(_) => command.arg(("RPUSH", name)).arg(body),
+            None => command.arg(("XADD", name, "*", "id", id, "event")).arg(body),
+        };
+        command
     }
 
     fn address(&self) -> String {
@@ -156,6 +176,13 @@ impl Broker {
                 let _held = &listener;
                 Duration::ZERO
             });
+        let (errors, error) = watch::channel(None);
+        options = options.event_callback(move |event| {
+            if let async_nats::Event::ServerError(error) = event {
+                errors.send_replace(Some(error.to_string()));
+            }
+            std::future::ready(())
+        });
         options = match (self.user.clone(), self.secret.clone()) {
             (Some(user), Some(password)) => options.user_and_password(user, password),
             (None, Some(token)) => options.token(token),
@@ -165,17 +192,29 @@ impl Broker {
             let config = (*tls.config()?).clone();
             options = options.tls_server_name(self.tls_name()).tls_client_config(config);
         }
-        let client = options.connect(address.to_string()).await?;
+        let inner = options.connect(address.to_string()).await?;
+        let client = NatsClient { inner, error, connected_at: Instant::now() };
         Ok(Connection::Nats { client, closed, _relay })
     }
 
-    /// Plain NATS drops what nobody listens to. So this is a request, which JetStream answers when
-    /// it has stored the message. The id lets it drop repeats.
+    /// Plain NATS drops what nobody listens to. So unless the format asks for that, this is a
+    /// request, which JetStream answers when it has stored the message. The id lets it drop repeats.
     async fn publish_to_nats(
         &self,
-        client: &async_nats::Client,
+        NatsClient { inner: client, error, connected_at }: &NatsClient,
         message: Message,
     ) -> anyhow::Result<()> {
+        if self.format == Some(EventFormat::MinioPlainNats) {
+            client.publish(self.channel.clone(), message.body).await?;
+            client.flush().await?;
+
+            // The wait ends without an error if all is well.
+            let mut error = error.clone();
+            let _ = timeout_at(*connected_at + NATS_ERROR_TIME, error.changed()).await;
+            let error = error.borrow().clone();
+            return error.map_or(Ok(()), |error| bail!("NATS has refused the event: {error}"));
+        }
+
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("Nats-Msg-Id", message.id.as_str());
         let reply =

@@ -1,4 +1,4 @@
-//! Turns a change into the message that AWS would send for it, and hands it to its target.
+//! Turns a change into the message that AWS or MinIO would send for it, and hands it to its target.
 //!
 //! The members of a record, and which events have them, are those that AWS was seen to send.
 
@@ -13,14 +13,15 @@ use tokio::sync::Semaphore;
 use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::{
-    Change, EventType, NotificationRule, RequestInfo, Subscription, Target, TargetKind, UserId,
-    account_id, sequence_text,
+    Change, EventFormat, EventType, NotificationRule, RequestInfo, Subscription, Target,
+    TargetKind, UserId, account_id, sequence_text,
 };
 
 use crate::broker::Broker;
+use crate::minio::{self, time_text};
 use crate::retry::AttemptError;
 use crate::webhook::Webhook;
-use crate::worker::{DeliveryContext, ListingQuestion};
+use crate::worker::{DeliveryContext, DetailsFilter, ListingQuestion};
 
 /// How long a target may take to accept an event, including the time to connect.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,11 +43,14 @@ pub(crate) struct Message {
     pub(crate) key: String,
     /// JSON with one record.
     pub(crate) body: Bytes,
+    /// Whether it removes the key from a hash of Redis.
+    pub(crate) is_removal: bool,
 }
 
 /// The connection to a target for events.
 pub(crate) struct EventTarget {
     transport: Transport,
+    format: Option<EventFormat>,
     turns: Semaphore,
 }
 
@@ -58,11 +62,12 @@ enum Transport {
 impl EventTarget {
     /// Prepares it. It does not connect yet.
     pub(crate) fn new(target: Target) -> anyhow::Result<Self> {
+        let format = target.settings.format;
         let transport = match target.settings.kind {
             TargetKind::Webhook => Transport::Webhook(Box::new(Webhook::new(&target)?)),
             _ => Transport::Broker(Box::new(Broker::new(target)?)),
         };
-        Ok(Self { transport, turns: Semaphore::new(EVENTS_AT_ONCE) })
+        Ok(Self { transport, format, turns: Semaphore::new(EVENTS_AT_ONCE) })
     }
 
     async fn send(&self, message: Message) -> Result<(), AttemptError> {
@@ -78,6 +83,33 @@ impl EventTarget {
     }
 }
 
+/// Sends `s3:TestEvent` to a target for events, once and over a connection of its own.
+///
+/// # Errors
+/// Why the target has not accepted it.
+pub async fn send_test_event(target: Target) -> Result<(), String> {
+    const NAME: &str = "s3:TestEvent";
+    let (id, time) = (sequence_text(wire::random::u64()), time_text(wire::clock::now_ms()));
+    let body = match target.settings.format {
+        None => json!({
+            "Service": "Amazon S3",
+            "Event": NAME,
+            "Time": time,
+            "Bucket": "",
+            "RequestId": id,
+            "HostId": wire::HOST_ID,
+        }),
+        Some(EventFormat::MinioRedisList) => json!([{"EventTime": time, "Event": []}]),
+        Some(_) => json!({"EventName": NAME, "Key": "", "Records": []}),
+    };
+
+    // A hash stays as it is, because no object has this key.
+    let (id, key, body) = (format!("test-{id}"), NAME.to_owned(), body.to_string().into());
+    let message = Message { id, key, body, is_removal: true };
+    let sent = async { EventTarget::new(target)?.send(message).await };
+    sent.await.map_err(|error: AttemptError| error.message)
+}
+
 /// Sends the events of one bucket to one target.
 pub(crate) struct Notifier {
     context: Arc<DeliveryContext>,
@@ -86,6 +118,8 @@ pub(crate) struct Notifier {
     bucket: BucketName,
     bucket_id: BucketId,
     owner: UserId,
+    /// As of the last call of `prepare`.
+    filter: DetailsFilter,
 }
 
 impl Notifier {
@@ -96,13 +130,15 @@ impl Notifier {
         rules: Vec<NotificationRule>,
     ) -> Self {
         let (bucket, owner) = (state.bucket.clone(), state.owner.clone());
-        Self { context, target, rules, bucket, bucket_id, owner }
+        let filter = Box::new(|change: &mut Change| change.details = None);
+        Self { context, target, rules, bucket, bucket_id, owner, filter }
     }
 
     /// Fails unless whoever has set the rules may still list their prefixes.
-    pub(crate) async fn prepare(&self) -> anyhow::Result<()> {
+    pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
         // One request sets all rules of a bucket, so only the first names it.
         let Some(author) = self.rules.first().and_then(|rule| rule.author.as_ref()) else {
+            self.filter = Box::new(|_| {});
             return Ok(());
         };
         let question = ListingQuestion {
@@ -111,9 +147,10 @@ impl Notifier {
             owner: &self.owner,
             prefixes: self.rules.iter().map(|rule| rule.prefix.as_str()).collect(),
         };
-        self.context.access.may_list(question).await?.then_some(()).context(
+        self.filter = self.context.access.may_list(question).await?.context(
             "whoever has set the rules may no longer list their keys: set them again as another user",
-        )
+        )?;
+        Ok(())
     }
 
     pub(crate) fn rule_for(&self, change: &Change) -> Option<&NotificationRule> {
@@ -126,11 +163,23 @@ impl Notifier {
             return Ok(false);
         };
         let sequencer = sequence_text(sequence);
+        let key = format!("{}/{}", self.bucket, change.key.as_str());
+        let body = match self.target.format {
+            None => json!({"Records": [self.record(rule, &sequencer, change)]}),
+            Some(format) => {
+                let mut change = change.clone();
+                (self.filter)(&mut change);
+                let record = self.context.origin.record(self.bucket.as_str(), &sequencer, &change);
+                minio::message(format, &key, record)
+            }
+        };
+
         let message = Message {
             // The signature of a webhook separates its parts by dots.
             id: format!("{}-{sequencer}", self.bucket.as_str().replace('.', "_")),
-            key: format!("{}/{}", self.bucket, change.key.as_str()),
-            body: json!({"Records": [self.record(rule, &sequencer, change)]}).to_string().into(),
+            key,
+            body: body.to_string().into(),
+            is_removal: matches!(change.event, EventType::Delete | EventType::LifecycleDelete),
         };
         self.target.send(message).await.map(|()| true)
     }
@@ -161,13 +210,12 @@ impl Notifier {
             Some(RequestInfo { principal, address, id, .. }) => (&**principal, &**address, &**id),
             None => (SERVICE, SERVICE, sequencer),
         };
-        let time = jiff::Timestamp::from_millisecond(change.time_ms as i64).unwrap_or_default();
         let version = if is_created || name.starts_with("ObjectRemoved") { "2.1" } else { "2.3" };
         json!({
             "eventVersion": version,
             "eventSource": "aws:s3",
             "awsRegion": self.context.region,
-            "eventTime": format!("{time:.3}"),
+            "eventTime": time_text(change.time_ms),
             "eventName": name,
             "userIdentity": {"principalId": principal},
             "requestParameters": {"sourceIPAddress": address},

@@ -5,6 +5,7 @@
 //!   follower     reads the journal, delivers different keys in parallel, advances the cursor
 //!   retry        when to try again, and when to set a key aside
 //!   events       a change as AWS's record; `webhook` and `broker` send it
+//!   minio        a change as MinIO's record
 //!   replication  a change as "compare this key", which the crate `mirror` does
 //! ```
 //!
@@ -20,11 +21,13 @@
 mod broker;
 mod events;
 mod follower;
+pub mod minio;
 mod replication;
 mod retry;
 mod tls;
 mod webhook;
 mod worker;
 
+pub use events::send_test_event;
 pub use replication::is_unfit_for_replicas;
-pub use worker::{Delivery, DeliveryContext, ListingAccess, ListingQuestion};
+pub use worker::{Delivery, DeliveryContext, DetailsFilter, ListingAccess, ListingQuestion};

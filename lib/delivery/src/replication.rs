@@ -67,7 +67,7 @@ fn client_config(endpoint: &str) -> anyhow::Result<Config> {
 
 impl RemoteTarget {
     /// Prepares it. It does not connect yet.
-    pub(crate) fn new(Target { settings, secret }: &Target) -> anyhow::Result<Self> {
+    pub(crate) fn new(Target { settings, secret, .. }: &Target) -> anyhow::Result<Self> {
         let (url, tls) = url_and_tls(settings)?;
         let scheme = if url.has_tls { "https" } else { "http" };
         let mut config = client_config(&format!("{scheme}://{}", url.authority))?;

@@ -1,4 +1,5 @@
-//! Sends an event as a POST that is signed as Standard Webhooks (standardwebhooks.com) specifies.
+//! Sends an event as a POST that is signed as Standard Webhooks (standardwebhooks.com) specifies,
+//! unless the webhook has MinIO's format and no secret.
 //!
 //! Only a status of 2xx accepts an event. Redirects are never followed, because the operator has
 //! not allowed their address.
@@ -7,11 +8,11 @@ use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderValue, Request, StatusCode};
 use http_client::{Client, Config};
 use sha2::Sha256;
-use wire::om::Target;
+use wire::om::{Secret, Target};
 
 use crate::events::{EVENTS_AT_ONCE, Message};
 use crate::retry::{AttemptError, Blame};
@@ -32,7 +33,8 @@ const REFUSALS: [StatusCode; 4] = [
 pub(crate) struct Webhook {
     client: Client,
     path: String,
-    key: Vec<u8>,
+    key: Option<Vec<u8>>,
+    authorization: Option<HeaderValue>,
 }
 
 impl Webhook {
@@ -43,27 +45,35 @@ impl Webhook {
         let config = Config { tls, requests_max: EVENTS_AT_ONCE, ..Config::default() };
 
         // The libraries of Standard Webhooks decode a secret with this prefix.
-        let secret = &target.secret.as_ref().context("the webhook has no secret")?.0;
-        let decoded = secret.strip_prefix("whsec_").and_then(|text| STANDARD.decode(text).ok());
-        let key = decoded.unwrap_or_else(|| secret.as_bytes().to_vec());
-        Ok(Self { client: Client::new(endpoint, config), path: format!("/{}", url.path), key })
+        let key = target.secret.as_ref().map(|Secret(secret)| {
+            let decoded = secret.strip_prefix("whsec_").and_then(|text| STANDARD.decode(text).ok());
+            decoded.unwrap_or_else(|| secret.as_bytes().to_vec())
+        });
+        let authorization = target.authorization.as_ref().map(|value| value.0.parse());
+        let mut authorization: Option<HeaderValue> = authorization.transpose()?;
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+
+        let path = format!("/{}", url.path);
+        Ok(Self { client: Client::new(endpoint, config), path, key, authorization })
     }
 
     pub(crate) async fn send(&self, message: Message) -> Result<(), AttemptError> {
         let time = wire::clock::now_ms() / 1000;
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes any key");
-        mac.update(format!("{}.{time}.", message.id).as_bytes());
-        mac.update(&message.body);
-        let request = Request::post(&self.path)
+        let mut request = Request::post(&self.path)
             .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", &message.id)
-            .header("webhook-timestamp", time)
-            .header(
-                "webhook-signature",
-                format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())),
-            )
-            .body(http_client::full(message.body))
-            .context("make the request")?;
+            .header("webhook-timestamp", time);
+        if let Some(key) = &self.key {
+            let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes any key");
+            mac.update(format!("{}.{time}.", message.id).as_bytes());
+            mac.update(&message.body);
+            let signature = STANDARD.encode(mac.finalize().into_bytes());
+            request = request.header("webhook-signature", format!("v1,{signature}"));
+        }
+        if let Some(value) = &self.authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        let request = request.body(http_client::full(message.body)).context("make the request")?;
 
         let response = self.client.send(request).await.map_err(|error| match error {
             http_client::Error::Connect { .. } => {

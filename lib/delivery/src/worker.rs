@@ -16,10 +16,11 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use wire::ids::BucketId;
 use wire::names::BucketName;
-use wire::om::{ClaimTargets, ClaimedTarget, RuleAuthor, SubscriptionRef, UserId};
+use wire::om::{Change, ClaimTargets, ClaimedTarget, RuleAuthor, SubscriptionRef, UserId};
 use wire::status::{Failure, Status};
 
 use crate::follower::{self, FollowerStatus, SharedTarget};
+use crate::minio::EventOrigin;
 
 /// Time between two renewals of the claims.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +37,8 @@ pub struct DeliveryContext {
     pub access: Box<dyn ListingAccess>,
     /// The region that records and signatures name.
     pub region: String,
+    /// What MinIO's records say about the server.
+    pub origin: EventOrigin,
     /// Signals that rules have changed.
     pub rules_changed: Arc<Notify>,
 }
@@ -52,13 +55,16 @@ pub struct ListingQuestion<'a> {
     pub prefixes: BTreeSet<&'a str>,
 }
 
+/// Removes those details from a change that the author of its rule may not read.
+pub type DetailsFilter = Box<dyn Fn(&mut Change) + Send + Sync>;
+
 /// The gateway's authorizer.
 pub trait ListingAccess: Send + Sync {
-    /// Answers the question.
+    /// Answers the question. None means no.
     fn may_list<'a>(
         &'a self,
         question: ListingQuestion<'a>,
-    ) -> BoxFuture<'a, Result<bool, CallError>>;
+    ) -> BoxFuture<'a, Result<Option<DetailsFilter>, CallError>>;
 }
 
 /// The worker. Its followers end when it is dropped, and rest while it is paused.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client::service::CallError;
 use consensus::{Priority, ReadView, StoreError};
+use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout_at};
 use wire::clock;
 use wire::ids::BucketId;
@@ -38,6 +39,11 @@ const WATCH_PAGES_MAX: usize = 32;
 
 fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000
+}
+
+/// Returns the name to which a target's sealed `Authorization` is bound. No target has this name.
+fn authorization_name(target: &str) -> String {
+    format!("{target} authorization")
 }
 
 impl Om {
@@ -73,7 +79,7 @@ impl Om {
         }
     }
 
-    fn open_secret(&self, name: &str, row: &TargetRow) -> Result<Option<Secret>, Failure> {
+    fn open_secret(&self, name: &str, sealed: Option<&ByteBuf>) -> Result<Option<Secret>, Failure> {
         let open = |sealed| {
             self.sealer().open_target_secret(name, sealed).ok_or_else(|| {
                 let message =
@@ -81,17 +87,19 @@ impl Om {
                 Failure::new(Status::Internal, message)
             })
         };
-        row.sealed.as_ref().map(open).transpose()
+        sealed.map(open).transpose()
     }
 }
 
 impl Handle for PutTarget {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        let Self { name, settings, secret } = self;
-        settings.check(&name, secret.as_ref()).map_err(Rejection::Invalid)?;
+        self.check().map_err(Rejection::Invalid)?;
+        let Self { name, settings, secret, authorization } = self;
 
         let sealed = secret.map(|secret| om.sealer().seal_target_secret(&name, &secret));
-        om.propose(SetTarget { name, settings, sealed }).await
+        let sealed_authorization = authorization
+            .map(|value| om.sealer().seal_target_secret(&authorization_name(&name), &value));
+        om.propose(SetTarget { name, settings, sealed, sealed_authorization }).await
     }
 }
 
@@ -105,7 +113,10 @@ impl Handle for GetTarget {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<Target>, CallError> {
         let row = om.read(|view| Ok(subscription::target(view, &self.name)?)).await?;
         let Some(row) = row else { return Ok(None) };
-        Ok(Some(Target { secret: om.open_secret(&self.name, &row)?, settings: row.settings }))
+        let secret = om.open_secret(&self.name, row.sealed.as_ref())?;
+        let authorization =
+            om.open_secret(&authorization_name(&self.name), row.sealed_authorization.as_ref())?;
+        Ok(Some(Target { settings: row.settings, secret, authorization }))
     }
 }
 
@@ -119,8 +130,9 @@ impl Handle for ListTargets {
             }
             let info = |(name, row): (String, TargetRow)| {
                 let subscriptions = by_target.remove(&name).unwrap_or_default();
+                let has_authorization = row.sealed_authorization.is_some();
                 let settings = TargetSettings { url: row.settings.shown_url(), ..row.settings };
-                TargetInfo { name, settings, subscriptions }
+                TargetInfo { name, settings, subscriptions, has_authorization }
             };
             Ok(subscription::targets(view)?.into_iter().map(info).collect())
         })
@@ -291,6 +303,7 @@ impl Handle for WatchChanges {
         let (prefix, kept) = (&self.prefix, &kept);
         let read = |from| om.read(move |view| Ok(search(view, bucket, prefix, from, kept(view)?)?));
         let (page, is_truncated) = match from {
+            Some((of, from)) if of == bucket && self.is_immediate => read(from).await?,
             Some((of, from)) if of == bucket => om.read_or_wait(bucket, from, read).await?,
             // An earlier bucket had this name.
             Some(_) => return Ok(WatchPage::Expired),

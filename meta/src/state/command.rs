@@ -338,6 +338,9 @@ pub(crate) struct SetTarget {
     pub(crate) settings: TargetSettings,
     /// Its secret, sealed under the cluster key.
     pub(crate) sealed: Option<ByteBuf>,
+    /// A webhook's header `Authorization`, sealed too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed_authorization: Option<ByteBuf>,
 }
 
 /// Begin to watch a bucket, or note that its watch is still used.

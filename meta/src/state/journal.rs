@@ -21,15 +21,15 @@ use wire::clock::UnixMs;
 use wire::ids::BucketId;
 use wire::names::KeyName;
 use wire::om::{
-    CHANGES_PER_PAGE, Change, ChangePage, ChangeSource, EventType, KeyHead, Rejection,
-    Subscription, VersionName, WATCHED,
+    CHANGE_DETAILS_BYTES_MAX, CHANGES_PER_PAGE, Change, ChangePage, ChangeSource, EventType,
+    KeyHead, ObjectDetails, Rejection, Subscription, VersionName, WATCHED,
 };
 use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, JournalAction, KeepWatch, LimitJournal, TrimWatch};
 use crate::state::schema::{
-    CHANGE, JOURNAL, JournalRow, LargestRows, SUBSCRIPTION, SubscriptionRow, WatchRow, Work,
-    corrupt, encode, pair,
+    CHANGE, JOURNAL, JournalRow, KeyRow, LargestRows, SUBSCRIPTION, SubscriptionRow, WatchRow,
+    Work, corrupt, encode, pair,
 };
 use crate::state::{
     Bucket, RowsExt, StateError, Txn, bucket, bucket_config, end_of, subscription, work_queue,
@@ -76,6 +76,15 @@ pub(crate) fn open(
     Ok(journal)
 }
 
+/// Returns the details of a version that a request writes or changes, if its record needs them.
+pub(crate) fn details(bucket: &Bucket, row: &KeyRow) -> Option<Box<ObjectDetails>> {
+    let Some(ChangeSource::Request(request)) = bucket.changed_by.as_deref() else { return None };
+    request.client.as_ref().filter(|_| bucket.has_journal)?;
+
+    let details = ObjectDetails::new(&row.head, &row.rest.attributes, &row.rest.state.settings);
+    (encode(&details).len() <= CHANGE_DETAILS_BYTES_MAX).then(|| Box::new(details))
+}
+
 /// Adds a change to the journal, if the bucket has one. `object` is None for a delete marker.
 pub(crate) fn record(
     txn: &mut Txn<'_, '_>,
@@ -83,6 +92,7 @@ pub(crate) fn record(
     key: &KeyName,
     event: EventType,
     (version, object): (VersionName, Option<&KeyHead>),
+    details: Option<Box<ObjectDetails>>,
 ) -> Result<(), StoreError> {
     if !bucket.has_journal {
         return Ok(());
@@ -106,7 +116,8 @@ pub(crate) fn record(
     };
     let content = object.map(|head| (head.size, head.etag));
     let (time_ms, index) = (txn.now_ms, txn.index);
-    let change = Change { event, key: key.clone(), version_id, content, time_ms, index, request };
+    let key = key.clone();
+    let change = Change { event, key, version_id, content, time_ms, index, request, details };
 
     let (row_key, value) = (pair(bucket.id.0, journal.next), encode(&change));
     txn.put_bytes(CHANGE, &row_key, &value)?;

@@ -976,6 +976,9 @@ pub(crate) struct TargetRow {
     pub(crate) sealed: Option<ByteBuf>,
     /// The Raft index of its last change.
     pub(crate) revision: u64,
+    /// A webhook's header `Authorization`, encrypted too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed_authorization: Option<ByteBuf>,
 }
 
 /// A bucket's subscription to a target.

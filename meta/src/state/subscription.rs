@@ -157,7 +157,7 @@ impl Apply for SetTarget {
     type Output = ();
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
-        let Self { name, settings, sealed } = self;
+        let Self { name, settings, sealed, sealed_authorization } = self;
         let old = target(txn, &name)?;
         if old.is_none() && txn.count_rows(TARGET)? >= TARGETS_MAX as u64 {
             return Err(invalid(format!("there are {TARGETS_MAX} targets already")));
@@ -184,7 +184,7 @@ impl Apply for SetTarget {
                 }
             }
         }
-        let row = TargetRow { settings, sealed, revision: txn.index };
+        let row = TargetRow { settings, sealed, revision: txn.index, sealed_authorization };
         Ok(txn.put(TARGET, name.as_bytes(), &row)?)
     }
 }

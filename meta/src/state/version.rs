@@ -218,6 +218,7 @@ pub(crate) fn replace_current(
 
     let new = build(txn)?;
     let head = new.as_ref().filter(|_| bucket.has_journal).map(|new| new.head.clone());
+    let details = new.as_ref().and_then(|new| journal::details(bucket, new));
     let (event, by) = match cause {
         ChangeCause::Put => (EventType::Put, None),
         ChangeCause::Copy => (EventType::Copy, None),
@@ -237,7 +238,7 @@ pub(crate) fn replace_current(
             add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by })?
         }
     };
-    journal::record(txn, bucket, key, event, (name, head.as_ref()))?;
+    journal::record(txn, bucket, key, event, (name, head.as_ref()), details)?;
     Ok((event == EventType::DeleteMarkerCreated).then_some(name))
 }
 
@@ -457,7 +458,7 @@ pub(crate) fn remove(
 
     count(txn, bucket, delta)?;
     let head = removable.as_ref().map(|RemovableVersion(row)| &row.head);
-    journal::record(txn, bucket, key, EventType::Delete, (version.name, head))?;
+    journal::record(txn, bucket, key, EventType::Delete, (version.name, head), None)?;
     if let Some(removable) = removable {
         removable.release(txn, bucket, key)?;
     }
@@ -539,7 +540,7 @@ pub(crate) fn drop_unreadable(
     count(txn, bucket, delta)?;
     if has_current {
         txn.discard(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
-        journal::record(txn, bucket, key, EventType::Delete, (VersionName::Null, None))?;
+        journal::record(txn, bucket, key, EventType::Delete, (VersionName::Null, None), None)?;
     }
     for order in noncurrent {
         txn.discard(VERSION, &version_row_key(bucket.id, key.as_bytes(), *order))?;
@@ -556,7 +557,8 @@ pub(crate) fn put_back(
     location: VersionLocation,
     row: KeyRow,
 ) -> Result<(), StoreError> {
-    journal::record(txn, bucket, key, event, (row.head.name(), Some(&row.head)))?;
+    let details = journal::details(bucket, &row);
+    journal::record(txn, bucket, key, event, (row.head.name(), Some(&row.head)), details)?;
     let bucket = bucket.id;
     match location {
         VersionLocation::Current => {

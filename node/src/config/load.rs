@@ -67,9 +67,11 @@ impl Config {
 
         // Fill in the keys that are not set, where their defaults depend on others.
         let (mut directories, mut ignored_variables) = (directories.to_vec(), Vec::new());
+        let mut minio_events = Default::default();
         if get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio") {
             let mut variables = minio::Variables::of(&environment);
             variables.apply(&mut table)?;
+            minio_events = variables.events(&table);
             directories = variables.directories(&directories, &table)?;
             ignored_variables = variables.into_ignored();
         }
@@ -77,6 +79,7 @@ impl Config {
 
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
         config.ignored_variables = ignored_variables;
+        config.minio_events = minio_events;
         config.given_arguments = given_arguments;
         config.state_dir = state_dir(&environment);
         if let Some(dir) = file.and_then(Path::parent) {

@@ -18,6 +18,7 @@ use wire::names::BucketName;
 
 use super::disks::STORE_NAMES;
 use super::load::{get, set_default};
+use super::minio_targets::MinioEvents;
 use super::sections::{Compat, Config};
 
 /// The default admin port in this mode. Most setups give port 9001 to MinIO's console.
@@ -83,6 +84,11 @@ impl Variables {
         set_default(table, "admin.address", admin.to_string().into());
         set_default(table, "s3.cors_origins", vec!["*"].into());
         Ok(())
+    }
+
+    /// Returns the targets for events. `table` must have got the other variables.
+    pub(super) fn events(&mut self, table: &Table) -> MinioEvents {
+        MinioEvents::take(&mut self.unused, get(table, "s3.region").is_some())
     }
 
     /// Serves S3 and the console with TLS if MinIO would.

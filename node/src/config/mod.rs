@@ -14,6 +14,7 @@ mod disks;
 mod keys;
 mod load;
 mod minio;
+mod minio_targets;
 mod removed;
 mod sections;
 mod topology;

@@ -62,6 +62,9 @@ pub struct Config {
     /// Not a key: the variables of MinIO that are set and have no effect.
     #[serde(skip)]
     pub ignored_variables: Vec<String>,
+    /// Not a key: the targets that MinIO's variables define.
+    #[serde(skip)]
+    pub minio_events: super::minio_targets::MinioEvents,
     /// Not a key. The store ends with its process, so it keeps no reserves for a full disk.
     #[serde(skip)]
     pub is_temporary: bool,
@@ -101,6 +104,7 @@ impl Default for Config {
             meta: Vec::new(),
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
+            minio_events: Default::default(),
             is_temporary: false,
             state_dir: None,
             allows_one_device: false,

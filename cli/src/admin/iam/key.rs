@@ -27,7 +27,7 @@ use crate::show::{ago, printable, table, time, until};
 /// The environment variable from which `import` takes the secret.
 const SECRET_VARIABLE: &str = "FERROZONE_SECRET_KEY";
 /// Maximum number of bytes that are read from a file with a secret. No secret is that long.
-const SECRET_FILE_BYTES_MAX: u64 = 4096;
+const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:

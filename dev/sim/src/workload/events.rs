@@ -81,7 +81,13 @@ pub(super) async fn subscribe(run: &Run, s3: &S3Client) -> anyhow::Result<()> {
         serde_json::from_value(json!({"kind": "webhook", "url": format!("http://{address}/")}))?;
     let secret = Some(Secret("the secret of the simulator's webhook".to_owned()));
     run.cluster
-        .admin(SetTarget { name: "hook".to_owned(), settings, secret, dry_run: false })
+        .admin(SetTarget {
+            name: "hook".to_owned(),
+            settings,
+            secret,
+            authorization: None,
+            dry_run: false,
+        })
         .await?;
     Ok(s3.put_document(BUCKETS[0], "", &[("notification", "")], RULES.to_owned()).await?)
 }

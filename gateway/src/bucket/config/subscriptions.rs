@@ -8,7 +8,9 @@
 //!
 //! Not here: the rules as XML (`protocol`), sending (the crate `delivery`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use auth::Action;
 use bytes::Bytes;
@@ -20,11 +22,13 @@ use wire::om::{
     SubscriptionRules, Target, TargetKind, UserId,
 };
 
+use crate::access::gateway::Gateway;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config::{self, DOCUMENT_BYTES_MAX};
 use crate::protocol::error::S3Error;
+use crate::protocol::notification::ParsedRule;
 use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response};
 use crate::protocol::xml::{self, XML_BYTES_MAX};
 use crate::protocol::{notification, replication};
@@ -68,27 +72,69 @@ pub(crate) async fn put_notification(
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let rules =
         notification::read(&xml::read(&body, notification::ROOT, notification::ELEMENTS_MAX)?)?;
-    check_size(&rules.document, rules.targets.len())?;
+
+    // Find the target of each rule. Most rules of a document have the same one.
+    let (mut found, mut by_target) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    for parsed in &rules.rules {
+        if !found.contains_key(&parsed.targets) {
+            found.insert(&parsed.targets, event_target(context, &bucket, parsed).await?);
+        }
+        let (name, has_minio_format) = &found[&parsed.targets];
+        let mut rule = parsed.rule.clone();
+        if *has_minio_format {
+            rule.events = parsed.minio_events();
+        }
+        by_target.entry(name.clone()).or_default().push(rule);
+        check_size(&rules.document, by_target.len())?;
+    }
 
     let (mut targets, mut needed) = (Vec::new(), Vec::new());
-    for (name, (arn, mut rules)) in rules.targets {
+    for (name, mut rules) in by_target {
         if let Some(first) = rules.first_mut() {
             first.author = author_of(context, &bucket)?;
-        }
-        let target = usable_target(context, &bucket, &name).await?;
-        if target.is_none_or(|target| target.settings.kind == TargetKind::S3) {
-            let message = "Unable to validate the following destination configurations";
-            let refusal =
-                S3Error::bad_request("InvalidArgument", message).with("ArgumentName1", arn);
-            return Err(refusal.with("ArgumentValue1", "The destination queue does not exist"));
         }
         needed.extend(rules.iter().map(|rule| (Action::ListBucket, rule.prefix.clone())));
         targets.push((name, SubscriptionRules::Notification(rules)));
     }
-
     let document = (!targets.is_empty()).then_some(rules.document);
     store(context, &NOTIFICATION, document, targets, needed).await?;
+
+    let mut names = rules.rules.iter().flat_map(|rule| &rule.event_names);
+    if let Some(name) = names.find(|name| delivery::minio::is_unsent(name)) {
+        warn_of_unsent(&context.gateway, name);
+    }
     Ok(response::empty(StatusCode::OK))
+}
+
+/// Returns the name of a rule's target, and whether that has MinIO's format.
+async fn event_target(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    rule: &ParsedRule,
+) -> Result<(String, bool), S3Error> {
+    for name in &rule.targets {
+        if let Some(Target { settings, .. }) = usable_target(context, bucket, name).await?
+            && settings.kind != TargetKind::S3
+        {
+            return Ok((name.clone(), settings.format.is_some()));
+        }
+    }
+    let message = "Unable to validate the following destination configurations";
+    let refusal = S3Error::bad_request("InvalidArgument", message);
+    Err(refusal
+        .with("ArgumentName1", rule.arn.clone())
+        .with("ArgumentValue1", "The destination queue does not exist"))
+}
+
+/// Logs once that a client has asked for an event of MinIO that is never sent. `mc` asks for reads
+/// by default, so they cannot be refused.
+pub(crate) fn warn_of_unsent(gateway: &Gateway, name: &str) {
+    if !gateway.has_named_unsent_events.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            "a client asked for {name}. This server sends events for changes, but none for reads, \
+             replication or scans"
+        );
+    }
 }
 
 /// Returns the caller as the author of notification rules. None for the root of the bucket's owner.
@@ -98,13 +144,15 @@ fn author_of(
 ) -> Result<Option<RuleAuthor>, S3Error> {
     let identity = &context.user()?.identity;
     let member = identity.iam().filter(|it| it.kind != wire::om::PrincipalKind::LimitedRoot);
-    let is_owner = member.is_none() && identity.user_id == bucket.info.owner.id.0;
+    let is_limited = context.caller.signer().is_some_and(|it| it.permissions.has_session_policy());
+    let is_owner = identity.iam().is_none() && identity.user_id == bucket.info.owner.id.0;
     Ok((!is_owner).then(|| RuleAuthor {
         account: UserId(identity.user_id.clone()),
         id: member.map(|principal| principal.id.clone()),
         session: member.and_then(|principal| principal.session.clone()),
         address: context.connection.address,
         is_secure: context.connection.is_secure,
+        is_limited,
     }))
 }
 

@@ -12,7 +12,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{BucketRef, ConfigKind, StorageClass, TokenSession, UserId, WriteContext};
+use super::{
+    BucketRef, ConfigKind, DataKeyHolder, KeyAttributes, KeyHead, KeySettings, StorageClass,
+    TokenSession, UserId, WriteContext,
+};
 use crate::checksum::Etag;
 use crate::clock::UnixMs;
 use crate::ids::{BucketId, SubscriptionId};
@@ -48,6 +51,9 @@ pub fn is_copy_mark(name: &str, value: &str) -> bool {
 
 /// Maximum number of changes in a page, and of failures in a command.
 pub const CHANGES_PER_PAGE: usize = 128;
+/// Maximum size of the encoded [`ObjectDetails`] of a change in bytes. With it, a page of failures
+/// still fits into one command.
+pub const CHANGE_DETAILS_BYTES_MAX: usize = 3584;
 /// Maximum number of targets in the notification rules, or the replication rules, of one bucket.
 pub const TARGETS_PER_BUCKET_MAX: usize = 16;
 
@@ -120,6 +126,46 @@ pub struct RequestInfo {
     pub id: String,
     /// Whether its method is POST.
     pub is_post: bool,
+    /// What only MinIO's records say. If it is set, the change gets [`ObjectDetails`] too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<ClientInfo>,
+}
+
+/// Who has sent a request, as MinIO's records name them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientInfo {
+    /// The name of the user or role. Empty if the request has no signature.
+    pub name: String,
+    /// The beginning of the header `User-Agent`.
+    pub user_agent: String,
+}
+
+/// What MinIO's records and listings say about an object, and what decides who may read that.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectDetails {
+    /// Its owner.
+    pub owner: UserId,
+    /// Its storage class.
+    pub storage_class: StorageClass,
+    /// Its content headers and user metadata. None if they must not be shown.
+    pub attributes: Option<KeyAttributes>,
+    /// Its tags, lock and ACL.
+    pub settings: KeySettings,
+}
+
+impl ObjectDetails {
+    /// Describes a version. The attributes of one with SSE-C are left out, because only those who
+    /// have its key may read them.
+    pub fn new(head: &KeyHead, attributes: &KeyAttributes, settings: &KeySettings) -> Self {
+        let holder = attributes.encryption.as_ref().map(|encryption| &encryption.holder);
+        Self {
+            owner: head.owner.clone(),
+            storage_class: head.storage_class,
+            attributes: (holder != Some(&DataKeyHolder::Customer))
+                .then(|| KeyAttributes { encryption: None, ..attributes.clone() }),
+            settings: settings.clone(),
+        }
+    }
 }
 
 /// One change of a key. It is a row of the journal, so this is a stored format.
@@ -139,6 +185,9 @@ pub struct Change {
     pub index: u64,
     /// None if a lifecycle rule or an operator made the change.
     pub request: Option<RequestInfo>,
+    /// The object as the change has left it. See [`RequestInfo::client`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<ObjectDetails>>,
 }
 
 /// Returns a sequence number as clients see it: 16 hexadecimal digits, which sort as the changes
@@ -177,6 +226,10 @@ pub struct RuleAuthor {
     pub address: Option<IpAddr>,
     /// Whether its request used TLS.
     pub is_secure: bool,
+    /// Whether a policy of its session or key has limited it further. That policy is not stored, so
+    /// its events have no [`ObjectDetails`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_limited: bool,
 }
 
 impl NotificationRule {
@@ -306,8 +359,7 @@ pub struct ReadChanges {
     pub waits: bool,
 }
 
-/// Reads the changes below a prefix for a client, and keeps the journal for another day. Waits a
-/// moment if there are none.
+/// Reads the changes below a prefix for a client, and keeps the journal for another day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchChanges {
     /// The bucket.
@@ -318,6 +370,9 @@ pub struct WatchChanges {
     pub watcher: String,
     /// A cursor that was given to this watcher for this prefix. None: the end of the journal.
     pub from: Option<ByteBuf>,
+    /// Whether to answer at once if there are no changes, instead of waiting a moment.
+    #[serde(default)]
+    pub is_immediate: bool,
 }
 
 /// The answer to [`WatchChanges`]. Its cursors are encrypted, so they say nothing about other keys

@@ -17,6 +17,8 @@ use crate::names::BucketName;
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum length of a URL, a secret and the other short texts of a target, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
+/// Maximum length of a webhook's header `Authorization` in bytes. Few servers accept a longer one.
+const AUTHORIZATION_BYTES_MAX: usize = 8 << 10;
 /// Maximum length of a target's authorities in bytes.
 const AUTHORITIES_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of accounts, and of buckets, that a target names.
@@ -55,6 +57,38 @@ impl TargetKind {
     }
 }
 
+/// How a target gets events, unless it gets AWS's records. It is a stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum EventFormat {
+    /// MinIO's message, for a webhook, Kafka or JetStream.
+    Minio,
+    /// MinIO's message, for NATS without JetStream. It is lost if nobody listens.
+    MinioPlainNats,
+    /// A hash of Redis with the last record of each object. MinIO calls it `namespace`.
+    MinioRedisHash,
+    /// A list of Redis with all records. MinIO calls it `access`.
+    MinioRedisList,
+}
+
+impl EventFormat {
+    /// Returns whether a kind of target can have it.
+    const fn suits(self, kind: TargetKind) -> bool {
+        matches!(
+            (self, kind),
+            (Self::Minio, TargetKind::Webhook | TargetKind::Kafka | TargetKind::Nats)
+                | (Self::MinioPlainNats, TargetKind::Nats)
+                | (Self::MinioRedisHash | Self::MinioRedisList, TargetKind::Redis)
+        )
+    }
+}
+
+/// Returns the name of the target that MinIO calls `arn:minio:sqs::ID:KIND`. Targets of different
+/// kinds can have the same id there.
+pub fn minio_target_name(id: &str, kind: &str) -> String {
+    format!("{id}.{kind}")
+}
+
 /// A target without its secret. It is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -83,6 +117,9 @@ pub struct TargetSettings {
     /// If this is not empty, only these buckets of those accounts may use it.
     #[serde(default)]
     pub buckets: Vec<BucketName>,
+    /// The format of its events. The default is AWS's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<EventFormat>,
 }
 
 /// The parts of a target's URL.
@@ -185,7 +222,9 @@ impl TargetSettings {
             TargetKind::Webhook => {
                 let is_path = path.is_empty() || is_word(path, b"-._~%!$&'()*+,;=:@/?");
                 require(is_path, "the path of the URL must be percent-encoded")?;
-                require(has_secret && !has_user, "a webhook has a secret and no user")?;
+                // MinIO does not sign its requests.
+                let is_signed = has_secret || self.format.is_some();
+                require(is_signed && !has_user, "a webhook has a secret and no user")?;
             }
             TargetKind::S3 => {
                 require(BucketName::new(path).is_ok(), "the URL must end with /BUCKET")?;
@@ -203,6 +242,10 @@ impl TargetSettings {
                 require(has_user || !needs_user, "a secret for Kafka needs a user")?;
             }
         }
+        require(
+            self.format.is_none_or(|format| format.suits(self.kind)),
+            "this kind of target cannot have this format",
+        )?;
         require(
             self.kind == TargetKind::S3 || (self.region.is_none() && self.bandwidth.is_none()),
             "only an S3 target has a region and a limit of bandwidth",
@@ -223,6 +266,35 @@ pub struct PutTarget {
     pub settings: TargetSettings,
     /// Its secret.
     pub secret: Option<Secret>,
+    /// The value of a webhook's header `Authorization`.
+    #[serde(default)]
+    pub authorization: Option<Secret>,
+}
+
+impl PutTarget {
+    /// Checks it.
+    ///
+    /// # Errors
+    /// A phrase that says what is wrong. It quotes no secret.
+    pub fn check(&self) -> Result<(), String> {
+        self.settings.check(&self.name, self.secret.as_ref())?;
+        let Some(Secret(value)) = &self.authorization else { return Ok(()) };
+
+        if self.settings.kind != TargetKind::Webhook {
+            return Err("only a webhook has a bearer token or basic authentication".to_owned());
+        }
+        let is_printable = value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+        if !is_printable || !(1..=AUTHORIZATION_BYTES_MAX).contains(&value.len()) {
+            return Err("a webhook's token is printable ASCII of at most 8 KiB".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns whether it is the same as a stored target.
+    pub fn is_same_as(&self, stored: &Target) -> bool {
+        (&self.settings, &self.secret, &self.authorization)
+            == (&stored.settings, &stored.secret, &stored.authorization)
+    }
 }
 
 /// Changes a target or its subscriptions. It is logged, so this is a stored format.
@@ -262,6 +334,9 @@ pub struct Target {
     pub settings: TargetSettings,
     /// Its secret.
     pub secret: Option<Secret>,
+    /// The value of a webhook's header `Authorization`.
+    #[serde(default)]
+    pub authorization: Option<Secret>,
 }
 
 /// Renews a gateway's claims, and gives it its share of the targets that nobody has.
@@ -299,6 +374,9 @@ pub struct TargetInfo {
     pub settings: TargetSettings,
     /// The buckets that use it.
     pub subscriptions: Vec<SubscriptionStatus>,
+    /// Whether it is a webhook with a bearer token or basic authentication.
+    #[serde(default)]
+    pub has_authorization: bool,
 }
 
 /// How far a bucket's changes have reached a target.
@@ -346,6 +424,7 @@ mod tests {
                 bandwidth,
                 accounts,
                 buckets,
+                format: None,
             };
             settings.check("name", Some(&Secret("secret".to_owned())))
         };

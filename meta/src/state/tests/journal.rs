@@ -26,9 +26,23 @@ use crate::workers::journal_quota;
 fn set_target(name: &str, kind: TargetKind) -> SetTarget {
     let (url, accounts) = ("http://host/path".to_owned(), vec!["*".to_owned()]);
     let (user, region, authorities, bandwidth, buckets) = Default::default();
-    let settings =
-        TargetSettings { kind, url, user, region, authorities, bandwidth, accounts, buckets };
-    SetTarget { name: name.to_owned(), settings, sealed: Some(ByteBuf::from([1])) }
+    let settings = TargetSettings {
+        kind,
+        url,
+        user,
+        region,
+        authorities,
+        bandwidth,
+        accounts,
+        buckets,
+        format: None,
+    };
+    SetTarget {
+        name: name.to_owned(),
+        settings,
+        sealed: Some(ByteBuf::from([1])),
+        sealed_authorization: None,
+    }
 }
 
 fn event_rules() -> SubscriptionRules {

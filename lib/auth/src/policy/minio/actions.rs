@@ -81,7 +81,7 @@ const WITHOUT_EFFECT: &str = "s3:HeadBucket";
 
 /// The actions of MinIO that decide no request here.
 const ONLY_IN_MINIO: &str = "s3:DeleteBucketCors s3:ForceDeleteBucket s3:GetObjectVersionForReplication \
-    s3:HeadBucket s3:ListenBucketNotification s3:ListenNotification s3:PutObjectFanOut \
+    s3:HeadBucket s3:PutObjectFanOut \
     s3:ReplicateDelete s3:ReplicateTags s3:ResetBucketReplicationState s3:RestoreObject";
 
 /// Returns whether a pattern names an action that exists here or in MinIO.

@@ -1,0 +1,103 @@
+//! Decides who may get a stream of events. It is asked again for each page of changes.
+//!
+//! Invariants:
+//! * A listener needs the rights of a watch, or MinIO's action for its stream.
+//! * A denial of any of these actions refuses the stream, so `s3:*` leads around no denial to list.
+//!
+//! Not here: what a listener may read of each object (`details`).
+
+use auth::{
+    AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, SignatureScheme,
+    VerdictReason,
+};
+
+use crate::access::permission::AuthorizedBucket;
+use crate::access::request::RequestContext;
+use crate::protocol::error::S3Error;
+
+/// What permits a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListenerRight {
+    /// The right to list the prefix.
+    Listing,
+    /// MinIO's action.
+    Listening,
+}
+
+impl RequestContext {
+    /// Fails if the credentials or the presigned URL have expired since the request arrived.
+    pub(crate) fn check_expiry(&self) -> Result<(), S3Error> {
+        let now_ms = wire::clock::now_ms();
+        let scheme = self.user()?.verified.signature().scheme;
+        if matches!(scheme, SignatureScheme::QueryV4 | SignatureScheme::QueryV2) {
+            auth::parse(&self.parts, now_ms, self.gateway.keys.settings())?;
+        }
+        self.caller.signer().map_or(Ok(()), |signer| signer.check_time(now_ms))
+    }
+
+    /// Checks that the caller may listen to the changes below a prefix of a bucket.
+    pub(crate) fn authorize_listener(
+        &self,
+        prefix: &str,
+        bucket: &AuthorizedBucket,
+    ) -> Result<ListenerRight, S3Error> {
+        let signer = self.caller.signer();
+        let requester = self.caller.requester(signer.as_deref());
+        let permissions = signer.as_ref().map(|signer| &signer.permissions);
+        let rules = AccessRules { permissions, ..bucket.rules.of_owner(&bucket.info.owner.id.0) };
+        let query = |action| AccessQuery {
+            bucket: Some(bucket.info.name.as_str()),
+            settings: Some(&self.arguments.settings),
+            listing: ListingArguments { prefix: Some(prefix), ..ListingArguments::default() },
+            ..AccessQuery::of_service(requester, action, self.present_conditions())
+        };
+        let refusal = |action, verdict| {
+            S3Error::access_denied(auth::explain(&query(action), &rules, verdict))
+        };
+
+        let (mut listing, mut listening) =
+            (vec![Action::ListBucket], vec![Action::ListenBucketNotification]);
+        listing.extend(bucket.info.settings.versioning.map(|_| Action::ListBucketVersions));
+        listening.extend(self.target.bucket.is_none().then_some(Action::ListenNotification));
+        for &action in listing.iter().chain(&listening) {
+            if auth::is_denied_explicitly(&query(action), &rules) {
+                return Err(match auth::authorize(&query(action), &rules) {
+                    AccessVerdict::Denied(VerdictReason::Blocked) => S3Error::all_access_disabled(),
+                    _ => S3Error::access_denied(format!("a rule denies {}", action.name())),
+                });
+            }
+        }
+
+        let check = |action: Action| match auth::authorize(&query(action), &rules) {
+            AccessVerdict::Allowed(_) => Ok(()),
+            verdict => Err(refusal(action, verdict)),
+        };
+        if listening.into_iter().any(|action| check(action).is_ok()) {
+            return Ok(ListenerRight::Listening);
+        }
+        listing.into_iter().try_for_each(check).map(|()| ListenerRight::Listing)
+    }
+
+    /// Checks that the caller may open the stream of all buckets of its account. Each bucket is
+    /// still judged by itself.
+    pub(crate) fn authorize_account_listener(&self) -> Result<ListenerRight, S3Error> {
+        let signer = self.caller.signer();
+        let requester = self.caller.requester(signer.as_deref());
+        let rules = AccessRules {
+            owner: Some(&self.user()?.identity.user_id),
+            permissions: signer.as_ref().map(|signer| &signer.permissions),
+            ..AccessRules::default()
+        };
+        let action = Action::ListenNotification;
+        let query = AccessQuery {
+            bucket: Some("*"),
+            settings: Some(&self.arguments.settings),
+            ..AccessQuery::of_service(requester, action, self.present_conditions())
+        };
+
+        match auth::authorize(&query, &rules) {
+            AccessVerdict::Allowed(_) => Ok(ListenerRight::Listening),
+            _ => self.authorize_own(Action::ListAllMyBuckets).map(|()| ListenerRight::Listing),
+        }
+    }
+}

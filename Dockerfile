@@ -44,7 +44,8 @@ RUN apt-get update \
     && printf '%s\n' '#!/bin/sh' '[ "$1" = minio ] && shift' 'exec minio "$@"' \
         > /usr/bin/docker-entrypoint.sh \
     && chmod 755 /usr/bin/docker-entrypoint.sh
-ENV FERROZONE_NODE__COMPAT=minio
+# Any user can write the aliases of `mc` there.
+ENV FERROZONE_NODE__COMPAT=minio MC_CONFIG_DIR=/dev/shm/mc
 EXPOSE 9000
 ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]
 CMD ["server", "/data"]

@@ -15,6 +15,7 @@ mod disk;
 mod doctor;
 mod env;
 mod manual;
+mod mc;
 mod minio;
 mod output;
 mod provision;
@@ -106,7 +107,11 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let words = minio::translate(std::env::args_os().collect())
+    if minio::is_started_as("mc") {
+        return mc::main();
+    }
+
+    let words = minio::arguments()
         .map_err(|error| Arguments::command().error(ErrorKind::InvalidSubcommand, error));
     let arguments = match words.and_then(Arguments::try_parse_from) {
         Ok(arguments) => arguments,

@@ -1,7 +1,7 @@
 //! The command lines of MinIO: its flags for `ferrozone server --compat minio`, and this program
-//! under the names `minio` and `mc`.
+//! under the name `minio`.
 //!
-//! Not here: what the flags and MinIO's variables mean (`node::config`).
+//! Not here: what the flags and MinIO's variables mean (`node::config`), the name `mc` (`mc`).
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -105,15 +105,18 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Translates the arguments of this program if it was started as `minio` or `mc`.
-pub(crate) fn translate(arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
-    let Some((program, words)) = arguments.split_first() else { return Ok(arguments) };
-    let words = match Path::new(program).file_name().and_then(|name| name.to_str()) {
-        Some("minio") => of_minio(words)?,
-        Some("mc") => of_mc(words)?,
-        _ => return Ok(arguments),
-    };
-    Ok([vec!["ferrozone".into()], words].concat())
+/// Returns whether this program was started under a name, as through a link.
+pub(crate) fn is_started_as(name: &str) -> bool {
+    std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
+}
+
+/// Returns the arguments of this program, translated if it was started as `minio`.
+pub(crate) fn arguments() -> anyhow::Result<Vec<OsString>> {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    if !is_started_as("minio") {
+        return Ok(arguments);
+    }
+    Ok([vec!["ferrozone".into()], of_minio(&arguments[1..])?].concat())
 }
 
 fn of_minio(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
@@ -126,19 +129,4 @@ fn of_minio(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
     };
     let command = ["server", "--compat", "minio"].map(OsString::from);
     Ok([&command, &words[..at], &words[at + 1..]].concat())
-}
-
-fn of_mc(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
-    // These flags change the output, or how the server is reached.
-    const IGNORED: [&str; 6] =
-        ["--insecure", "--quiet", "-q", "--json", "--no-color", "--cluster-read"];
-    let words: Vec<_> =
-        words.iter().filter(|word| !IGNORED.iter().any(|flag| word == flag)).collect();
-    if words != ["ready", "local"] {
-        bail!(
-            "this `mc` is Ferrozone, and it knows only `mc ready local`. Run other commands with \
-             the real `mc` in a container of its own, or use `ferrozone` (docs/docker.md)"
-        );
-    }
-    Ok(vec!["ready".into(), "--wait".into()])
 }

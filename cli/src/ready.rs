@@ -50,7 +50,8 @@ pub(crate) fn run(args: &ReadyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn ask(socket: &Path) -> anyhow::Result<()> {
+/// Fails unless the server answers on its socket.
+pub(crate) fn ask(socket: &Path) -> anyhow::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let mut answer = [0; ANSWER.len()];

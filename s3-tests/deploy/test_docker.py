@@ -167,7 +167,7 @@ def test_secrets_of_docker_and_several_drives(start, tmp_path):
     [
         # As in MinIO's own compose file.
         ("minio server http://minio{1...4}/data{1...2}", "ferrozone cluster init"),
-        ("mc alias set local http://localhost:9000 user password", "only `mc ready local`"),
+        ("mc admin info local", "has no `mc admin`"),
         ("minio gateway nas /data", "no `minio gateway`"),
         ("mkdir /data/.minio.sys && minio server /data", "holds data of MinIO"),
     ],
@@ -175,7 +175,7 @@ def test_secrets_of_docker_and_several_drives(start, tmp_path):
 def test_what_cannot_work_says_so(command, message):
     words = ["docker", "run", "--rm", "--entrypoint", "sh", docker.MINIO_IMAGE, "-c", command]
     done = run(*words, check=False, timeout=START_TIMEOUT_S)
-    assert done.returncode in (2, 78) and message in done.stderr, done
+    assert done.returncode in (1, 2, 78) and message in done.stderr, done
 
 
 class Project:

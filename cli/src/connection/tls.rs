@@ -52,31 +52,47 @@ impl OwnCertificate {
         name: Option<String>,
         authority: Option<&Path>,
     ) -> anyhow::Result<Arc<dyn ClientTls>> {
-        let provider = Arc::new(crypto::ring::default_provider());
-        let mut roots = RootCertStore::empty();
-        if let Some(Ok(certificates)) = authority.map(CertificateDer::pem_file_iter) {
-            roots.add_parsable_certificates(certificates.map_while(Result::ok));
-        }
-        let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
-        let verifier = PinnedCertificate {
-            certificate: self.0,
-            signed: signed.build().ok(),
-            algorithms: provider.signature_verification_algorithms,
-        };
-
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        Ok(Arc::new(PinnedTls { config: config.into(), name }))
+        client_tls(Some(self.0), name, authority)
     }
+}
+
+/// Returns settings that accept any certificate, for `mc --insecure`.
+pub(crate) fn unverified() -> anyhow::Result<Arc<dyn ClientTls>> {
+    client_tls(None, None, None)
+}
+
+fn client_tls(
+    certificate: Option<CertificateDer<'static>>,
+    name: Option<String>,
+    authority: Option<&Path>,
+) -> anyhow::Result<Arc<dyn ClientTls>> {
+    let provider = Arc::new(crypto::ring::default_provider());
+    let mut roots = RootCertStore::empty();
+    if let Some(Ok(certificates)) = authority.map(CertificateDer::pem_file_iter) {
+        roots.add_parsable_certificates(certificates.map_while(Result::ok));
+    }
+    let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
+    let is_pinned = certificate.is_some();
+    let verifier = PinnedCertificate {
+        certificate,
+        signed: signed.build().ok(),
+        algorithms: provider.signature_verification_algorithms,
+    };
+
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
+    Ok(Arc::new(PinnedTls { config: config.into(), name, is_pinned }))
 }
 
 #[derive(Debug)]
 struct PinnedTls {
     config: Arc<ClientConfig>,
     name: Option<String>,
+    /// False if any certificate is accepted.
+    is_pinned: bool,
 }
 
 impl ClientTls for PinnedTls {
@@ -89,6 +105,9 @@ impl ClientTls for PinnedTls {
     }
 
     fn explain(&self, _: &str, error: io::Error) -> io::Error {
+        if !self.is_pinned {
+            return error;
+        }
         io::Error::other(format!(
             "{error} (the certificate in the server's own files is expected; --ca PEM names an \
              authority instead)"
@@ -98,7 +117,8 @@ impl ClientTls for PinnedTls {
 
 #[derive(Debug)]
 struct PinnedCertificate {
-    certificate: CertificateDer<'static>,
+    /// `None` accepts any certificate.
+    certificate: Option<CertificateDer<'static>>,
     /// Checks any other certificate. `None` if there is no authority.
     signed: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -114,7 +134,9 @@ impl ServerCertVerifier for PinnedCertificate {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match &self.signed {
-            _ if *certificate == self.certificate => Ok(ServerCertVerified::assertion()),
+            _ if self.certificate.as_ref().is_none_or(|own| own == certificate) => {
+                Ok(ServerCertVerified::assertion())
+            }
             Some(signed) => signed.verify_server_cert(certificate, chain, name, ocsp, now),
             None => Err(CertificateError::ApplicationVerificationFailure.into()),
         }

@@ -1,6 +1,6 @@
 //! Operations on buckets.
 
-use http::Method;
+use http::{HeaderMap, Method};
 
 use crate::body::Payload;
 use crate::client::{S3Call, S3Client};
@@ -22,11 +22,23 @@ pub struct BucketEntry {
 impl S3Client {
     /// Creates a bucket, in `region` if one is given.
     pub async fn create_bucket(&self, bucket: &str, region: Option<&str>) -> Result<(), Error> {
+        self.create_bucket_with_headers(bucket, region, HeaderMap::new()).await
+    }
+
+    /// Like [`Self::create_bucket`], with headers such as the one for Object Lock.
+    pub async fn create_bucket_with_headers(
+        &self,
+        bucket: &str,
+        region: Option<&str>,
+        headers: HeaderMap,
+    ) -> Result<(), Error> {
         let payload = match region.filter(|region| *region != REGION_UNNAMED) {
             Some(region) => Payload::from(xml::location_request(region).into_bytes()),
             None => Payload::empty(),
         };
-        self.call(S3Call::bucket(Method::PUT, bucket)?.payload(payload)).await.map(drop)
+        self.call(S3Call { headers, payload, ..S3Call::bucket(Method::PUT, bucket)? })
+            .await
+            .map(drop)
     }
 
     /// Deletes an empty bucket.

@@ -89,9 +89,10 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let store = args.temporary.then(TemporaryStore::create).transpose().context(SetupError)?;
     let config = configure(&args, store.as_ref()).context(SetupError)?;
     start_logging(&config)?;
+    let place = if config.is_minio() { "here" } else { "outside the drop-in mode" };
     for name in args.minio.ignored().map(str::to_owned).chain(config.ignored_variables.clone()) {
         tracing::warn!(
-            "ignored {name}, a setting of MinIO that has no effect here (docs/docker.md)"
+            "ignored {name}, a setting of MinIO that has no effect {place} (docs/docker.md)"
         );
     }
     raise_open_files();

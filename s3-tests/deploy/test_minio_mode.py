@@ -310,6 +310,13 @@ def test_without_the_mode_refusals_name_the_setting(server, s3, raw, bucket):
     assert raw.request("PUT", ADD_USER + "app", body=bytes(100)).code == "NoSuchBucket"
 
 
+def test_without_the_mode_variables_are_named(make_server):
+    variables = {"MINIO_DOMAIN": "a-value", "MINIO_NOTIFY_WEBHOOK_ENABLE_A": "on"}
+    log = make_server(environment=variables).start().log()
+    assert [log.count(f"ignored {name},") for name in variables] == [1, 1]
+    assert "a-value" not in log
+
+
 def test_the_flags_need_the_mode(run, tmp_path):
     assert "need --compat minio" in run("server", tmp_path, "--console-address", ":0", code=78)
     words = ["server", "--compat", "minio", tmp_path, "--address", "9000"]

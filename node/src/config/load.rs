@@ -66,15 +66,16 @@ impl Config {
         let given_arguments = given_arguments.collect();
 
         // Fill in the keys that are not set, where their defaults depend on others.
-        let (mut directories, mut ignored_variables) = (directories.to_vec(), Vec::new());
         let mut minio_events = Default::default();
-        if get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio") {
-            let mut variables = minio::Variables::of(&environment);
+        let mut directories = directories.to_vec();
+        let is_minio = get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio");
+        let mut variables = minio::Variables::of(&environment);
+        if is_minio {
             variables.apply(&mut table)?;
             minio_events = variables.events(&table);
             directories = variables.directories(&directories, &table)?;
-            ignored_variables = variables.into_ignored();
         }
+        let ignored_variables = variables.into_ignored(&environment, is_minio);
         apply_listen(&mut table)?;
 
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! * A key of ours that is set takes precedence over a variable of MinIO.
-//! * Every variable `MINIO_*` is either used or named in `Config::ignored_variables`.
+//! * Every variable `MINIO_*` is either used or named in `Config::ignored_variables`, also
+//!   outside this mode.
 //!
 //! Not here: MinIO's flags, which `ferrozone server` turns into variables; `mc admin` (gateway).
 
@@ -149,12 +150,27 @@ impl Variables {
     }
 
     /// Returns the names of the variables that have no effect.
-    pub(super) fn into_ignored(self) -> Vec<String> {
-        let is_credential = |name: &str| {
-            let name = name.strip_suffix("_FILE").unwrap_or(name);
-            CREDENTIALS.iter().any(|(new, old)| name == *new || name == *old)
+    pub(super) fn into_ignored(
+        mut self,
+        environment: &[(String, String)],
+        is_minio: bool,
+    ) -> Vec<String> {
+        let is_set = |name: &String| {
+            environment.iter().any(|(other, value)| other == name && !value.is_empty())
         };
-        self.unused.into_keys().filter(|name| !is_credential(name)).collect()
+        // Of each credential's variables, only the first that is set counts.
+        for (new, old) in CREDENTIALS {
+            let ours = new.replace("MINIO_", "FERROZONE_");
+            let theirs = if is_minio { &[new, old][..] } else { &[new] };
+            let names = [ours.clone(), format!("{ours}_FILE")]
+                .into_iter()
+                .chain(theirs.iter().map(|name| (*name).to_owned()))
+                .chain(theirs.iter().map(|name| format!("{name}_FILE")));
+            if let Some(used) = names.into_iter().find(is_set) {
+                self.unused.remove(&used);
+            }
+        }
+        self.unused.into_keys().collect()
     }
 }
 
@@ -241,7 +257,7 @@ mod tests {
     #[test]
     fn only_the_mode_and_node_listen_open_ports() {
         let plain = load("MINIO_ADDRESS=:1 MINIO_API_CORS_ALLOW_ORIGIN=*");
-        assert_eq!(plain, Config::default());
+        assert_eq!(Config { ignored_variables: Vec::new(), ..plain }, Config::default());
 
         let minio = load("FERROZONE_NODE__COMPAT=minio FERROZONE_NODE__LISTEN=0.0.0.0");
         assert_eq!(addresses(&minio), "0.0.0.0:9000 127.0.0.1:9004");
@@ -249,6 +265,18 @@ mod tests {
         assert_eq!(addresses(&image), "0.0.0.0:9000 0.0.0.0:9001");
         let node = load("FERROZONE_NODE__LISTEN=:: FERROZONE_ADMIN__ADDRESS=127.0.0.1:7");
         assert_eq!(addresses(&node), "[::]:9000 127.0.0.1:7");
+    }
+
+    #[test]
+    fn only_credentials_that_count_are_not_named() {
+        let given = "MINIO_ROOT_USER=a MINIO_ACCESS_KEY=b MINIO_SECRET_KEY=c MINIO_DOMAIN=d";
+        let ignored = |more: &str| load(&format!("{given} {more}")).ignored_variables.join(" ");
+        assert_eq!(ignored(""), "MINIO_ACCESS_KEY MINIO_DOMAIN MINIO_SECRET_KEY");
+        assert_eq!(ignored("FERROZONE_NODE__COMPAT=minio"), "MINIO_ACCESS_KEY");
+        assert_eq!(
+            ignored("FERROZONE_NODE__COMPAT=minio FERROZONE_ROOT_USER=e"),
+            "MINIO_ACCESS_KEY MINIO_ROOT_USER"
+        );
     }
 
     #[test]

@@ -356,6 +356,57 @@ def test_neither_the_old_nor_the_new_policy_stops_another_change(store):
     assert store.plan(second) == NOTHING
 
 
+def guarded_bucket(tag, denied):
+    resources = ["arn:aws:s3:::bbb", "arn:aws:s3:::bbb/*"]
+    policy = document(deny(denied, resources, Principal="*"))
+    return f"[buckets.bbb]\ntags = {{ a = '{tag}' }}\npolicy = '{policy}'\n"
+
+
+def test_settings_that_cannot_be_read_are_written(store):
+    def tag():
+        store.root.s3.delete_bucket_policy(Bucket="bbb")
+        return store.root.s3.get_bucket_tagging(Bucket="bbb")["TagSet"][0]["Value"]
+
+    store.apply(guarded_bucket("1", "s3:Get*"))
+    assert "forbids reading: versioning" in store.run("export")
+    second = guarded_bucket("2", "s3:Get*")
+    said = store.apply(second)
+    assert "forbids reading these settings" in said and said.endswith(NOTHING)
+    store.plan(second, "--check", code=10)
+    store.apply(second, "--prune", code=10)
+    store.apply(second + "versioning = false", code=10)
+    assert tag() == "2"
+
+    # Only the new policy allows this one.
+    store.apply(guarded_bucket("2", "s3:*"))
+    assert "AccessDenied" in store.apply(guarded_bucket("3", "s3:*"), code=10)
+    store.apply(guarded_bucket("3", "s3:Get*"))
+    assert tag() == "3"
+
+
+@pytest.mark.parametrize("denied", ["s3:*", "s3:PutBucketTagging"])
+def test_a_policy_does_not_stop_the_start(make_store, denied):
+    store = make_store()
+    assert store.start_with(guarded_bucket("1", denied))
+    store.server.stop()
+
+    assert store.start_with(guarded_bucket("2", denied) + "[buckets.ccc]\n[users.later]")
+    assert "applied only in part" in store.server.log()
+    store.root.s3.head_bucket(Bucket="ccc")
+    store.root.iam.get_user(UserName="later")
+
+
+@pytest.mark.parametrize("hidden", ["s3:Get*", "s3:GetBucketVersioning"])
+def test_nor_does_a_setting_that_needs_a_forbidden_one(make_store, hidden):
+    store = make_store()
+    assert store.start_with(guarded_bucket("1", [hidden, "s3:PutBucketVersioning"]))
+    store.server.stop()
+
+    locked = "[buckets.bbb]\nversioning = true\nobject_lock.ObjectLockEnabled = 'Enabled'"
+    assert store.start_with(locked)
+    assert "InvalidBucketState" in store.server.log()
+
+
 def bucket_policy(principal):
     statement = allow("s3:GetObject", "arn:aws:s3:::bbb/*", Principal=principal)
     return f"[buckets.bbb]\npolicy = '{document(statement)}'"

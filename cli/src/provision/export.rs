@@ -6,7 +6,7 @@ use node::config::Size;
 use toml::{Table, Value};
 use wire::om::{Entity, EntityKind, PolicyDocument, SESSION_DEFAULT_S, TargetSettings};
 
-use super::file::{ACCOUNT_VARIABLE, SECTIONS};
+use super::file::{ACCOUNT_VARIABLE, BucketSettings, SECTIONS};
 use super::setting::{POLICY, SETTINGS};
 use super::store::{Inventory, Store};
 
@@ -53,7 +53,10 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
             continue;
         }
 
-        let mut values = store.settings(bucket).await?.values;
+        let BucketSettings { mut values, unreadable, .. } = store.settings(bucket).await?;
+        if !unreadable.is_empty() {
+            text += &format!("# The bucket's policy forbids reading: {}.\n", unreadable.join(", "));
+        }
         if let Some(Value::String(policy)) = values.get_mut(POLICY) {
             *policy = portable(policy, &store.account.id);
         }
@@ -66,6 +69,12 @@ pub(super) async fn export(store: &Store<'_>) -> anyhow::Result<String> {
         for entity in inventory.entities.iter().filter(|entity| entity.kind == kind) {
             let is_provider = kind == EntityKind::Provider;
             text += &heading(section, if is_provider { &entity.url } else { &entity.name });
+            for loss in inventory.losses.get(&entity.id).into_iter().flatten() {
+                text += &format!(
+                    "# Its policy is translated from MinIO's, and {}.\n",
+                    loss.escape_debug()
+                );
+            }
             for (field, value) in entity_fields(entity, &inventory)? {
                 text += &format!("{field} = {value}\n");
             }
@@ -127,30 +136,12 @@ fn portable(policy: &str, account: &str) -> String {
     policy.replace(&format!("::{account}:"), &format!("::{ACCOUNT_VARIABLE}:"))
 }
 
-/// Returns the text of a policy. One with MinIO's meaning is translated, because a file has no
-/// dialects and the same text could allow more. If that fails, it denies everything.
-fn in_aws_terms(document: &PolicyDocument) -> String {
-    if document.meaning.dialect != wire::om::PolicyDialect::MinioOnly {
-        return document.text.clone();
-    }
-    let denial = |action| serde_json::json!({"Effect": "Deny", "Action": action, "Resource": "*"});
-    let translated = || {
-        let found = auth::minio::translate(&serde_json::from_str(&document.text).ok()?).ok()?;
-        // A policy needs a statement, and no action of `kms:` exists here.
-        let needs_denial = found.denies_admin || found.statements.is_empty();
-        let action = if found.denies_admin { "admin:*" } else { "kms:*" };
-        auth::minio::identity_policy(&found.statements, needs_denial.then(|| denial(action))).ok()
-    };
-    translated().unwrap_or_else(|| serde_json::json!({"Statement": denial("*")}).to_string())
-}
-
 /// Returns the fields of an entity that differ from the defaults.
 fn entity_fields(
     entity: &Entity,
     inventory: &Inventory,
 ) -> anyhow::Result<Vec<(&'static str, Value)>> {
-    let policy =
-        |document: &PolicyDocument| Value::from(portable(&in_aws_terms(document), &entity.account));
+    let policy = |document: &PolicyDocument| Value::from(portable(&document.text, &entity.account));
 
     let (mut grants, mut inline) = (Vec::new(), Table::new());
     for (name, document) in &entity.inline_policies {

@@ -93,6 +93,8 @@ pub(super) struct BucketSettings {
     pub(super) quota: Option<Quota>,
     /// The values by their names in the file.
     pub(super) values: BTreeMap<&'static str, Value>,
+    /// The names of the settings that the bucket's policy forbids the root user to read.
+    pub(super) unreadable: Vec<&'static str>,
 }
 
 /// The table of a user, group, role, policy or provider. [`fields_of`] says what each may have.

@@ -32,7 +32,7 @@ use s3_client::{Credentials, S3Client};
 use wire::cluster_key::ClusterKey;
 
 use self::file::Declaration;
-use self::plan::Change;
+use self::plan::{Change, Rewrite};
 use self::store::{Step, Store};
 use crate::admin::CliContext;
 use crate::connection::ConnectionArgs;
@@ -86,17 +86,20 @@ pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
         let declaration = file::load(&file, &store.account.id)?;
         let plan = plan::make(&store, &declaration, prune).await?;
         context.print(&plan, &plan.to_string())?;
-        anyhow::Ok(plan.changes)
+        anyhow::Ok(plan)
     };
 
     match args.command {
         ProvisionCommand::Plan { file, check } => {
-            if !show_plan(file).await?.is_empty() && check {
+            let plan = show_plan(file).await?;
+            let is_equal = plan.changes.is_empty() && plan.rewrites.is_empty() && !plan.is_partial;
+            if check && !is_equal {
                 return Ok(Exit::Warning.into());
             }
         }
         ProvisionCommand::Apply(file) => {
-            let changes = show_plan(file).await?;
+            let plan::Plan { changes, rewrites, is_partial, .. } = show_plan(file).await?;
+            let rewrites = try_rewrites(&store, rewrites).await;
             let count = changes.len();
             for (done, change) in changes.into_iter().enumerate() {
                 apply(&store, change).await.with_context(|| {
@@ -104,6 +107,13 @@ pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
                         "stopped after {done} of {count} changes; another apply goes on from there"
                     )
                 })?;
+            }
+            let refusals = finish_rewrites(&store, rewrites).await?;
+            for refusal in &refusals {
+                eprintln!("ferrozone: {refusal}");
+            }
+            if is_partial || !refusals.is_empty() {
+                return Ok(Exit::Warning.into());
             }
             if count > 0 && !context.is_json {
                 context.done(&(), "Done.")?;
@@ -143,6 +153,38 @@ async fn apply(store: &Store<'_>, change: Change) -> anyhow::Result<()> {
         store.apply(step).await.with_context(|| change.subject.clone())?;
     }
     Ok(())
+}
+
+/// Writes the settings that cannot be read, before the changes. Returns those that failed, because
+/// a new policy or target may help them.
+async fn try_rewrites(store: &Store<'_>, rewrites: Vec<Rewrite>) -> Vec<Rewrite> {
+    let mut failed = Vec::new();
+    for (bucket, setting, value) in rewrites {
+        if setting.write(&store.s3, &bucket, Some(&value)).await.is_err() {
+            failed.push((bucket, setting, value));
+        }
+    }
+    failed
+}
+
+/// Writes these settings after the changes. Returns a message about each one that is refused. The
+/// plan could not foresee that, because it could not read the settings that this one depends on.
+async fn finish_rewrites(store: &Store<'_>, rewrites: Vec<Rewrite>) -> anyhow::Result<Vec<String>> {
+    let mut refusals = Vec::new();
+    for (bucket, setting, value) in rewrites {
+        let written = setting.write(&store.s3, &bucket, Some(&value)).await;
+        match written.with_context(|| format!("bucket {bucket}")) {
+            Err(error) if is_refused(&error) => refusals.push(format!("{error:#}")),
+            outcome => outcome?,
+        }
+    }
+    Ok(refusals)
+}
+
+/// Returns whether S3 has refused a request, so that repeating it would not help.
+fn is_refused(error: &anyhow::Error) -> bool {
+    let response = error.downcast_ref().and_then(s3_client::Error::s3);
+    response.is_some_and(|response| response.status.is_client_error())
 }
 
 fn is_denied(error: &anyhow::Error) -> bool {
@@ -190,10 +232,23 @@ async fn apply_part(
 
         let steps: usize = plan.changes.iter().map(|change| change.steps.len()).sum();
         let changes = async {
+            let rewrites = try_rewrites(&store, plan.rewrites).await;
+            // A change can need a setting that was not written.
+            let is_incomplete = plan.is_partial || !rewrites.is_empty();
             for change in plan.changes {
                 let (action, subject) = (change.action, change.subject.clone());
-                apply(&store, change).await?;
-                tracing::info!(?action, subject, "provisioned");
+                match apply(&store, change).await {
+                    Ok(()) => tracing::info!(?action, subject, "provisioned"),
+                    // Users can write a bucket's policy, and that must not stop the start either.
+                    Err(error) if is_denied(&error) || (is_incomplete && is_refused(&error)) => {
+                        let refusal = format!("{error:#}");
+                        tracing::warn!(refusal, "the provisioning file was applied only in part");
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            for refusal in finish_rewrites(&store, rewrites).await? {
+                tracing::warn!(refusal, "the provisioning file was applied only in part");
             }
             anyhow::Ok(())
         };

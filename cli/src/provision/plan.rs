@@ -38,7 +38,17 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// Differences that stay, each in a sentence.
     pub(super) notes: Vec<String>,
+    /// The declared settings that cannot be compared, because they cannot be read. Each apply
+    /// writes them.
+    #[serde(skip)]
+    pub(super) rewrites: Vec<Rewrite>,
+    /// Whether a setting stays that the file may want suspended or pruned, because it cannot be read.
+    #[serde(skip)]
+    pub(super) is_partial: bool,
 }
+
+/// A setting of a bucket, and its declared value.
+pub(super) type Rewrite = (BucketName, &'static Setting, Value);
 
 /// The change of one bucket, entity or account.
 #[derive(Serialize)]
@@ -487,8 +497,28 @@ impl Planner<'_> {
             steps.push(Step::SetBucketQuota(name.clone(), quota));
         }
 
+        if !current.unreadable.is_empty() {
+            self.plan.notes.push(format!(
+                "The policy of bucket {name} forbids reading these settings: {}. Those that the \
+                 file sets are written by each apply, if the policy allows that.",
+                current.unreadable.join(", ")
+            ));
+        }
+
+        let mut skipped = Vec::new();
         for setting in &SETTINGS {
             let [old, new] = [&current, declared].map(|all| all.values.get(setting.field));
+            if current.unreadable.contains(&setting.field) {
+                match new {
+                    // `versioning = false` would suspend a versioning that was never enabled.
+                    Some(Value::Boolean(false)) => skipped.push(setting.field),
+                    Some(value) => self.plan.rewrites.push((name.clone(), setting, value.clone())),
+                    None if self.prune && setting.is_pruned => skipped.push(setting.field),
+                    None => {}
+                }
+                continue;
+            }
+
             let stays = match new {
                 Some(new) => old.is_none() && Setting::is_unset(new),
                 None => !(self.prune && setting.is_pruned),
@@ -521,6 +551,13 @@ impl Planner<'_> {
             }
         }
 
+        if !skipped.is_empty() {
+            self.plan.is_partial = true;
+            self.plan.notes.push(format!(
+                "These settings of bucket {name} are neither suspended nor pruned: {}.",
+                skipped.join(", ")
+            ));
+        }
         self.add(action, format!("bucket {name}"), details, steps);
         Ok(())
     }

@@ -7,17 +7,18 @@ use admin_api::{
     ListAccessKeys, ListAccounts, SetAccount, SetBucketQuota, SetTarget,
 };
 use anyhow::Context;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use s3_client::S3Client;
 use toml::Value;
 use wire::names::BucketName;
 use wire::om::{
     AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, ListTargets,
-    TargetAction, TargetInfo,
+    PolicyDialect, PolicyDocument, TargetAction, TargetInfo,
 };
 use wire::operator::{NamespaceBucket, Quota};
 
 use super::file::{BucketSettings, SECTIONS};
+use super::is_denied;
 use super::setting::{POLICY, SETTINGS, Setting};
 use crate::admin::iam::AccountEntities;
 use crate::admin::iam::bucket::{all_buckets, s3_volume};
@@ -35,6 +36,8 @@ pub(super) struct Inventory {
     pub(super) accounts: Vec<Account>,
     /// The entities of the first account, in the order of [`SECTIONS`].
     pub(super) entities: Vec<Entity>,
+    /// By the ids of entities, in which ways their policies from MinIO allow less in `entities`.
+    pub(super) losses: BTreeMap<String, Vec<String>>,
     /// The keys of all accounts by their ids, each with the twelve-digit id of its account.
     pub(super) keys: BTreeMap<String, (String, AccessKeyInfo)>,
     /// The buckets of all accounts.
@@ -56,6 +59,31 @@ pub(super) enum Step {
     SetAccountQuota(String, AccountQuota),
     SetTarget(Box<SetTarget>),
     DeleteTarget(String),
+}
+
+/// Rewrites a policy that has MinIO's meaning, because a file has no dialects and the same text could
+/// allow more. Returns in which ways the result allows less.
+fn translate(document: &mut PolicyDocument) -> Vec<String> {
+    if document.meaning.dialect != PolicyDialect::MinioOnly {
+        return Vec::new();
+    }
+    let translated = || {
+        let found = auth::minio::translate(&serde_json::from_str(&document.text).ok()?).ok()?;
+
+        // A policy needs a statement, and no action of `kms:` exists here.
+        let mut denied = vec!["kms:*"];
+        denied.extend(found.denies_admin.then_some("admin:*"));
+        let denial = serde_json::json!({"Effect": "Deny", "Action": denied, "Resource": "*"});
+        let denial = (found.denies_admin || found.statements.is_empty()).then_some(denial);
+        let text = auth::minio::identity_policy(&found.statements, denial).ok()?;
+        Some((text, Vec::from_iter(found.losses)))
+    };
+    let (text, losses) = translated().unwrap_or_else(|| {
+        let text = r#"{"Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}"#;
+        (text.to_owned(), vec!["it denies everything, because that has failed".to_owned()])
+    });
+    *document = text.into();
+    losses
 }
 
 impl Step {
@@ -95,14 +123,18 @@ impl<'a> Store<'a> {
 
         // A file cannot declare a service account, and as a plain key it would have more rights.
         keys.retain(|_, (_, key)| key.service_account.is_none());
+        let mut losses: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for entity in &mut entities {
+            let versions = entity.versions.iter_mut().map(|version| &mut version.document);
+            let documents = versions.chain(entity.inline_policies.values_mut());
+            losses.insert(entity.id.clone(), documents.flat_map(translate).collect());
             entity.access_keys.retain(|id| keys.contains_key(id));
         }
 
         let buckets = all_buckets(self.api).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
         let targets = self.api.call(ListTargets {}).await?;
-        Ok(Inventory { accounts, entities, keys, buckets, targets })
+        Ok(Inventory { accounts, entities, losses, keys, buckets, targets })
     }
 
     /// Returns whether a bucket belongs to the first account and is not a link.
@@ -115,11 +147,20 @@ impl<'a> Store<'a> {
         bucket: &NamespaceBucket,
     ) -> anyhow::Result<BucketSettings> {
         let reads = SETTINGS.iter().map(|setting| setting.read(&self.s3, &bucket.name));
-        let values = SETTINGS.iter().zip(try_join_all(reads).await?);
-        Ok(BucketSettings {
+        let mut settings = BucketSettings {
             quota: Some(bucket.quota).filter(|quota| *quota != Quota::default()),
-            values: values.filter_map(|(setting, value)| Some((setting.field, value?))).collect(),
-        })
+            ..BucketSettings::default()
+        };
+        for (setting, read) in SETTINGS.iter().zip(join_all(reads).await) {
+            match read {
+                // No policy can keep the root user from reading the policy itself.
+                Err(error) if is_denied(&error) && setting.field != POLICY => {
+                    settings.unreadable.push(setting.field);
+                }
+                read => settings.values.extend(read?.map(|value| (setting.field, value))),
+            }
+        }
+        Ok(settings)
     }
 
     pub(super) async fn apply(&self, step: Step) -> anyhow::Result<()> {

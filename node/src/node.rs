@@ -323,6 +323,9 @@ impl Node {
             operators.set_policy_dialect(wire::om::PolicyDialect::Minio);
         }
         operators.set_test_event_sender(|target| Box::pin(gateway::send_test_event(target)));
+        if config.vault.address.is_some() {
+            operators.set_uses_vault();
+        }
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
         if !config.has_one_directory() {

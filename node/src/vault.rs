@@ -21,7 +21,7 @@ use platform::{fs, task};
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use wire::om::{DataKey, Rejection};
+use wire::om::{DataKey, IamErrorKind, Rejection};
 use wire::status::{Failure, Status};
 
 use crate::config;
@@ -86,21 +86,8 @@ impl Vault {
         let token = HeaderValue::from_str(token.trim())
             .map_err(|_| failed("the token is no header".to_owned()))?;
 
-        let request = Request::post(format!("/v1/{}/{verb}/{key}", self.engine))
-            .header("x-vault-token", token)
-            .body(http_client::full(body.to_string()))
-            .map_err(|error| failed(error.to_string()))?;
-        let exchange = async {
-            let response = self.client.send(request).await?;
-            let status = response.head.status;
-            response.collect(RESPONSE_BYTES_MAX).await.map(|body| (status, body))
-        };
-        let exchange = timeout(REQUEST_TIMEOUT, exchange)
-            .await
-            .map_err(|_| failed("no answer in time".to_owned()))?;
-        let (status, response) = exchange.map_err(|error| failed(error.to_string()))?;
-
-        let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+        let path = format!("{}/{verb}/{key}", self.engine);
+        let (status, response) = self.post(&path, &token, body).await.map_err(failed)?;
         if let (StatusCode::OK, Some(found)) = (status, response["data"][field].as_str()) {
             return Ok(found.to_owned());
         }
@@ -109,7 +96,50 @@ impl Vault {
         if verb == "encrypt" && (status == StatusCode::NOT_FOUND || why.contains("key not found")) {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
         }
+
+        // Vault refuses an expired token with the same words. Only a valid one may ask for its
+        // capabilities.
+        if status == StatusCode::FORBIDDEN {
+            let question = json!({ "paths": [path] });
+            let answer = self.post("sys/capabilities-self", &token, &question).await;
+            let (status, answer) = answer.map_err(failed)?;
+            let capabilities = answer["capabilities"].as_array();
+            // To encrypt with a new name is to create a key, which the token may not do.
+            if verb == "encrypt" && capabilities.is_some_and(|all| all.contains(&"update".into())) {
+                return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
+            }
+            // Vault checks the token before it reads a request.
+            if matches!(status, StatusCode::OK | StatusCode::BAD_REQUEST) {
+                let message = format!(
+                    "Access Denied because Vault's policy does not allow this server to {verb} \
+                     with the key {key}."
+                );
+                return Err(Rejection::Iam(IamErrorKind::AccessDenied, message).into());
+            }
+        }
         Err(failed(format!("{status}: {why}")).into())
+    }
+
+    /// Sends a request, and returns the status and the JSON of its response, or why there is none.
+    async fn post(
+        &self,
+        path: &str,
+        token: &HeaderValue,
+        body: &Value,
+    ) -> Result<(StatusCode, Value), String> {
+        let request = Request::post(format!("/v1/{path}"))
+            .header("x-vault-token", token)
+            .body(http_client::full(body.to_string()))
+            .map_err(|error| error.to_string())?;
+        let exchange = async {
+            let response = self.client.send(request).await?;
+            let status = response.head.status;
+            response.collect(RESPONSE_BYTES_MAX).await.map(|body| (status, body))
+        };
+
+        let exchange = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| "no answer in time")?;
+        let (status, response) = exchange.map_err(|error| error.to_string())?;
+        Ok((status, serde_json::from_slice(&response).unwrap_or_default()))
     }
 }
 

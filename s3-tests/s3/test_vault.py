@@ -1,5 +1,5 @@
 """Named encryption keys in HashiCorp Vault: the real program if it is installed, else a stand-in
-with the same three calls.
+with the same calls.
 """
 
 import contextlib
@@ -15,6 +15,7 @@ import urllib.request
 
 import pytest
 
+from harness import admin
 from harness.clients import body_of, client_of, refusal
 from harness.ports import free_ports
 from harness.waiting import wait_until
@@ -31,6 +32,12 @@ class StandIn(http.server.BaseHTTPRequestHandler):
         # As a proxy before it would read the path.
         *_, verb, key = urllib.parse.unquote(self.path).split("/")
         if self.headers["x-vault-token"] != TOKEN:
+            return self.answer(403, {"errors": ["permission denied"]})
+        if key == "capabilities-self":
+            is_forbidden = body["paths"] == ["transit/encrypt/forbidden"]
+            return self.answer(200, {"capabilities": ["deny" if is_forbidden else "update"]})
+        # The second is missing, and the token may not create it.
+        if key in ("forbidden", "mistyped"):
             return self.answer(403, {"errors": ["permission denied"]})
         if key != "reports":
             return self.answer(400, {"errors": ["encryption key not found"]})
@@ -120,6 +127,15 @@ def test_named_keys_are_in_vault(make_server, tmp_path):
                 400,
                 "KMS.NotFoundException",
             )
+            mistyped = {**KMS, "SSEKMSKeyId": "mistyped"}
+            assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **mistyped)[0] == 400
+            forbidden = {**KMS, "SSEKMSKeyId": "forbidden"}
+            assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **forbidden) == (
+                403,
+                "AccessDenied",
+            )
+        unused = admin.run(server, "encryption-key", "create", "unused")
+        assert unused.returncode != 0 and "Vault has the named keys" in unused.stderr
         detour = {**KMS, "SSEKMSKeyId": "../encrypt/reports"}
         assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **detour) == (
             400,

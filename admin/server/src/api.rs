@@ -39,6 +39,8 @@ pub struct AdminContext {
     policy_dialect: OnceLock<wire::om::PolicyDialect>,
     /// How a test event is sent.
     pub(crate) test_event_sender: OnceLock<TestEventSender>,
+    /// Set if Vault has the named encryption keys.
+    vault: OnceLock<()>,
 }
 
 /// Sends a test event to a target, or says why that has failed.
@@ -73,6 +75,7 @@ impl AdminContext {
             disk_set,
             policy_dialect: OnceLock::new(),
             test_event_sender: OnceLock::new(),
+            vault: OnceLock::new(),
         })
     }
 
@@ -109,6 +112,15 @@ impl AdminContext {
 
     pub(crate) fn policy_dialect(&self) -> wire::om::PolicyDialect {
         self.policy_dialect.get().copied().unwrap_or_default()
+    }
+
+    /// Records that Vault has the named encryption keys.
+    pub fn set_uses_vault(&self) {
+        self.vault.get_or_init(|| ());
+    }
+
+    pub(crate) fn uses_vault(&self) -> bool {
+        self.vault.get().is_some()
     }
 
     /// Returns the disks of this process, if it has several.

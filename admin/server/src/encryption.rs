@@ -1,10 +1,10 @@
 //! Routes for the keys of the built-in key service. Their material never leaves OM.
 
 use admin_api::ChangeEncryptionKey;
-use wire::om::ListEncryptionKeys;
+use wire::om::{EncryptionKeyChange, ListEncryptionKeys};
 
 use crate::api::AdminContext;
-use crate::error::ApiResult;
+use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -12,5 +12,13 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn change(context: &AdminContext, request: ChangeEncryptionKey) -> ApiResult<()> {
+    // The cluster's keys from before Vault still open their objects, so they can be changed.
+    if request.change == EncryptionKeyChange::Create && context.uses_vault() {
+        return Err(ApiError::BadRequest(
+            "Vault has the named keys, so nothing would use a key in the cluster: create it in \
+             Vault's transit engine (docs/encryption.md)"
+                .to_owned(),
+        ));
+    }
     context.om(wire::om::ChangeEncryptionKey { key: request.key, change: request.change }).await
 }

@@ -6,6 +6,7 @@ import pytest
 
 from harness.clients import body_of, refusal
 from harness.raw import Connection, head_bytes
+from harness.sigv4 import Signer, amz_date
 
 BODY = b"x" * 100_000
 
@@ -26,8 +27,6 @@ def test_the_body_is_asked_for(raw, server, s3, bucket):
 
 
 def wrong_signer():
-    from harness.sigv4 import Signer
-
     return Signer(secret_key="wrong")
 
 
@@ -109,3 +108,37 @@ def test_an_unknown_expectation_is_refused_or_ignored(raw, server, s3, bucket):
     assert answer.status in (200, 417)
     if answer.status == 417:
         assert refusal(s3.head_object, Bucket=bucket, Key="k")[0] == 404
+
+
+@pytest.mark.parametrize("value", ["100-continue", "100-Continue"])
+@pytest.mark.parametrize("body", [BODY, b""], ids=["body", "empty"])
+def test_a_proxy_may_drop_a_signed_expectation(raw, s3, bucket, value, body):
+    signed = [("Expect", value), ("Content-Length", str(len(body))), ("x-amz-meta-a", "b")]
+    url = Signer().presign("PUT", f"/{bucket}/k", raw.host, headers=signed)
+    # It drops a length of 0 too.
+    passed = [("Host", raw.host), *signed[1 if body else 2 :]]
+
+    assert raw.send("PUT", url, passed[:-1], body).code == "SignatureDoesNotMatch"
+    assert raw.send("PUT", url, passed, body).status == 200
+    assert body_of(s3, bucket, "k") == body
+
+
+def test_also_if_it_is_signed_in_the_header_with_signed_chunks(raw, s3, bucket):
+    signer, target, mode = Signer(), f"/{bucket}/k", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+    headers = [
+        ("host", raw.host),
+        ("x-amz-content-sha256", mode),
+        ("x-amz-date", amz_date(signer.when)),
+        ("x-amz-decoded-content-length", str(len(BODY))),
+    ]
+    signed = [("expect", "100-continue"), *headers]
+    names = [name for name, _ in signed]
+    seed = signer.signature("PUT", target, signed, names, mode)
+    fields = f"Credential={signer.access_key}/{signer.scope}, SignedHeaders={';'.join(names)}"
+    body = signer.signed_chunks(seed, [BODY])
+
+    headers.append(("Authorization", f"AWS4-HMAC-SHA256 {fields}, Signature={seed}"))
+    assert (
+        raw.send("PUT", target, [*headers, ("Content-Length", str(len(body)))], body).status == 200
+    )
+    assert body_of(s3, bucket, "k") == BODY

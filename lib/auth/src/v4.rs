@@ -13,7 +13,7 @@
 
 use std::borrow::Cow;
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING};
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
@@ -45,6 +45,9 @@ const DATE_FORM: &str = "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMd
 
 /// Headers that proxies add. They need no signature, because we ignore them.
 pub(crate) const PROXY_HEADERS: [&str; 1] = ["x-amz-cf-id"];
+
+/// How clients spell the only value of `Expect`. A proxy answers it itself and does not pass it on.
+const EXPECTATIONS: [&str; 2] = ["100-continue", "100-Continue"];
 
 /// The parameters of a presigned URL, in the order of AWS's documentation.
 const QUERY_NAMES: [&str; 7] = [
@@ -263,16 +266,32 @@ impl SignatureV4 {
 
     /// Checks the signature. `parts` must be the same as for `parse`.
     pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<VerifiedRequest, AuthError> {
-        match self.verify_head(parts, key) {
-            Err(mismatch) if self.may_have_lost_empty_length(parts) => {
-                let mut restored = parts.clone();
-                restored.headers.insert(CONTENT_LENGTH, 0.into());
-                self.verify_head(&restored, key)
-                    .map(VerifiedRequest::with_lost_empty_length)
-                    .map_err(|_| mismatch)
-            }
-            outcome => outcome,
+        let mismatch = match self.verify_head(parts, key) {
+            Ok(verified) => return Ok(verified),
+            Err(mismatch) => mismatch,
+        };
+
+        // Put back the signed headers that proxies drop, and whose values are known.
+        let has_lost_length = self.may_have_lost_empty_length(parts);
+        let has_lost_expect = self.signed_headers.split(';').any(|name| name == "expect")
+            && parts.headers.get(EXPECT).is_none_or(HeaderValue::is_empty);
+        if !has_lost_length && !has_lost_expect {
+            return Err(mismatch);
         }
+        let mut restored = parts.clone();
+        if has_lost_length {
+            restored.headers.insert(CONTENT_LENGTH, 0.into());
+        }
+
+        let verified = match has_lost_expect {
+            true => EXPECTATIONS.into_iter().find_map(|value| {
+                restored.headers.insert(EXPECT, HeaderValue::from_static(value));
+                self.verify_head(&restored, key).ok()
+            }),
+            false => self.verify_head(&restored, key).ok(),
+        };
+        let verified = verified.ok_or(mismatch)?;
+        Ok(if has_lost_length { verified.with_lost_empty_length() } else { verified })
     }
 
     /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be

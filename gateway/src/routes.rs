@@ -8,7 +8,8 @@
 //! CreateBucket. Other unknown parameters, such as `x-id=PutObject` or the cache buster in
 //! `GET /bucket/key?1700000000`, are ignored, as in S3.
 //!
-//! To add an operation, write its handler and one row.
+//! To add an operation, write its handler and one row. Name its own query parameters in
+//! [`Route::reads`].
 //!
 //! Invariants:
 //! * A request has at most one sub-resource. One with two is refused.
@@ -115,6 +116,52 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// Returns whether the value of a query parameter selects this row or is read by its handler.
+    /// Such a parameter must be single and valid. Those that stand for headers are checked in
+    /// `head`.
+    pub(crate) fn reads(&self, name: &str) -> bool {
+        let own: &[&str] = match self.operation.name {
+            "IdentityServices" => return true,
+            // These are lists, whose order has no meaning.
+            "MinioAdmin" => return !["group", "policy", "user", "users"].contains(&name),
+            _ if name == "events" => return false,
+            "GetObject" | "HeadObject" if name.starts_with("response-") => return true,
+            "ListBuckets" => &["bucket-region", "continuation-token", "max-buckets", "prefix"],
+            "ListObjects" => &["encoding-type", "marker"],
+            "ListObjectsV2" => {
+                &["continuation-token", "encoding-type", "fetch-owner", "metadata", "start-after"]
+            }
+            "ListObjectVersions" => {
+                &["encoding-type", "key-marker", "metadata", "version-id-marker"]
+            }
+            "ListMultipartUploads" => &[
+                "delimiter",
+                "encoding-type",
+                "key-marker",
+                "max-uploads",
+                "prefix",
+                "upload-id-marker",
+            ],
+            "ListParts" => &["encoding-type", "max-parts", "part-number-marker"],
+            "ListenNotification" | "ListenBucketNotification" => &["ping", "suffix"],
+            "WatchChanges" => &["cursor"],
+            _ => &[],
+        };
+        let selects = |route: &Route| match route.when {
+            RouteCondition::Parameter(other) | RouteCondition::Value(other, _) => {
+                other == name && (route.scope, route.subresource) == (self.scope, self.subresource)
+            }
+            RouteCondition::Always | RouteCondition::Header(_) => false,
+        };
+
+        let is_shared = match name {
+            "partNumber" | "uploadId" | "versionId" => self.scope == RouteScope::Object,
+            "delimiter" | "max-keys" | "prefix" => self.operation.has(Argument::Listing),
+            _ => false,
+        };
+        is_shared || own.contains(&name) || ROUTES.iter().any(selects)
+    }
+
     /// Returns the operation's name in the access logs of buckets, such as `REST.GET.OBJECT`.
     pub(crate) fn log_name(&self) -> String {
         if self.when == RouteCondition::Header("x-amz-copy-source") {
@@ -648,9 +695,15 @@ fn subresource(method: &Method, scope: RouteScope, query: &Query) -> Result<&'st
         }
 
         let Some(route) = known.find(|route| route.scope == scope) else {
+            // In a link to an object, a parameter such as `session=1` is the application's own.
+            if method.is_safe() && scope == RouteScope::Object && !parameter.value.is_empty() {
+                continue;
+            }
             return Err(S3Error::not_implemented(&format!("the sub-resource {name:?}")));
         };
-        if !found.is_empty() {
+        // Some clients send a sub-resource twice, as in `?uploads&uploads`.
+        let is_repetition = found == name && query.get(name) == Some(&parameter.value);
+        if !found.is_empty() && !is_repetition {
             let message = format!("Conflicting query string parameters: {found}, {name}");
             return Err(S3Error::invalid_argument(message, "ResourceType", route.subresource));
         }

@@ -128,7 +128,7 @@ def test_the_expected_owner_of_the_source_is_compared(s3, bucket):
     )
     for call, more in ((s3.copy_object, {}), (s3.upload_part_copy, part)):
         words = dict(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **more)
-        assert refusal(call, **words, ExpectedSourceBucketOwner="somebody") == (403, "AccessDenied")
+        assert refusal(call, **words, ExpectedSourceBucketOwner="1" * 12) == (403, "AccessDenied")
         call(**words, ExpectedSourceBucketOwner=owner)
 
 

@@ -14,6 +14,7 @@ from harness.admin import admin
 from harness.bucket_logs import allow_log_delivery, enable_logging
 from harness.checksums import md5
 from harness.clients import (
+    WAYS_TO_PUT,
     body_of,
     client_of,
     error_of,
@@ -24,6 +25,7 @@ from harness.clients import (
     put_by_upload,
     refusal,
 )
+from harness.iam import deny, document, s3_arn
 from harness.raw import Raw
 
 pytestmark = [pytest.mark.cluster, pytest.mark.coded]
@@ -452,3 +454,21 @@ def test_another_cluster_key_loses_nothing(make_server):
     os.rename(server.directory / "kept.json", kept)
     server.start()
     assert body_of(client_of(server), "bucket", "k") == b"kept"
+
+
+@pytest.mark.parametrize("algorithm", ["AES256", "aws:kms"])
+@pytest.mark.parametrize("write", WAYS_TO_PUT)
+def test_a_default_does_not_count_as_named(s3, bucket, write, algorithm):
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": algorithm}}
+    s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
+    named = dict(Bucket=bucket, Key="named")
+    named["UploadId"] = s3.create_multipart_upload(**named, ServerSideEncryption=algorithm)[
+        "UploadId"
+    ]
+    condition = {"Null": {"s3:x-amz-server-side-encryption": "false"}}
+    denial = deny("s3:PutObject", s3_arn(f"{bucket}/*"), Principal="*", Condition=condition)
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(denial))
+
+    assert write(s3, bucket, "k", b"x")["ServerSideEncryption"] == algorithm
+    assert refusal(write, s3, bucket, "k", b"x", ServerSideEncryption=algorithm)[0] == 403
+    assert refusal(s3.upload_part, **named, PartNumber=1, Body=b"x")[0] == 403

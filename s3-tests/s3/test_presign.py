@@ -196,3 +196,23 @@ def test_headers_in_the_signed_query_count(server, raw, s3, bucket, version):
         assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"who": "me"}
         assert fetch(raw, "PUT", target, b"second").code == "PreconditionFailed"
         assert body_of(s3, bucket, "k") == b"first"
+
+
+@pytest.mark.parametrize("options", [{}, {"ChecksumAlgorithm": "CRC32"}])
+def test_the_checksum_in_the_url_of_a_part_is_compared(s3, raw, bucket, options):
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="k", **options)["UploadId"]
+
+    def send(checksum, body, *headers):
+        query = f"partNumber=1&uploadId={upload}&x-amz-checksum-crc32={checksum}%3D%3D"
+        url = Signer().presign("PUT", f"/{bucket}/k", raw.host, query=query, headers=headers)
+        length = ("Content-Length", str(len(body)))
+        return raw.send("PUT", url, [("Host", raw.host), length, *headers], body)
+
+    of_data, of_nothing = "rfPzYw", "AAAAAA"
+    assert send(of_data, b"evil").code == "BadDigest"
+    assert send(of_data, b"", ("x-amz-checksum-crc32", "AAAAAA==")).code == "InvalidRequest"
+    assert send("nonsense", b"data").code == "InvalidRequest"
+    assert "Parts" not in s3.list_parts(Bucket=bucket, Key="k", UploadId=upload)
+    assert send(of_data, b"data").header("x-amz-checksum-crc32") == "rfPzYw=="
+    # The JavaScript SDK signs this one if it is given none.
+    assert send(of_nothing, b"data").status == 200

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.cluster
         ("get_object", {"Key": "k"}, "no rule allows s3:GetObject on {}/k to alt"),
         ("head_object", {"Key": "k"}, "no rule allows s3:GetObject on {}/k to alt"),
         ("delete_bucket", {}, "no rule allows s3:DeleteBucket on {} to alt"),
-        ("list_objects_v2", {"ExpectedBucketOwner": "me"}, "the request allows only me"),
+        ("list_objects_v2", {"ExpectedBucketOwner": "1" * 12}, "the request allows only 1111"),
     ],
 )
 def test_a_refusal_is_explained_by_its_request_id(

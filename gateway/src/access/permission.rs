@@ -569,6 +569,11 @@ impl RequestContext {
             && expected_owner.as_bytes() != owner.as_bytes()
             && expected_owner.as_bytes() != account_id(owner).as_bytes()
         {
+            if self.caller.identity().is_some()
+                && let Some(malformed) = S3Error::of_malformed_owner(expected_owner.as_bytes())
+            {
+                return Err(malformed);
+            }
             return Err(S3Error::access_denied(format!(
                 "{} belongs to {owner}, and the request allows only {} ({expected})",
                 info.name,

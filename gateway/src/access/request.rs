@@ -281,6 +281,13 @@ impl RequestContext {
         self.headers().get(name).and_then(|value| value.to_str().ok())
     }
 
+    /// Returns the URL without its query, as the client addressed it.
+    pub(crate) fn url(&self) -> String {
+        let host = self.header("host").unwrap_or("");
+        let scheme = if self.connection.is_secure { "https" } else { "http" };
+        format!("{scheme}://{host}{}", self.parts.uri.path())
+    }
+
     /// Returns the facts about the request that policies can refer to.
     pub(super) fn conditions(&self) -> RequestProperties<'_> {
         self.conditions_of(&self.caller)
@@ -333,8 +340,10 @@ impl RequestContext {
     /// Tells the authorizer which multipart upload the request continues, or that there is no such
     /// upload in progress.
     pub(crate) fn resolve_upload(&self, upload: Option<&UploadInfo>) {
+        // As for PutObject, policies see only an encryption that the client has named.
         let holder = |upload: &UploadInfo| {
-            upload.encryption.as_ref().map(|encryption| encryption.holder.clone())
+            let named = upload.encryption.as_ref().filter(|_| !upload.has_default_encryption);
+            named.map(|encryption| encryption.holder.clone())
         };
         self.resolved
             .upload

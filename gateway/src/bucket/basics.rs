@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use auth::{Action, Ownership, PublicAccessBlock};
 use client::service::CallError;
-use http::header::LOCATION;
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderName, StatusCode};
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use wire::om::{
 use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 use wire::version_id::VersionIdKey;
 
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::access::rules::{ACL, OWNERSHIP, PUBLIC_ACCESS_BLOCK};
 use crate::body::request_body::{BodySource, read_whole};
@@ -27,10 +27,13 @@ use crate::config::GatewayConfig;
 use crate::protocol::acl::{acl_conflicts_with_ownership, parse_ownership};
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, HandlerResult};
+use crate::protocol::tags::about_system_tag;
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 /// The header with which HeadBucket asks for the bucket's usage. It costs a second call to OM.
 const ASKS_FOR_USAGE: &str = "x-ferrozone-usage";
+/// The header with a bucket's ARN.
+const BUCKET_ARN: HeaderName = HeaderName::from_static("x-amz-bucket-arn");
 /// The region whose buckets have no LocationConstraint. Here, an owner may also create an existing
 /// bucket again.
 const CLASSIC_REGION: &str = "us-east-1";
@@ -52,6 +55,11 @@ pub(crate) async fn create_bucket(
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let configuration = read_configuration(&body)?;
     let location = location(context, &configuration)?;
+    // AWS answers a path in its first region, and a URL in the others.
+    let shown_location = match location.as_str() {
+        "" | CLASSIC_REGION => format!("/{name}"),
+        _ => format!("{}/", context.url().trim_end_matches('/')),
+    };
 
     let lock = wants_lock(context)?.then(VersionIdKey::random);
     let mut documents: Vec<_> = new_bucket_tags(&configuration)?.into_iter().collect();
@@ -118,8 +126,14 @@ pub(crate) async fn create_bucket(
     }
 
     let mut response = response::empty(StatusCode::OK);
-    response::set(response.headers_mut(), LOCATION, &format!("/{bucket_name}"));
+    response::set(response.headers_mut(), LOCATION, &shown_location);
+    response::set(response.headers_mut(), BUCKET_ARN, &bucket_arn(&bucket_name));
     Ok(response)
+}
+
+/// Returns the ARN of a bucket.
+pub(super) fn bucket_arn(name: &BucketName) -> String {
+    format!("arn:aws:s3:::{name}")
 }
 
 /// Returns the actions that an IAM user needs for a new bucket with these settings.
@@ -182,8 +196,11 @@ fn read_configuration(body: &[u8]) -> Result<XmlElement, S3Error> {
 fn new_bucket_tags(configuration: &XmlElement) -> Result<Option<(ConfigKind, ByteBuf)>, S3Error> {
     let Some(tags) = configuration.child("Tags") else { return Ok(None) };
     let set = XmlElement { name: "TagSet".to_owned(), ..tags.clone() };
-    let document =
-        TAGGING.document(&XmlElement { children: vec![set], ..XmlElement::default() })?;
+    let reserved = "User-defined tag keys can't start with \"aws:\". This prefix is reserved for \
+                    system tags. Remove \"aws:\" from your tag keys and try again.";
+    let document = TAGGING
+        .document(&XmlElement { children: vec![set], ..XmlElement::default() })
+        .map_err(|error| about_system_tag(error, reserved))?;
     Ok(document.map(|document| (TAGGING.name.clone(), document)))
 }
 
@@ -289,7 +306,7 @@ fn location(context: &RequestContext, configuration: &XmlElement) -> Result<Stri
             "IllegalLocationConstraintException",
             format!(
                 "The {shown} location constraint is incompatible for the region specific \
-                 endpoint this request was sent to: buckets of this server are in {region}."
+                 endpoint this request was sent to. Buckets of this server are in {region}."
             ),
         ),
     })
@@ -300,6 +317,10 @@ fn location(context: &RequestContext, configuration: &XmlElement) -> Result<Stri
 pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let mut response = response::empty(StatusCode::OK);
+    let headers = response.headers_mut();
+    response::set(headers, CONTENT_TYPE, "application/xml");
+    response::set(headers, BUCKET_ARN, &bucket_arn(context.bucket_name()?));
+    response::set(headers, HeaderName::from_static("x-amz-access-point-alias"), "false");
     if !context.headers().contains_key(ASKS_FOR_USAGE) {
         return Ok(response);
     }
@@ -341,7 +362,12 @@ pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: BodySource) 
             let task_context = task_context.clone();
             async move {
                 let make = |context| DeleteBucket { context, bucket: bucket.reference.clone() };
-                task_context.gateway.session.command(make).await
+                match task_context.gateway.session.command(make).await {
+                    Err(CallError::Rejected(Rejection::BucketNotEmpty)) => {
+                        Err(not_empty(&bucket).into())
+                    }
+                    outcome => outcome.map_err(AttemptError::Call),
+                }
             }
         };
         task_context.with_bucket(delete).await?;
@@ -351,6 +377,15 @@ pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: BodySource) 
     .await?;
 
     Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns the error about a bucket that is not empty.
+fn not_empty(bucket: &AuthorizedBucket) -> S3Error {
+    let mut error = S3Error::from(Rejection::BucketNotEmpty);
+    if bucket.info.settings.versioning.is_some() {
+        error.message += ". You must delete all versions in the bucket.";
+    }
+    error.with("BucketName", bucket.info.name.as_str())
 }
 
 /// GetBucketLocation: answers the server's region, whatever the client asked for when it created

@@ -7,6 +7,7 @@ use wire::om::ListBuckets;
 
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::bucket::basics::bucket_arn;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{read_token, write_token};
 use crate::protocol::response::{self, HandlerResult};
@@ -85,6 +86,10 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
         return Err(refusal);
     }
 
+    // As on AWS, only a request with one of these parameters is told the regions.
+    let parameters = ["bucket-region", "continuation-token", "max-buckets", "prefix"];
+    let shows_region = parameters.iter().any(|name| context.query.has(name));
+
     let mut xml = XmlWriter::of("ListAllMyBucketsResult");
     xml.owner("Owner", &owner);
     xml.open("Buckets");
@@ -92,7 +97,10 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
         xml.open("Bucket");
         xml.text("Name", bucket.name.as_str());
         xml.text("CreationDate", &response::iso_date(bucket.created_ms));
-        xml.text("BucketRegion", &context.gateway.config.region);
+        if shows_region {
+            xml.text("BucketRegion", &context.gateway.config.region);
+        }
+        xml.text("BucketArn", &bucket_arn(&bucket.name));
         xml.close("Bucket");
     }
     xml.close("Buckets");

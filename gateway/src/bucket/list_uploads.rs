@@ -29,12 +29,11 @@ pub(crate) async fn list_multipart_uploads(
 
     // Like S3, ignore an upload marker without a key marker.
     let upload_marker = query.get_non_empty("upload-id-marker").filter(|_| !key_marker.is_empty());
-    let upload_after = match upload_marker {
-        None => None,
-        Some(text) => Some(text.parse().map_err(|_| {
-            S3Error::invalid_argument("Invalid uploadId marker", "upload-id-marker", text)
-        })?),
+    let invalid_marker = || {
+        let given = upload_marker.unwrap_or("");
+        S3Error::invalid_argument("Invalid uploadId marker", "upload-id-marker", given)
     };
+    let upload_after = upload_marker.map(str::parse).transpose().map_err(|_| invalid_marker())?;
 
     let page = if max == 0 {
         context.fresh_bucket().await?;
@@ -42,6 +41,8 @@ pub(crate) async fn list_multipart_uploads(
     } else {
         let (prefix, delimiter) = (&prefix, &delimiter);
         let key_after = resume_after(&key_marker, prefix, delimiter);
+        // A marker inside a common prefix skips all its uploads.
+        let upload_after = upload_after.filter(|_| key_after == key_marker);
         context
             .with_bucket::<_, CallError, _>(|bucket| async move {
                 let request = ListUploads {
@@ -54,7 +55,8 @@ pub(crate) async fn list_multipart_uploads(
                 };
                 context.gateway.session.call(request).await
             })
-            .await?
+            .await
+            .map_err(|error| if error.code == "NoSuchUpload" { invalid_marker() } else { error })?
     };
 
     let mut xml = XmlWriter::of("ListMultipartUploadsResult");
@@ -64,7 +66,9 @@ pub(crate) async fn list_multipart_uploads(
     let (next_key, next_upload) = next_markers(&page);
     xml.text("NextKeyMarker", &encoding.show(next_key));
     xml.text("NextUploadIdMarker", &next_upload);
-    xml.text("Prefix", &encoding.show(&prefix));
+    if query.has("prefix") {
+        xml.text("Prefix", &encoding.show(&prefix));
+    }
     if !delimiter.is_empty() {
         xml.text("Delimiter", &encoding.show(&delimiter));
     }

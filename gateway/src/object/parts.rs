@@ -36,7 +36,7 @@ pub(crate) async fn upload_part(
 ) -> HandlerResult {
     let (upload_id, part) = part_of(context)?;
     store::check_length(context)?;
-    let declared = DeclaredDigests::of(context.headers())?;
+    let declared = DeclaredDigests::of(context.headers())?.with_query(&context.query)?;
     let upload = get_upload(context, upload_id).await?;
     let requested_algorithm = upload.checksum.map(|(algorithm, _)| algorithm);
     check_algorithm(context, &declared, &upload)?;
@@ -193,7 +193,7 @@ fn check_algorithm(
     upload: &UploadInfo,
 ) -> Result<(), S3Error> {
     let Some((requested_algorithm, kind)) = upload.checksum else { return Ok(()) };
-    // SDKs move the checksum of a presigned part into its URL.
+    // The URL of a presigned part may have only a placeholder, which is not in `declared`.
     let is_in_query = || {
         context
             .query

@@ -24,6 +24,7 @@ use crate::object::put;
 use crate::protocol::error::S3Error;
 use crate::protocol::form::FormFields;
 use crate::protocol::headers;
+use crate::protocol::minio_extensions;
 use crate::protocol::post_policy::PostPolicy;
 use crate::protocol::response::{self, HandlerResult, set};
 use crate::protocol::xml::XmlWriter;
@@ -59,6 +60,7 @@ pub(crate) async fn post_object(
     let put = Arc::new(context.for_key(caller, key, fields.headers()?));
     let store = async {
         put.authorize_early().await?;
+        minio_extensions::refuse_in_form(|name| fields.get(name).is_some())?;
         headers::refuse_unimplemented(put.headers())?;
         headers::refuse_undecodable(put.headers(), false)?;
         put::store_object(&put, form.into_file(sizes), None).await

@@ -79,6 +79,8 @@ pub(crate) async fn create_multipart_upload(
                 let options = UploadOptions {
                     settings: KeySettings { acl, ..settings.clone() },
                     initiator: (owner.id != initiator.id).then(|| initiator.clone()),
+                    has_default_encryption: attributes.encryption.is_some()
+                        && task_context.arguments.encryption.is_none(),
                 };
                 let make = |context| CreateUpload {
                     context,
@@ -236,7 +238,7 @@ pub(crate) async fn complete_multipart_upload(
     context.witness(completed.version.index);
 
     let mut xml = XmlWriter::of("CompleteMultipartUploadResult");
-    xml.text("Location", &location(context));
+    xml.text("Location", &context.url());
     xml.text("Bucket", context.bucket_text());
     xml.echo("Key", shown.as_str());
     xml.text("ETag", &format!("\"{}\"", completed.etag));
@@ -279,13 +281,6 @@ async fn expiration(
         return None;
     }
     of_object(&context.gateway, info, key, head.size, tags, head.aged_from_ms()).await
-}
-
-/// Returns the object's URL, as the client addressed it.
-fn location(context: &RequestContext) -> String {
-    let host = context.header("host").unwrap_or("");
-    let scheme = if context.connection.is_secure { "https" } else { "http" };
-    format!("{scheme}://{host}{}", context.parts.uri.path())
 }
 
 /// Reads `x-amz-checksum-type`.

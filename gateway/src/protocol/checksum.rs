@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! * A request claims at most one checksum algorithm. It may send a Content-MD5 as well.
-//! * Checksums in the query of a presigned URL are ignored. Only headers and trailers count.
+//! * Checksums in the query of a presigned URL are ignored, except that of a part.
 //!
 //! Not here: digests of streamed bodies (`body::digest`).
 
@@ -16,6 +16,7 @@ use sha2::Sha256;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Hasher};
 
 use crate::protocol::error::S3Error;
+use crate::protocol::query::Query;
 use crate::protocol::response::set;
 
 /// The prefix of all checksum headers, also those of algorithms that we do not support.
@@ -104,6 +105,40 @@ impl DeclaredDigests {
         Ok(Self { md5, checksum })
     }
 
+    /// Adds the checksum that SDKs move into the URL of a presigned part.
+    ///
+    /// That of an empty body does not count. The JavaScript SDK puts it into each URL for which it
+    /// is given none.
+    pub(crate) fn with_query(mut self, query: &Query) -> Result<Self, S3Error> {
+        for parameter in query.iter() {
+            let is_named =
+                |it: &ChecksumAlgorithm| parameter.name.eq_ignore_ascii_case(it.header());
+            let Some(algorithm) = ChecksumAlgorithm::ALL.into_iter().find(is_named) else {
+                continue;
+            };
+            // A plus of Base64 that was not encoded has become a space.
+            let value = decode(algorithm, &parameter.value.replace(' ', "+"))
+                .ok_or_else(|| invalid_value(algorithm.header()))?;
+            if value == Hasher::hash(algorithm, b"") {
+                continue;
+            }
+
+            let claimed = (algorithm, DeclaredChecksum::Header(value));
+            match &self.checksum {
+                None => {}
+                Some((named, DeclaredChecksum::Named)) if *named == algorithm => {}
+                Some(other) if *other == claimed => {}
+                Some(_) => {
+                    return Err(S3Error::invalid_request(
+                        "The URL has a checksum, and the request has another one.",
+                    ));
+                }
+            }
+            self.checksum = Some(claimed);
+        }
+        Ok(self)
+    }
+
     /// Whether the request has a digest of its body, which S3 requires for DeleteObjects.
     pub(crate) fn has_digest(&self) -> bool {
         let value = self.checksum.as_ref().map(|(_, value)| value);
@@ -129,7 +164,11 @@ impl DeclaredDigests {
             return Ok(());
         }
         let (claimed, computed) = (STANDARD.encode(claimed), STANDARD.encode(computed));
-        Err(S3Error::bad_digest("Content-MD5", "header", &claimed, &computed))
+        let message = "The Content-MD5 you specified did not match what we received.".to_owned();
+        Err(S3Error {
+            message,
+            ..S3Error::bad_digest("Content-MD5", "header", &claimed, &computed)
+        })
     }
 }
 

@@ -42,9 +42,8 @@ impl CopySource {
         let decoded = decoded.strip_prefix(b"/").unwrap_or(&decoded);
 
         let Some(slash) = decoded.iter().position(|byte| *byte == b'/') else {
-            return Err(refuse(
-                "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
-            ));
+            let message = "Invalid copy source object key";
+            return Err(S3Error::invalid_argument(message, COPY_SOURCE_HEADER, COPY_SOURCE_HEADER));
         };
         let (bucket, key) = (&decoded[..slash], &decoded[slash + 1..]);
         if bucket.is_empty() || key.is_empty() {

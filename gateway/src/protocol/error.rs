@@ -195,6 +195,18 @@ impl S3Error {
             .with("BucketName", clip(name))
     }
 
+    /// 400 InvalidBucketOwnerAWSAccountID if an expected owner has neither the form of an account's
+    /// id nor that of a canonical one.
+    pub(crate) fn of_malformed_owner(given: &[u8]) -> Option<Self> {
+        let is_id = (given.len() == 12 && given.iter().all(u8::is_ascii_digit))
+            || (given.len() == 64 && given.iter().all(u8::is_ascii_hexdigit));
+        let message = format!(
+            "The value of the expected bucket owner parameter must be an AWS Account ID... [{}]",
+            clip(&String::from_utf8_lossy(given))
+        );
+        (!is_id).then(|| Self::bad_request("InvalidBucketOwnerAWSAccountID", message))
+    }
+
     /// The refusal of a request for a bucket that the operator blocks.
     pub(crate) fn all_access_disabled() -> Self {
         let message = "All access to this bucket has been disabled by the operator.";
@@ -233,7 +245,7 @@ impl S3Error {
 
     /// 400 InvalidDigest: the value of Content-MD5 is malformed.
     pub(crate) fn invalid_digest(value: &str) -> Self {
-        Self::bad_request("InvalidDigest", "The Content-MD5 you specified is not valid.")
+        Self::bad_request("InvalidDigest", "The Content-MD5 you specified was invalid.")
             .with("Content-MD5", clip(value))
     }
 
@@ -373,8 +385,7 @@ impl From<Rejection> for S3Error {
             Rejection::BucketNotEmpty => Self::new(
                 "BucketNotEmpty",
                 StatusCode::CONFLICT,
-                "The bucket you tried to delete is not empty. You must delete all keys, and all \
-                 their versions, in the bucket.",
+                "The bucket you tried to delete is not empty",
             ),
             Rejection::TooManyBuckets => Self::bad_request(
                 "TooManyBuckets",
@@ -404,19 +415,18 @@ impl From<Rejection> for S3Error {
             // The client's `ETag` is added by the handler, which alone knows it.
             Rejection::InvalidPart { part, .. } => Self::bad_request(
                 "InvalidPart",
-                "One or more of the specified parts could not be found. The part may not have \
-                 been uploaded, or the specified entity tag may not match the part's entity tag, \
-                 or the specified checksum its checksum. All parts uploaded are kept.",
+                "One or more of the specified parts could not be found.  The part may not have \
+                 been uploaded, or the specified entity tag may not match the part's entity tag.",
             )
             .with("PartNumber", part.to_string()),
             Rejection::InvalidPartOrder => Self::bad_request(
                 "InvalidPartOrder",
-                "The list of parts was not in ascending order. The parts list must be specified \
-                 in order by part number.",
+                "The list of parts was not in ascending order. Parts must be ordered by part \
+                 number.",
             ),
             Rejection::PartTooSmall { part, size, minimum } => Self::bad_request(
                 "EntityTooSmall",
-                "Your proposed upload is smaller than the minimum allowed object size.",
+                "Your proposed upload is smaller than the minimum allowed size",
             )
             .with("ProposedSize", size.to_string())
             .with("MinSizeAllowed", minimum.to_string())
@@ -425,13 +435,13 @@ impl From<Rejection> for S3Error {
                 "BadDigest",
                 format!(
                     "The {} you specified did not match the calculated checksum.",
-                    algorithm.name()
+                    algorithm.name().to_ascii_lowercase()
                 ),
             )
             .with("CalculatedDigest", computed),
             Rejection::SizeMismatch { declared, actual } => Self::invalid_request(format!(
-                "The provided 'x-amz-mp-object-size' header does not match what was computed: \
-                 {declared} declared, {actual} computed."
+                "The provided 'x-amz-mp-object-size' header value {declared} does not match what \
+                 was computed: {actual}"
             )),
             // The gateway's session ended while the body was being stored. Nothing was committed,
             // so the client can try again.

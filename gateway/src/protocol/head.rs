@@ -17,7 +17,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
@@ -38,6 +38,13 @@ const STANDARD_HEADERS: [HeaderName; 12] = [
     RANGE,
 ];
 
+/// Those of them that only describe a new object, so that a read ignores them.
+const OBJECT_HEADERS: [HeaderName; 5] =
+    [CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, EXPIRES];
+
+/// The parameters of a URL with Signature Version 2.
+const SIGNATURE_V2_PARAMETERS: [&str; 3] = ["AWSAccessKeyId", "Expires", "Signature"];
+
 /// `x-amz-*` parameters that do not stand for headers, because they belong to the signature.
 const SIGNATURE_PARAMETERS: [&str; 8] = [
     "x-amz-algorithm",
@@ -50,8 +57,8 @@ const SIGNATURE_PARAMETERS: [&str; 8] = [
     "x-amz-security-token",
 ];
 
-/// Parameters that AWS ignores. The JavaScript SDK adds the checksum of an empty body to every
-/// upload URL.
+/// Parameters that are not headers on AWS. The JavaScript SDK adds the checksum of an empty body to
+/// every upload URL. Only UploadPart looks at them.
 const IGNORED_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-amz-sdk-"];
 
 /// Headers that browsers send on their own, so a page cannot always send the value in the URL. The
@@ -93,17 +100,25 @@ fn two_hosts() -> S3Error {
 }
 
 /// Returns the headers together with those in the query, or None if the query has none. Refuses a
-/// header that has different values in both places.
+/// header that has different values in both places, and a repeated parameter that stands for a header
+/// or belongs to the signature.
 pub(crate) fn with_query_headers(
+    method: &Method,
     headers: &HeaderMap,
     query: &Query,
 ) -> Result<Option<HeaderMap>, S3Error> {
+    let is_v2 = query.has("AWSAccessKeyId");
+    query.check(|name| {
+        (is_v2 && SIGNATURE_V2_PARAMETERS.contains(&name))
+            || stands_for_header(&name.to_ascii_lowercase(), method, query)
+    })?;
+
     let mut merged: Option<HeaderMap> = None;
     for parameter in query.iter() {
         let invalid =
             |message: &str| S3Error::invalid_argument(message, &parameter.name, &parameter.value);
         let lower = parameter.name.to_ascii_lowercase();
-        if !stands_for_header(&lower, query) {
+        if !stands_for_header(&lower, method, query) {
             continue;
         }
 
@@ -138,11 +153,12 @@ pub(crate) fn with_query_headers(
     Ok(merged)
 }
 
-fn stands_for_header(lower: &str, query: &Query) -> bool {
+fn stands_for_header(lower: &str, method: &Method, query: &Query) -> bool {
     // In a URL with Signature Version 2, `Expires` is the time at which the URL expires.
     let is_lifetime = lower == "expires" && query.has("AWSAccessKeyId");
+    let is_unread = || method.is_safe() && OBJECT_HEADERS.iter().any(|header| header == lower);
     lower.starts_with("x-amz-")
-        || (STANDARD_HEADERS.iter().any(|header| header == lower) && !is_lifetime)
+        || (STANDARD_HEADERS.iter().any(|header| header == lower) && !is_lifetime && !is_unread())
 }
 
 #[cfg(test)]
@@ -187,7 +203,11 @@ mod tests {
         let headers = headers
             .iter()
             .map(|(name, value)| ((*name).try_into().unwrap(), value.parse().unwrap()));
-        with_query_headers(&headers.collect(), &Query::parse(Some(query)).unwrap())
+        with_query_headers(
+            &Method::PUT,
+            &headers.collect(),
+            &Query::unchecked(Some(query)).unwrap(),
+        )
     }
 
     #[test]
@@ -220,6 +240,8 @@ mod tests {
         for (headers, query) in [
             (&[("if-match", "a")][..], "if-match=b"),
             (&[], "x-amz-meta-a=1&X-Amz-Meta-A=2"),
+            (&[], "x-amz-meta-a=1&x-amz-meta-a=1"),
+            (&[], "AWSAccessKeyId=a&Expires=1&Expires=2"),
             (&[], "x-amz-meta-a=%0a"),
             (&[], "x-amz-meta-a%20b=1"),
             (&[], "x-amz-checksum-algorithm=SHA256%0Ax-amz-copy-source%3Ashared%2Fsrc"),

@@ -63,7 +63,9 @@ pub(crate) fn refuse_unimplemented(headers: &HeaderMap) -> Result<(), S3Error> {
         match name {
             "x-amz-storage-class" => drop(parse_storage_class(text)?),
             _ if UNIMPLEMENTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
-                return Err(S3Error::not_implemented(&format!("the header {name}")));
+                return Err(
+                    S3Error::not_implemented(&format!("the header {name}")).with("Header", name)
+                );
             }
             _ => {}
         }

@@ -20,6 +20,7 @@ pub(crate) mod listing;
 pub(crate) mod lock;
 pub(crate) mod log_record;
 pub(crate) mod logging;
+pub(crate) mod minio_extensions;
 pub(crate) mod notification;
 pub(crate) mod post_policy;
 pub(crate) mod query;

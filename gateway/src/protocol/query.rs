@@ -1,12 +1,12 @@
 //! Query parameters, decoded exactly once. A `+` means a space, as in HTML forms. Clients that send
 //! one, such as object_store, sign it as `%20`. In a path a `+` is a plus sign.
 //!
-//! Invariants:
-//! * Names and values are UTF-8. Any other query is refused before any work.
-//! * No name appears twice. A signature sorts equal names by value, so it does not protect their
-//!   order.
+//! Invariant: a parameter that is read appears once and is UTF-8. A signature sorts equal names by
+//! value, so it does not protect their order. All other parameters may be anything, as in links with
+//! tracking parameters.
 //!
-//! Not here: routing by parameters (see `routes`), signatures (auth reads the raw query).
+//! Not here: routing by parameters and which ones an operation reads (see `routes`), signatures
+//! (auth reads the raw query).
 
 use std::borrow::Cow;
 
@@ -31,11 +31,20 @@ pub(crate) struct Parameter {
     pub(crate) name: String,
     /// Its value, decoded; empty for `?name`.
     pub(crate) value: String,
+    /// Whether both are UTF-8. Otherwise they hold replacement characters.
+    is_valid: bool,
 }
 
 impl Query {
-    /// Decodes the raw query.
+    /// Decodes a raw query of which all parameters are read.
     pub(crate) fn parse(raw: Option<&str>) -> Result<Self, S3Error> {
+        let query = Self::unchecked(raw)?;
+        query.check(|_| true)?;
+        Ok(query)
+    }
+
+    /// Decodes a raw query. The caller must [`Self::check`] the parameters that will be read.
+    pub(crate) fn unchecked(raw: Option<&str>) -> Result<Self, S3Error> {
         let mut parameters = Vec::new();
         for piece in raw.unwrap_or("").split('&').filter(|piece| !piece.is_empty()) {
             let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
@@ -47,17 +56,25 @@ impl Query {
                 ));
             }
 
-            let parameter = Parameter { name: decode(name)?, value: decode(value)? };
-            // MinIO's listeners repeat `events`, whose order has no meaning.
-            if parameter.name != "events"
-                && parameters.iter().any(|other: &Parameter| other.name == parameter.name)
-            {
-                let message = "This query parameter may be given only once.";
-                return Err(S3Error::invalid_argument(message, &parameter.name, &parameter.value));
-            }
-            parameters.push(parameter);
+            let ((name, is_name_valid), (value, is_value_valid)) = (decode(name), decode(value));
+            parameters.push(Parameter { name, value, is_valid: is_name_valid && is_value_valid });
         }
         Ok(Self { parameters })
+    }
+
+    /// Fails if a parameter that `is_read` is repeated or is not UTF-8.
+    pub(crate) fn check(&self, is_read: impl Fn(&str) -> bool) -> Result<(), S3Error> {
+        for (at, Parameter { name, value, is_valid }) in self.parameters.iter().enumerate() {
+            let is_repeated = self.parameters[..at].iter().any(|other| other.name == *name);
+            if !is_valid && is_read(name) {
+                return Err(S3Error::invalid_uri());
+            }
+            if is_repeated && is_read(name) {
+                let message = "This query parameter may be given only once.";
+                return Err(S3Error::invalid_argument(message, name, value));
+            }
+        }
+        Ok(())
     }
 
     /// The value of `name`.
@@ -84,12 +101,13 @@ impl Query {
     }
 }
 
-fn decode(text: &str) -> Result<String, S3Error> {
+/// Returns the decoded text, and whether it is UTF-8.
+fn decode(text: &str) -> (String, bool) {
     let spaced =
         if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
     match percent_decode_str(&spaced).decode_utf8() {
-        Ok(decoded) => Ok(decoded.into_owned()),
-        Err(_) => Err(S3Error::invalid_uri()),
+        Ok(decoded) => (decoded.into_owned(), true),
+        Err(_) => (percent_decode_str(&spaced).decode_utf8_lossy().into_owned(), false),
     }
 }
 

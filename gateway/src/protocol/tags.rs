@@ -19,6 +19,9 @@ const VALUE_MAX: usize = 256;
 /// The header with the tags of a new object.
 const TAGGING: &str = "x-amz-tagging";
 
+/// The message about a key that begins with `aws:`.
+const SYSTEM_TAG: &str = "System tags cannot be added/updated by requester";
+
 /// A key and its value.
 pub(crate) type Tag = (String, String);
 
@@ -48,9 +51,20 @@ pub(crate) fn read_one(tag: &XmlElement) -> Result<Tag, S3Error> {
 
 /// Reads the tags of an object in a `Tagging` element.
 pub(crate) fn read_of_object(root: &XmlElement) -> Result<Vec<Tag>, S3Error> {
-    let tags = read(root)?;
+    let tags = read(root)
+        .map_err(|error| about_system_tag(error, "Your TagKey cannot be prefixed with aws:"))?;
     check_count(&tags)?;
     Ok(tags)
+}
+
+/// Replaces the message of an error about a key that begins with `aws:`. Each operation of AWS has
+/// its own.
+pub(crate) fn about_system_tag(error: S3Error, message: &str) -> S3Error {
+    if error.message == SYSTEM_TAG {
+        S3Error { message: message.to_owned(), ..error }
+    } else {
+        error
+    }
 }
 
 /// Writes a `TagSet` element.
@@ -121,7 +135,7 @@ fn check(key: &str, value: &str) -> Result<(), S3Error> {
         );
     }
     if key.to_ascii_lowercase().starts_with("aws:") {
-        return Err(invalid("System tags cannot be added/updated by requester", key));
+        return Err(invalid(SYSTEM_TAG, key));
     }
     Ok(())
 }

@@ -53,7 +53,7 @@ impl FromRequestParts<Arc<Gateway>> for ParsedUri {
         summary.bucket = target.bucket.as_deref().map(clip);
         summary.key = target.key.clone();
 
-        Ok(Self { target, query: Query::parse(parts.uri.query())? })
+        Ok(Self { target, query: Query::unchecked(parts.uri.query())? })
     }
 }
 
@@ -81,12 +81,14 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
         let received_ms = wire::clock::now_ms();
 
         // Find the operation, but keep an error back until the signature has been verified.
-        let found = head::with_query_headers(&parts.headers, &query).and_then(|merged_headers| {
+        let merged_headers = head::with_query_headers(&parts.method, &parts.headers, &query);
+        let found = merged_headers.and_then(|merged_headers| {
             let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
             let route = match routes::find_optional(&gateway.config, &parts.method, &target) {
                 Some(route) => route,
                 None => routes::find(&parts.method, RouteScope::of(&target), &query, headers)?,
             };
+            query.check(|name| route.reads(name))?;
             Ok((route, merged_headers))
         });
         let caller = if found.as_ref().is_ok_and(|(route, _)| route.is_before_authentication) {

@@ -121,7 +121,7 @@ fn fits_path_style(parts: &Parts) -> bool {
     let path = parts.uri.path().strip_prefix('/').unwrap_or_default();
     let header =
         |name| parts.headers.get(name).and_then(|value: &http::HeaderValue| value.to_str().ok());
-    let query = Query::parse(parts.uri.query()).unwrap_or_default();
+    let query = Query::unchecked(parts.uri.query()).unwrap_or_default();
     let names = query.iter().map(|parameter| parameter.name.as_str());
     let mut parameters = names.filter(|name| !name.starts_with("x-") && !name.starts_with("X-"));
 

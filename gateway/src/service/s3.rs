@@ -16,8 +16,8 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::limits::payer::Payer;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::headers;
 use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
+use crate::protocol::{headers, minio_extensions};
 use crate::routes::{Route, RouteScope};
 use crate::service::extract::AuthenticatedRequest;
 use crate::service::reply::OperationResponse;
@@ -107,6 +107,8 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource)
 
     headers::refuse_unimplemented(context.headers())?;
     headers::refuse_undecodable(context.headers(), context.caller.payload().is_chunked())?;
+    let (name, is_drop_in) = (route.operation.name, context.gateway.config.minio.is_some());
+    minio_extensions::refuse_in_head(name, context.headers(), &context.query, is_drop_in)?;
 
     let outcome =
         (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));

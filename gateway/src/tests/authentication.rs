@@ -68,14 +68,15 @@ async fn every_operation_in_every_mode_passes_authentication() {
 /// refused, for every operation and every way to sign. No such request reaches OM.
 #[tokio::test]
 async fn nothing_can_be_added_to_a_signed_request() {
-    let (gateway, om) = with_bucket().await;
-    assert_eq!(verdict(&gateway, "PUT", "/private").await, "200");
-    om.put_key("bucket", "key").await;
-    om.put_key("private", "bucket/key").await;
-    om.take_calls();
-
     let mut requests = 0;
     for (method, uri, _) in every_route("/bucket", "/key") {
+        // Each route gets a new gateway, because a throttled one would not look at the signatures.
+        let (gateway, om) = with_bucket().await;
+        assert_eq!(verdict(&gateway, "PUT", "/private").await, "200");
+        om.put_key("bucket", "key").await;
+        om.put_key("private", "bucket/key").await;
+        om.take_calls();
+
         for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2] {
             let call = TestRequest::new(method, &uri)
                 .signing(signing)
@@ -322,8 +323,9 @@ async fn expected_bucket_owner_is_compared() {
         TestRequest::new("GET", "/bucket").header("x-amz-expected-bucket-owner", owner)
     };
     assert_eq!(call("main-id").send(&gateway).await.verdict(), "200");
-    assert_eq!(call("alt-id").send(&gateway).await.verdict(), "403 AccessDenied");
-    assert_eq!(call("\u{e9}").send(&gateway).await.verdict(), "403 AccessDenied");
+    assert_eq!(call("111122223333").send(&gateway).await.verdict(), "403 AccessDenied");
+    let malformed = call("\u{e9}").send(&gateway).await;
+    assert_eq!(malformed.verdict(), "400 InvalidBucketOwnerAWSAccountID");
 }
 
 /// A copy can state the owner that it expects for each of its two buckets.
@@ -345,12 +347,12 @@ async fn expected_owner_of_a_copys_source_is_compared() {
 
         om.take_calls();
         assert_eq!(
-            copy("alt-id", "main-id").send(&gateway).await.verdict(),
+            copy("111122223333", "main-id").send(&gateway).await.verdict(),
             "403 AccessDenied",
             "{uri}"
         );
         assert_eq!(
-            copy("main-id", "alt-id").send(&gateway).await.verdict(),
+            copy("main-id", "111122223333").send(&gateway).await.verdict(),
             "403 AccessDenied",
             "{uri}"
         );

@@ -48,7 +48,7 @@ fn explain(gateway: &Gateway, response: &TestResponse) -> Option<RefusedRequest>
 async fn a_refusal_is_explained_to_operators_alone() {
     let (gateway, _om) = bucket().await;
     let get = |uri: &'static str| TestRequest::new("GET", uri).by(ALT);
-    let owner = ("x-amz-expected-bucket-owner", "somebody");
+    let owner = ("x-amz-expected-bucket-owner", "111122223333");
 
     for (call, expected) in [
         (
@@ -60,7 +60,7 @@ async fn a_refusal_is_explained_to_operators_alone() {
         (get("/bucket/absent"), "there is no bucket/absent, and alt may not list the bucket"),
         (
             get("/bucket/key").header(owner.0, owner.1),
-            "bucket belongs to main-id, and the request allows only somebody \
+            "bucket belongs to main-id, and the request allows only 111122223333 \
              (x-amz-expected-bucket-owner)",
         ),
         (

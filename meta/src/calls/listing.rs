@@ -46,7 +46,11 @@ impl Handle for ListVersions {
 impl Handle for ListUploads {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<UploadPage, CallError> {
         om.read_many(self.max <= INLINE_ROWS_MAX, move |view| {
-            Ok(listing::list_uploads(view, check_bucket(view, &self.bucket)?.id, &self)?)
+            let bucket = check_bucket(view, &self.bucket)?.id;
+            if listing::has_marker_of_other_key(view, bucket, &self)? {
+                return Err(wire::om::Rejection::NoSuchUpload.into());
+            }
+            Ok(listing::list_uploads(view, bucket, &self)?)
         })
         .await
     }

@@ -196,6 +196,18 @@ pub(crate) fn list_uploads(
     Ok(page)
 }
 
+/// Returns whether a listing is to continue after an upload that belongs to another key than the
+/// one that it names. An upload that is gone may have belonged to any.
+pub(crate) fn has_marker_of_other_key(
+    rows: &impl Rows,
+    bucket: BucketId,
+    request: &ListUploads,
+) -> Result<bool, StoreError> {
+    let Some(upload) = request.upload_after else { return Ok(false) };
+    let row = rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
+    Ok(row.is_some_and(|row| row.key.as_str() != request.key_after))
+}
+
 /// Puts the uploads between the prefixes, in the order in which the scan found them.
 fn with_uploads(
     rows: &impl Rows,

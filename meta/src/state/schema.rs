@@ -645,6 +645,8 @@ impl UploadRow {
             checksum: self.checksum,
             initiator: self.options.initiator,
             has_public_acl: self.options.settings.acl.is_some_and(|acl| acl.is_public()),
+            has_default_encryption: self.options.has_default_encryption
+                && self.attributes.encryption.is_some(),
             encryption: self.attributes.encryption,
         }
     }

@@ -13,6 +13,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::error::S3Error;
+use crate::protocol::minio_extensions;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
 
@@ -75,7 +76,10 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 
 fn read_status(body: &[u8]) -> Result<bool, S3Error> {
     let root = xml::read(body, "VersioningConfiguration", ELEMENTS_MAX)?;
-    match root.child_text("MfaDelete") {
+    minio_extensions::refuse_in_versioning(&root)?;
+
+    // MinIO's clients write the second name.
+    match root.child_text("MfaDelete").or(root.child_text("MFADelete")) {
         None | Some("Disabled") => {}
         Some("Enabled") => return Err(S3Error::not_implemented("MFA delete")),
         Some(_) => return Err(S3Error::malformed_xml("MfaDelete must be Enabled or Disabled")),
@@ -108,6 +112,7 @@ mod tests {
         for (inner, code) in [
             ("", "IllegalVersioningConfigurationException"),
             ("<Status>enabled</Status>", "MalformedXML"),
+            ("<Status>Enabled</Status><MFADelete>Enabled</MFADelete>", "NotImplemented"),
             ("<Status>Disabled</Status>", "MalformedXML"),
             ("<Status>Enabled</Status><MfaDelete>Enabled</MfaDelete>", "NotImplemented"),
         ] {

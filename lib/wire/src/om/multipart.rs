@@ -46,6 +46,9 @@ pub struct UploadOptions {
     pub settings: KeySettings,
     /// Who creates the upload, if another user will own the key.
     pub initiator: Option<UserInfo>,
+    /// Whether the upload is encrypted only because of its bucket's default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_encryption: bool,
 }
 
 impl UploadOptions {
@@ -81,6 +84,9 @@ pub struct UploadInfo {
     /// How its parts are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+    /// See [`UploadOptions::has_default_encryption`]. It is true only with an encryption.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_encryption: bool,
 }
 
 impl UploadInfo {

@@ -356,7 +356,7 @@ fn an_upload_cannot_begin_with_a_lock_that_its_bucket_does_not_allow() {
             checksum: None,
             options: UploadOptions {
                 settings: KeySettings { legal_hold: Some(true), ..KeySettings::default() },
-                initiator: None,
+                ..UploadOptions::default()
             },
         };
         workload.core.apply(create)

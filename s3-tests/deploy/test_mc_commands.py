@@ -2,6 +2,8 @@
 drop-in mode and on MinIO: the same exit code, and the same JSON apart from times and ids.
 """
 
+import re
+
 import pytest
 
 from harness.iam import allow, document, s3_arn
@@ -81,7 +83,7 @@ admin user svcacct add m alice --access-key alice-app --secret-key a-password --
 admin user svcacct info m alice-app
 !admin user svcacct info m missing
 admin user svcacct ls m alice
-admin user svcacct edit m alice-app --secret-key b-password --name backup
+admin user svcacct edit m alice-app --secret-key b-password --name backup --policy policy.json
 admin user svcacct disable m alice-app
 admin user svcacct info m alice-app
 admin user svcacct rm m alice-app
@@ -108,14 +110,19 @@ rb --force m/app
 ls m
 """.strip().splitlines()
 
-# These differ between any two servers. A principal has no meaning, and MinIO does not keep it.
+# These differ between any two servers. MinIO does not keep a principal or an empty Sid.
 VOLATILE = """lastModified versionId versionID modTime url timestamp CreateDate UpdateDate id
-    Principal duration speed transferred""".split()
+    Principal Sid source duration speed transferred""".split()
 
 
 def normalized(value):
     """Leaves out what is volatile, and sorts all lists."""
+    if isinstance(value, str):
+        return re.sub(r"^http://[^/]+", "", value)
     if isinstance(value, dict):
+        # Unlike AWS, MinIO lists a storage class for a delete marker.
+        if value.get("isDeleteMarker"):
+            value = value | {"storageClass": None}
         return {name: normalized(inner) for name, inner in value.items() if name not in VOLATILE}
     return sorted(map(normalized, value), key=repr) if isinstance(value, list) else value
 

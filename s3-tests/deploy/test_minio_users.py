@@ -248,7 +248,7 @@ def assert_is_for_s3_only(caller, role):
     assert outcome(caller.iam.list_users) == DENIED
     assert outcome(caller.iam.create_access_key) == DENIED
     assert outcome(caller.sts.get_session_token) == DENIED
-    assert outcome(caller.sts.assume_role, RoleArn=role, RoleSessionName="name") == DENIED
+    assert outcome(caller.sts.assume_role, RoleArn=role["Arn"], RoleSessionName="name") == DENIED
     assert caller.admin("GET", "status").status == 403
     assert caller.arn
 
@@ -284,7 +284,8 @@ def test_a_role_of_this_store_is_judged_by_its_trust_policy(ours):
     session = trusted.assume(role)
     assert (session.reads(bucket), session.writes(bucket)) == (OK, DENIED)
 
-    for arn in (role, role + "-deleted", role.upper(), f" {role}"):
+    real = role["Arn"]
+    for arn in (real, f"{real}-deleted", real.upper(), f" {real}"):
         assert assume_own_rights(other, RoleArn=arn, RoleSessionName="name").status in (400, 403)
     assert assume_own_rights(session).status == 403
 
@@ -334,6 +335,65 @@ def test_a_caller_cannot_fake_what_a_condition_or_a_variable_reads(ours):
     assert not listed or "ServerSideEncryption" in root.s3.head_object(Bucket=bucket, Key="plain")
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_each_condition_of_a_policy_counts_in_any_order(ours, order):
+    root = Caller(ours)
+    bucket = root.new_bucket()
+    for network, expected in (("127.0.0.0/8", OK), ("10.0.0.0/8", DENIED)):
+        conditions = [("IpAddress", {"aws:SourceIp": network})]
+        conditions.append(("Bool", {"aws:SecureTransport": "false"}))
+        policy = document(allow("s3:GetObject", Condition=dict(conditions[::order])))
+        assert own_session(root, Policy=policy).reads(bucket) == expected
+
+
+def test_a_variable_exempts_nobody_from_a_denial(ours):
+    root = Caller(ours)
+    bucket = root.new_bucket()
+    denial = {"Effect": "Deny", "Action": "s3:*", "NotResource": s3_arn(bucket + "/${aws:Referer}")}
+    session = own_session(root, Policy=document(allow("s3:*"), denial))
+    headers = [("x-amz-security-token", session.token), ("Referer", "*")]
+    response = Raw(ours.address).request("GET", f"/{bucket}/k", headers, signer=session.signer())
+    assert response.status == 403
+
+
+@needs_mc
+@pytest.mark.parametrize("way", ["group", "policy"])
+def test_a_disabled_group_or_a_denial_of_everything_stops_an_administrator(ours, way):
+    root, mc, name = Caller(ours), Mc(ours), fresh_name()
+    user = new_user(ours, policy="consoleAdmin")
+    role = dict(RoleArn=root.new_role(trust(user.arn), allow("*"))["Arn"], RoleSessionName="name")
+
+    def statuses():
+        calls = [outcome(user.iam.list_users), outcome(user.sts.assume_role, **role)]
+        return [user.admin("GET", "status").status, *(status for status, _ in calls)]
+
+    assert statuses() == [200] * 3
+    if way == "group":
+        mc(f"admin group add m {name} {user.access_key}")
+        mc(f"admin group disable m {name}")
+    else:
+        mc(f"admin policy create m {name} policy.json", document(deny("*")))
+        mc(f"admin policy attach m {name} --user {user.access_key}")
+    assert statuses() == [403] * 3
+
+
+@needs_mc
+def test_an_export_translates_policies_and_changes_nothing(tmp_path, run):
+    server, file = DropIn(tmp_path / "server"), tmp_path / "export.toml"
+    try:
+        statements = [allow("s3:*", s3_arn("b/*"), Principal="*"), allow("admin:*")]
+        user = new_user(server.start(), *statements, deny("s3:GetObject", s3_arn("b/secret/*")))
+        account = new_service_account(user, allow("s3:GetObject"))
+        file.write_bytes(run("provision", "export", *server.operated_by()))
+        run("provision", "plan", "--check", "--prune", file, *server.operated_by())
+    finally:
+        server.end()
+
+    text = file.read_text()
+    assert "s3:GetObjectVersion" in text and "nothing like admin:*" in text
+    assert account.access_key not in text
+
+
 def test_a_denial_of_tags_holds_for_an_upload(ours):
     root = Caller(ours)
     bucket, user = root.new_bucket(), root.new_user(allow("s3:PutObject"))
@@ -362,7 +422,7 @@ def test_without_the_mode_the_answers_are_those_of_aws(root):
 
 def test_without_the_mode_a_user_with_grants_lists_their_buckets(root, server, run):
     own, _, name = root.new_bucket(), root.new_bucket(), fresh_name()
-    words = ["admin", "key", "create", name, "--bucket", own, "--allow", "read", "--json"]
+    words = ["admin", "key", "create", "--user", name, "--bucket", own, "--allow", "read", "--json"]
     keys = json.loads(run(*words, *server.operated_by()))
     user = Caller(server, keys["access_key"], keys["secret_key"])
     assert bucket_names(user) == [own]

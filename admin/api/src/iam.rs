@@ -178,6 +178,9 @@ impl Endpoint for ChangeEntities {
 pub struct CheckPolicy {
     /// The policy's JSON document.
     pub document: String,
+    /// The rules by which it is read.
+    #[serde(default)]
+    pub dialect: wire::om::PolicyDialect,
 }
 
 impl Endpoint for CheckPolicy {

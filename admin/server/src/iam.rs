@@ -320,7 +320,8 @@ async fn change_entities(context: &AdminContext, request: ChangeEntities) -> Api
 }
 
 async fn check_policy(_: &AdminContext, request: CheckPolicy) -> ApiResult<Vec<String>> {
-    let policy = Policy::parse_identity(&request.document).map_err(|it| invalid_policy(&it))?;
+    let policy = Policy::parse_stored(&request.document, request.dialect)
+        .map_err(|it| invalid_policy(&it))?;
     Ok(policy.warnings().map(|warning| warning.to_string()).collect())
 }
 
@@ -464,9 +465,8 @@ async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResu
     let ImportAccessKey { account, user, access_key, secret_key, expires_ms, service_account } =
         request;
     if let Some(policy) = service_account.as_ref().and_then(|it| it.policy.as_ref()) {
-        auth::Policy::parse_stored(policy, om::PolicyDialect::MinioOnly).map_err(|error| {
-            ApiError::BadRequest(format!("the policy is not valid: {}", error.with_details()))
-        })?;
+        Policy::parse_stored(policy, om::PolicyDialect::MinioOnly)
+            .map_err(|it| invalid_policy(&it))?;
     }
 
     let is_service_account = service_account.is_some();

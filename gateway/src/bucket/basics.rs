@@ -115,7 +115,9 @@ pub(crate) async fn create_bucket(
     match outcome {
         Ok(info) => context.gateway.buckets.insert(Arc::new(info?), asked),
         Err(CallError::Rejected(Rejection::BucketExists { owner })) if owner == id => {
-            if context.gateway.config.region != CLASSIC_REGION || !is_plain {
+            // MinIO refuses in every region.
+            let config = &context.gateway.config;
+            if config.region != CLASSIC_REGION || !is_plain || config.minio.is_some() {
                 let message = "Your previous request to create the named bucket succeeded and \
                                you already own it.";
                 return Err(S3Error::new("BucketAlreadyOwnedByYou", StatusCode::CONFLICT, message)

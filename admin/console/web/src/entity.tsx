@@ -9,6 +9,7 @@ import type {
   Entity,
   EntityKind,
   NewAccessKey,
+  PolicyDocument,
 } from "./admin-api";
 import { admin } from "./api";
 import { Confirm, Copy, Name, Problem, Rows, Time } from "./components";
@@ -25,6 +26,7 @@ import {
   readEntity,
   readPage,
   routeOf,
+  withText,
   usePaged,
 } from "./iam";
 import { EntityLink, Panel } from "./iam-parts";
@@ -58,7 +60,7 @@ export function NewEntity({ place, kind, onCreated }: NewProps) {
     const edits: Edit[] = [{ create: { path: "/" } }];
     if (kind === "policy") {
       edits.push({ set_description: text(fields, "description") });
-      edits.push({ set_document: { text: text(fields, "document") } });
+      edits.push({ set_document: withText(storedOf(entity), text(fields, "document")) });
     }
 
     setBusy(true);
@@ -197,7 +199,7 @@ function Policies(props: SectionProps & { builtIn: BuiltInPolicyInfo[] }) {
         const setting = `inline:${name}`;
         const save = (fields: FormData) =>
           editEntity(place.account, entity.kind, entity.name, [
-            { put_inline_policy: { name, document: { text: text(fields, "document") } } },
+            { put_inline_policy: { name, document: withText(document, text(fields, "document")) } },
           ]);
         return (
           <div key={setting}>
@@ -211,7 +213,7 @@ function Policies(props: SectionProps & { builtIn: BuiltInPolicyInfo[] }) {
               </a>{" "}
               <span class="quiet">inline</span>
             </Item>
-            <Warnings key={document.text} of={document.text} />
+            <Warnings key={document.text} of={document} />
             {place.setting === setting && (
               <Form
                 place={place}
@@ -377,8 +379,9 @@ function References({ place, entity, edit }: SectionProps) {
 }
 
 function ManagedDocument({ place, entity, loaded }: SectionProps) {
-  const documentOf = ({ versions, default_version }: Entity) =>
-    versions.find(({ number }) => number === default_version)?.document.text ?? "";
+  const storedOf = ({ versions, default_version }: Entity) =>
+    versions.find(({ number }) => number === default_version)?.document;
+  const documentOf = (policy: Entity) => storedOf(policy)?.text ?? "";
   const save = (fields: FormData) =>
     editEntity(place.account, "policy", entity.name, [
       { set_document: { text: text(fields, "document") } },
@@ -387,7 +390,7 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
   return (
     <section aria-label="Document">
       <h3>Document, version {entity.default_version}</h3>
-      <Warnings key={documentOf(entity)} of={documentOf(entity)} />
+      <Warnings key={documentOf(entity)} of={storedOf(entity) ?? { text: "" }} />
       {place.setting === "document" ? (
         <Form place={place} loaded={loaded} part={documentOf} onSave={save}>
           <DocumentField stored={documentOf(entity)} />
@@ -405,7 +408,7 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
 }
 
 /** Points at the words of a stored policy that have no effect. Its `key` must be the document. */
-function Warnings({ of: document }: { of: string }) {
+function Warnings({ of: document }: { of: PolicyDocument }) {
   const { value = [] } = useLoaded(() => policyWarnings(document));
   return (
     <>

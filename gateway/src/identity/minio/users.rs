@@ -21,7 +21,7 @@ use crate::protocol::response::HandlerResult;
 /// The name and the document of the inline policy of a disabled group.
 const DISABLED: (&str, &str) = (
     "minio-disabled",
-    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"s3:*","Resource":"*"}]}"#,
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}"#,
 );
 
 #[derive(Deserialize)]

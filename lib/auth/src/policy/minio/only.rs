@@ -7,6 +7,8 @@
 //! * Such a policy allows no call of IAM, STS or the admin API.
 //! * A denial or a `NotAction` that is not understood is refused.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::{MinioStatement, actions, has_unverified_variable};
@@ -22,7 +24,7 @@ const POLICY_BYTES_MAX: usize = 20 << 10;
 const FIELDS: &str = "Sid Effect Principal Action NotAction Resource NotResource Condition";
 
 /// Returns the document for AWS's parser, and MinIO's reading of the same statements. The document
-/// ends with one more statement if the policy denies an admin action.
+/// ends with one more statement if the policy denies an action outside S3.
 pub(in crate::policy) fn parse(text: &str) -> Result<(String, Vec<MinioStatement>), PolicyError> {
     if text.len() > POLICY_BYTES_MAX {
         return Err(PolicyError::new("The policy exceeds the maximum allowed size"));
@@ -38,27 +40,43 @@ pub(in crate::policy) fn parse(text: &str) -> Result<(String, Vec<MinioStatement
         None => return Err(PolicyError::new("Missing required field Statement")),
     };
 
-    let mut statements = super::parse(text.as_bytes()).unwrap_or_default();
-    let (mut for_aws, mut denies_admin) = (Vec::new(), false);
+    // Both readings must have the conditions in the same order, which is that of `policy`.
+    let mut statements = super::parse(policy.to_string().as_bytes()).unwrap_or_default();
+    let (mut for_aws, mut denied_calls) = (Vec::new(), BTreeSet::<&str>::new());
     for (json, statement) in given.iter().zip(&mut statements) {
         let mut kept = fields(json, FIELDS)?.clone();
         check(json, statement)?;
-        if json["Effect"] == "Deny" {
-            denies_admin |= texts(json, "Action")?.iter().any(|it| it.starts_with("admin:"));
-        } else {
-            statement.drop_unverified_variables();
+        let (mut patterns, is_denial) = (texts(json, "Action")?, json["Effect"] == "Deny");
+        statement.drop_unverified_variables(is_denial);
+        if is_denial {
+            denied_calls.extend(patterns.iter().flat_map(|pattern| calls_of(pattern)));
         }
 
+        // AWS's parser makes the warnings about unknown actions.
+        patterns.retain(|pattern| pattern.starts_with("s3:") && !actions::exists(pattern));
+        patterns.push("s3:*");
         kept.retain(|name, value| {
             matches!(name.as_str(), "Sid" | "Effect" | "Condition") && !value.is_null()
         });
-        kept.extend([("Action".into(), "s3:*".into()), ("Resource".into(), "*".into())]);
+        kept.extend([("Action".into(), patterns.into()), ("Resource".into(), "*".into())]);
         for_aws.push(Value::Object(kept));
     }
 
-    // MinIO's admin actions have no equivalents here, so a denial of one denies all of ours.
-    for_aws.extend(denies_admin.then(|| json!({"Effect": "Deny", "Action": "admin:*"})));
+    if !denied_calls.is_empty() {
+        for_aws.push(json!({"Effect": "Deny", "Action": denied_calls, "Resource": "*"}));
+    }
     Ok((json!({"Version": "2012-10-17", "Statement": for_aws}).to_string(), statements))
+}
+
+/// Returns the calls that a denial of a pattern denies, whatever its resources and conditions are.
+/// MinIO's actions outside S3 have no equivalents here, so a denial of one denies its whole service.
+fn calls_of(pattern: &str) -> &'static [&'static str] {
+    match pattern.split_once(':') {
+        Some(("admin", _)) => &["admin:*"],
+        Some(("sts", _)) => &["sts:*"],
+        Some(("s3" | "kms", _)) => &[],
+        _ => &["admin:*", "iam:*", "sts:*"],
+    }
 }
 
 /// Returns the fields of an object. `names` has the allowed ones, with blanks between them.
@@ -106,12 +124,13 @@ fn check(json: &Value, statement: &MinioStatement) -> Result<(), PolicyError> {
 }
 
 impl MinioStatement {
-    /// Makes the resources allow nothing whose variables a caller could choose. MinIO would take a
-    /// `*` in their values for a wildcard.
-    fn drop_unverified_variables(&mut self) {
-        let count = self.paths.len();
-        self.paths.retain(|path| !has_unverified_variable(path));
-        if self.has_not_resource && self.paths.len() < count {
+    /// Keeps resources from opening anything if a caller could choose their variables. MinIO would
+    /// take a `*` in their values for a wildcard.
+    fn drop_unverified_variables(&mut self, is_denial: bool) {
+        let is_unverified = |path: &String| has_unverified_variable(path);
+        if is_denial == self.has_not_resource {
+            self.paths.retain(|path| !is_unverified(path));
+        } else if !is_denial && self.paths.iter().any(is_unverified) {
             self.actions = ActionSet::default();
         }
     }

@@ -616,9 +616,9 @@ def test_an_interrupted_run_leaves_nothing_behind(mirror, command, old, source, 
             process.send_signal(how)
         may_go_on.set()
 
-    if how == signal.SIGKILL:
-        assert len(s3.list_multipart_uploads(Bucket=bucket)["Uploads"]) == 1
-        mirror(f"s3://{bucket}")
+        if how == signal.SIGKILL:
+            assert len(s3.list_multipart_uploads(Bucket=bucket)["Uploads"]) == 1
+            mirror("--source-endpoint", endpoint, f"s3://{bucket}")
     assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Suspended"
 

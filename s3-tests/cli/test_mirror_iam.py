@@ -135,11 +135,7 @@ def test_what_has_no_translation_allows_less(imported, target):
     assert set(left) == {
         *[f"policy {name}" for name in policies if name not in ("all", "admin")],
         *[f"user {name}" for name in ("dan", "eva", "fay", "gil", "uid=x")],
-        *[
-            f"service account {key}"
-            for key in accounts
-            if key not in ("narrowed", "empty", "expired")
-        ],
+        *[f"service account {key}" for key in accounts if key not in ("narrowed", "expired")],
         "group team",
         "entry iam-assets/future.json",
     }

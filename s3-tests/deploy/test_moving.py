@@ -121,7 +121,10 @@ def minio(tmp_path):
         )
 
     words = [program("minio"), "server", "--quiet", "--address", endpoint[7:], tmp_path / "minio"]
-    with subprocess.Popen(words, env=environment) as process:
+    with (
+        open(tmp_path / "minio.log", "wb") as log,
+        subprocess.Popen(words, env=environment, stdout=log, stderr=log) as process,
+    ):
         try:
             mc("ready m")
             yield types.SimpleNamespace(endpoint=endpoint, mc=mc, path=environment["PATH"])
@@ -207,10 +210,10 @@ def add_buckets(s3, mc):
     public = [allow("s3:GetObject", "gallery/*"), deny("s3:GetObject", "gallery/private/*")]
     s3.put_bucket_policy(Bucket="gallery", Policy=policy(*[{"Principal": "*"} | s for s in public]))
 
+    # These stay behind, except for the quota.
     set_versioning(s3, "odd", "Enabled")
     s3.put_object(Bucket="odd", Key="cheap", Body=b"x", StorageClass="REDUCED_REDUNDANCY")
     mc("quota set m/odd --size 1gi")
-    # This stays behind.
     mc("ilm rule add m/odd --expire-days 5 --expire-all-object-versions")
 
 
@@ -413,6 +416,12 @@ def test_the_manuals_way_ends_with_0_and_has_admins_and_quotas(minio, make_serve
         found = shell(f"cd /; {keys} ferrozone {words}")
         assert json.loads(found)["quota"]["bytes"] == 1024
 
+    minio.mc("quota set m/small --size 4KiB")
+    old.put_object(Bucket="small", Key="third", Body=pattern(700))
+    assert "set the quota" in shell(switch)
+    minio.mc("quota clear m/small")
+    assert "keeps its quota of 4" in shell(switch)
+
 
 def test_a_minio_is_moved(minio, make_server, tmp_path):
     old = client_of(minio, *ROOT)
@@ -468,7 +477,7 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
         f"{len(written)} rounds of writes\n", *re.findall(r"(?m)^(?:DIFF|NOTE|\d+ b).*\n", output)
     )
     reported = left(output)
-    assert reported.keys() == {"s3://odd", "user carol"}
+    assert reported.keys() == {"s3://odd", "s3://odd/cheap", "user carol"}
     assert reported.keys() == left(planned).keys()
     assert "lifecycle" in reported["s3://odd"] and "quota" not in reported["s3://odd"]
     assert not re.search(r"(?m)^(set |deleted |s3://.* -> )", shell(switch, code=1))
@@ -477,7 +486,7 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
 
     before = contents(old)
     different = differences(before, contents(new))
-    expected = {("s3://odd", "bucket_lifecycle_configuration")}
+    expected = {("s3://odd", "bucket_lifecycle_configuration"), ("s3://odd/cheap", "versions")}
     assert {place: pair for place, pair in different.items() if place not in expected} == {}
     assert different.keys() == expected
 

@@ -22,7 +22,7 @@ from harness.clients import (
     put_by_upload,
     refusal,
 )
-from harness.iam import DENIED, OK, deny, document, outcome, s3_arn
+from harness.iam import DENIED, OK, Caller, deny, document, outcome, s3_arn
 from harness.replicas import listing, versioned_bucket
 from harness.targets import Target
 from harness.waiting import wait_until
@@ -56,13 +56,12 @@ class Sites:
         key = json.loads(admin(second, "key", "create", "--json", *words))
         self.key = key["access_key"], key["secret_key"]
 
-    def replicate(self, endpoint=None, **destination):
+    def replicate(self, endpoint=None, destination=None, **fields):
         url = f"{endpoint or self.second.endpoint}/{self.bucket}"
         words = ["--user", self.key[0], "--bucket", f"s3://{self.bucket}"]
         target = Target(self.first, url, *words, secret=self.key[1])
-        set_rules(
-            self.s3, self.bucket, rule(target, Destination={"Bucket": target.arn} | destination)
-        )
+        destination = {"Bucket": target.arn} | (destination or {})
+        set_rules(self.s3, self.bucket, rule(target, Destination=destination, **fields))
         return target
 
     def thief(self, **headers):
@@ -189,7 +188,7 @@ def test_a_replica_keeps_all_that_head_says(sites):
 
 def test_a_rule_can_name_another_class(sites):
     put(sites.s3, sites.bucket, "k", b"x", StorageClass="STANDARD_IA")
-    sites.replicate(StorageClass="ONEZONE_IA").wait_until_idle()
+    sites.replicate(destination={"StorageClass": "ONEZONE_IA"}).wait_until_idle()
     assert head(sites.remote, sites.bucket, "k")["x-amz-storage-class"] == "ONEZONE_IA"
 
 
@@ -210,12 +209,43 @@ def test_the_second_site_restores_to_a_time_of_the_first(sites):
     assert sites.restore("--at", "2022-01-01T00:00Z")["restored"] == 0
 
 
-def test_a_restore_by_arrival_ignores_forged_times(sites):
+def test_an_old_version_that_is_wanted_late_arrives_and_misleads_no_restore(sites):
+    bucket, wanted = sites.bucket, {"Key": "a", "Value": "b"}
+    ids = [
+        put(sending(client_of(sites.first), year=year), bucket, "k", b"%d" % year, Tagging=tags)
+        for year, tags in ((2020, "a=c"), (2021, "a=b"), (2023, "a=b"))
+    ]
+    sites.expire_at_second(NoncurrentVersionExpiration={"NoncurrentDays": 36_000})
+    target = sites.replicate(Filter={"Tag": wanted}, DeleteMarkerReplication={"Status": "Disabled"})
+    target.wait_until_idle()
+
+    # Only the retry can send it, and must not take it for expired.
+    refuse = deny("s3:PutObject", s3_arn(f"{bucket}/*"), Principal="*")
+    sites.remote.put_bucket_policy(Bucket=bucket, Policy=document(refuse))
+    sites.s3.put_object_tagging(
+        Bucket=bucket, Key="k", VersionId=ids[0]["VersionId"], Tagging={"TagSet": [wanted]}
+    )
+    target.wait_for("the failure", lambda state: state["failures"] == 1)
+    sites.remote.delete_bucket_policy(Bucket=bucket)
+    target.wait_for("the retry", lambda state: state["failures"] == 0)
+    years = [version["LastModified"].year for version in listing(sites.remote, bucket)[0]]
+    assert years == [2023, 2020, 2023, 2021]
+
+    sites.restore("--at", "2022-01-01T00:00Z")
+    assert body_of(sites.remote, bucket, "k") == b"2021"
+
+
+def test_a_restore_by_arrival_ignores_forged_times(sites, capfd):
     for key in "ab":
         put(sending(client_of(sites.second), year=2020), sites.bucket, key, b"good")
     thief = sites.thief(year=2019, replica=True)
     put(thief, sites.bucket, "a", b"bad", Metadata=ORIGIN)
     thief.delete_object(Bucket=sites.bucket, Key="b")
+
+    # A time just before the chosen point wins, so the command says that it is the sender's.
+    put(sites.thief(year=2021, replica=True), sites.bucket, "a", b"bad", Metadata=ORIGIN)
+    sites.restore("--at", "2021-01-01T00:00Z", "--dry-run")
+    assert "for 1 key" in capfd.readouterr().err
 
     assert sites.restore("--at", "2021-01-01T00:00Z", "--by-arrival")["restored"] == 2
     assert [body_of(sites.remote, sites.bucket, key) for key in "ab"] == [b"good"] * 2
@@ -313,6 +343,18 @@ def test_a_comparison_leaves_out_what_the_targets_rules_have_removed(sites):
     target.command("resync")
     target.wait_until_idle()
     assert listing(sites.remote, bucket) == before
+
+
+def test_the_right_to_replicate_of_an_earlier_version_reads_the_rules_too(sites):
+    iam = Caller(sites.second).iam
+    user = iam.get_access_key_last_used(AccessKeyId=sites.key[0])["UserName"]
+    where = dict(UserName=user, PolicyName=sites.bucket)
+    policy = iam.get_user_policy(**where)["PolicyDocument"]
+    policy["Statement"][0]["Action"].remove("s3:GetLifecycleConfiguration")
+    iam.put_user_policy(**where, PolicyDocument=json.dumps(policy))
+
+    read_rules = sites.thief().get_bucket_lifecycle_configuration
+    assert refusal(read_rules, Bucket=sites.bucket) == (404, "NoSuchLifecycleConfiguration")
 
 
 def test_an_interrupted_copy_leaves_no_upload(sites):

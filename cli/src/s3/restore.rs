@@ -11,6 +11,7 @@
 //!
 //! Not here: deleting versions (`ferrozone rm --version-id`, `ferrozone rb --force`).
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -21,6 +22,7 @@ use futures_util::stream::{self, StreamExt};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
+use mirror::listing::time_of;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
 use serde::Serialize;
 
@@ -172,6 +174,12 @@ enum RestorePoint {
 }
 
 impl RestorePoint {
+    /// Returns whether a version came from another store only after this point.
+    fn is_before_arrival(self, version: &VersionEntry) -> bool {
+        let arrived = version.arrived.as_ref().and_then(|time| time.parse::<Timestamp>().ok());
+        matches!(self, Self::At(time) if arrived > Some(time))
+    }
+
     fn accepts(self, version: &VersionEntry) -> anyhow::Result<bool> {
         match self {
             Self::Undelete => Ok(!version.is_delete_marker),
@@ -219,7 +227,11 @@ impl RestoreCandidate {
 
     /// Adds the next older version.
     fn add(&mut self, version: VersionEntry, point: RestorePoint) -> anyhow::Result<()> {
-        if self.chosen.is_none() && point.accepts(&version)? {
+        // Replicas can arrive out of their order, so a late one gives way to a later time.
+        let is_better = self.chosen.as_ref().is_none_or(|chosen| {
+            point.is_before_arrival(chosen) && time_of(&version) > time_of(chosen)
+        });
+        if is_better && point.accepts(&version)? {
             self.chosen = Some(version);
         }
         Ok(())
@@ -453,8 +465,13 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
         let next = keys.next().await;
         next.map(|found| found.map(|found| (found, keys)))
     });
+    let late_keys = Cell::new(0);
     let outcomes = keys.map(async |found| {
-        let (latest, action) = found?.decide(point);
+        let found = found?;
+        let is_late = found.chosen.as_ref().is_some_and(|it| point.is_before_arrival(it));
+        late_keys.set(late_keys.get() + u64::from(is_late));
+
+        let (latest, action) = found.decide(point);
         let outcome = match action {
             Ok(action) => perform(client, bucket, &latest, action, is_dry_run).await,
             Err(failure) => Err(failure),
@@ -489,6 +506,13 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
         return Err(not_found(format!("{} has no versions", address(bucket, &selector.key))));
     }
     print_result(is_json, &report, &report.text())?;
+    if late_keys.get() > 0 {
+        eprintln!(
+            "ferrozone: for {} the chosen version arrived here later, and its sender has set its \
+             time. If you do not trust that sender, give --by-arrival",
+            count(late_keys.get(), "key")
+        );
+    }
 
     if let Some(error) = listing_error {
         return Err(error.context("list the keys; those that were not listed are not restored"));

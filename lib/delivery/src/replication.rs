@@ -167,6 +167,7 @@ impl Replicator {
         );
 
         self.is_to_ferrozone = headers.contains_key(BUCKET_CREATED_HEADER);
+        self.target.shared.offer_times_again();
         // What fails here is tried again before the next round.
         let _ = self.target.shared.abandoned.abort(client).await;
 

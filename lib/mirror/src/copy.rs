@@ -151,10 +151,10 @@ impl VersionCopier<'_> {
                 error.code == "AccessDenied" && error.message.contains(LAST_MODIFIED)
             })
         };
-        match self.add_once(version, to, current).await {
+        match self.add_once(version, to, current, self.copies_times.load(Ordering::Relaxed)).await {
             Err(error) if error.downcast_ref().is_some_and(refuses_time) => {
                 self.copies_times.store(false, Ordering::Relaxed);
-                self.add_once(version, to, current).await
+                self.add_once(version, to, current, false).await
             }
             added => added,
         }
@@ -165,6 +165,7 @@ impl VersionCopier<'_> {
         version: &VersionEntry,
         to: Location<'_>,
         current: Option<&str>,
+        copies_time: bool,
     ) -> anyhow::Result<Option<String>> {
         // These headers go with the request that makes the version visible.
         let mut condition = HeaderMap::new();
@@ -173,7 +174,7 @@ impl VersionCopier<'_> {
             condition.insert(REPLICA_HEADER, TRUE);
         }
         if let Some(time) = time_of(version).filter(|time| time.as_second() >= 0)
-            && self.copies_times.load(Ordering::Relaxed)
+            && copies_time
         {
             condition.insert(LAST_MODIFIED, HeaderValue::from_str(&time.to_string())?);
         }

@@ -12,7 +12,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -80,6 +80,12 @@ impl ReplicaTarget {
             copies_times: AtomicBool::new(true),
             abandoned: AbandonedUploads::default(),
         }
+    }
+
+    /// Lets copies ask for their times again after the target has refused that. It may have been
+    /// upgraded since.
+    pub fn offer_times_again(&self) {
+        self.copies_times.store(true, Ordering::Relaxed);
     }
 }
 
@@ -337,7 +343,8 @@ impl KeyReplication<'_> {
     /// and then removed by a lifecycle rule.
     ///
     /// Objects are sent and expire in their order. So these are the ones below the oldest that the
-    /// target has, unless an earlier rule of replication may have left them out for their tags.
+    /// target has, unless a present or earlier rule of replication may have left them out for their
+    /// tags.
     async fn expired_at_target(
         &self,
         source: &Side,
@@ -347,9 +354,9 @@ impl KeyReplication<'_> {
         let is_wanted = |at: &usize| source.objects[*at].as_ref().is_some_and(|it| it.is_wanted);
         let oldest = (0..copies.len()).filter(is_wanted).find(|at| copies[*at].is_some());
         let older: Vec<_> = (0..oldest.unwrap_or(0)).filter(is_wanted).collect();
-        let Some(oldest) = oldest.filter(|_| self.changes.is_none() && !older.is_empty()) else {
-            return Ok(expired);
-        };
+        let filters_tags = self.rules.iter().any(|rule| !rule.tags.is_empty());
+        let may_skip = self.changes.is_none() && !filters_tags && !older.is_empty();
+        let Some(oldest) = oldest.filter(|_| may_skip) else { return Ok(expired) };
 
         // The key need not be allowed to read the rules. Everything is sent then.
         let rules = within_timeout(self.target.xml(None, "lifecycle")).await.unwrap_or_default();

@@ -170,6 +170,10 @@ impl MirrorRun<'_> {
             true => minio_created(source).await,
             false => ferrozone_created(source).await,
         };
+        // The same class can mean more redundancy on another server, as on MinIO.
+        let is_from_ferrozone = !is_minio && created.is_some();
+        let copies_classes =
+            is_from_ferrozone && is_to_ferrozone && args.wants(Property::StorageClass);
         let endpoint = source.client.endpoint().to_string();
         let origin = &SourceBucket::new(source.name, &endpoint, created.as_deref());
 
@@ -192,7 +196,7 @@ impl MirrorRun<'_> {
                 locks_for_good,
                 copies_times: &copies_times,
                 is_to_ferrozone,
-                copies_classes: is_to_ferrozone && args.wants(Property::StorageClass),
+                copies_classes,
                 mark: CopyMark::Mirrored(origin),
                 abandoned: &cleanup.uploads,
                 transfer: Transfer::new(None),

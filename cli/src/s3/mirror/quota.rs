@@ -11,7 +11,7 @@ use crate::show::size;
 impl BucketMirror<'_> {
     /// Gives the target the quota of the source, if that has one.
     pub(super) async fn update_quota(&self) -> anyhow::Result<()> {
-        let Some(bytes) = self.source_quota().await? else { return Ok(()) };
+        let Some(bytes) = self.source_quota().await? else { return self.note_own_quota().await };
         let updated = async {
             let api = self.args.server.admin_client()?;
             let found = if self.is_absent { None } else { Some(self.target_quota().await?) };
@@ -31,13 +31,25 @@ impl BucketMirror<'_> {
         updated.await.with_context(|| format!("{} in the source", size(bytes)))
     }
 
-    /// Lifts a quota that equals the source's until the cleanup. The source may be above it, and the
-    /// target holds old and new versions together until `--delete` has run.
+    /// Names a quota that only the target has. It stays, because the operator may have set it.
+    async fn note_own_quota(&self) -> anyhow::Result<()> {
+        let Ok(SetBucketQuota { bytes: Some(bytes), .. }) = self.target_quota().await else {
+            return Ok(());
+        };
+        self.report.note_once(format!(
+            "{} keeps its quota of {}, which the source lacks: `ferrozone bucket quota` changes it",
+            self.to,
+            size(bytes)
+        ))
+    }
+
+    /// Lifts the target's quota until the cleanup, if the source's is to take its place. The source
+    /// may be above it, and the target holds old and new versions together until `--delete` has run.
     pub(super) async fn lift_quota(&self) -> anyhow::Result<()> {
         // `update_quota` reports what cannot be read.
-        let Ok(Some(bytes)) = self.source_quota().await else { return Ok(()) };
+        let Ok(Some(_)) = self.source_quota().await else { return Ok(()) };
         let Ok(found) = self.target_quota().await else { return Ok(()) };
-        if found.bytes != Some(bytes) {
+        if found.bytes.is_none() {
             return Ok(());
         }
 

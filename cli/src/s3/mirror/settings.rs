@@ -88,7 +88,7 @@ impl SettingDocument {
 }
 
 /// Sorts the lists of a policy. MinIO writes them in another order each time.
-fn sorted(json: serde_json::Value) -> serde_json::Value {
+pub(super) fn sorted(json: serde_json::Value) -> serde_json::Value {
     use serde_json::Value::{Array, Object};
     match json {
         Array(items) => {

@@ -24,6 +24,7 @@ use wire::om::{
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
 use super::export::{IamExport, PolicyMapping, ServiceAccount};
+use crate::s3::mirror::settings::sorted;
 
 /// The path of all imported entities. An import changes no others.
 pub(super) const PATH: &str = "/minio/";
@@ -412,7 +413,7 @@ fn own_policy(account: &ServiceAccount) -> anyhow::Result<Option<String>> {
         return Ok(None);
     }
 
-    let text = policy.to_string();
+    let text = sorted(policy.clone()).to_string();
     ensure!(text.len() <= SERVICE_ACCOUNT_POLICY_BYTES_MAX, "its policy is too large");
     auth::Policy::parse_stored(&text, PolicyDialect::MinioOnly)
         .map_err(|error| anyhow!("its policy is not understood: {}", error.with_details()))?;

@@ -276,7 +276,12 @@ class Store:
         if is_allowed and folder and "?tagging" in request.target and request.method != "GET":
             if caller is not self.root or request.body != tagging(TAGS.get(folder, "")):
                 restore = request._replace(method="PUT", body=tagging(TAGS.get(folder, "")))
-                self.allows(self.root, folder, restore._replace(headers=()))
+                restore = restore._replace(headers=())
+                if not self.allows(self.root, folder, restore):
+                    # Here a denial in the bucket's policy holds for the root too.
+                    text = self.root.s3.get_bucket_policy(Bucket="grid")["Policy"]
+                    self.root.s3.delete_bucket_policy(Bucket="grid")
+                    assert self.allows(self.root, folder, restore) and self.put_bucket_policy(text)
         return is_allowed
 
 
@@ -395,6 +400,10 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
 
     draw, counts, only_here, only_there = random.Random(SEED), collections.Counter(), [], []
     for kind, text, callers in rounds(*stores, draw, tmp_path):
+        # A request with a bad body is refused before OM has confirmed the caller's cached policies.
+        if callers[1]:
+            stores[1].allows(callers[1], None, Request("GET", "/grid?x-id=List"))
+
         counts.update(word for word in ELEMENTS if word in text)
         for folder, request in draw.sample(REQUESTS, REQUESTS_PER_POLICY):
             more = draw.choice([[], [("Referer", "http://app.test/page"), ("User-Agent", "app")]])
@@ -414,12 +423,13 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
     print(f"\n{'':16} both allow, only MinIO allows, both deny, allowed only here")
     for kind in KINDS:
         print(f"{kind:16}", *(f"{counts[kind, column]:12}" for column in columns))
+    print(*only_there, sep="\n")
     print("policies with", {word: counts[word] for word in ELEMENTS})
     assert all(counts[word] for word in ELEMENTS)
     both, refused_here, neither, _ = (sum(counts[kind, it] for kind in KINDS) for it in columns)
 
     assert not only_here, "\n".join([f"{len(only_here)} requests:", *only_here[:40]])
     native = sum(counts[kind, column] for kind in NATIVE_KINDS for column in columns)
-    assert len(only_there) <= native / 100, "\n".join([f"{len(only_there)} requests:", *only_there])
+    assert len(only_there) <= native / 100
     total = both + refused_here + neither
     assert total >= 2000 and both >= total / 3 and neither >= total / 3

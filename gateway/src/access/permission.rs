@@ -381,14 +381,16 @@ impl RequestContext {
     pub(crate) fn may_use(&self, bucket: &BucketName) -> bool {
         let Some(signer) = self.caller.signer() else { return false };
         let requester = Requester::User(&signer.identity);
+        // The headers and parameters of ListBuckets say nothing about a listing of keys.
+        let head =
+            http::Request::get("/?delimiter=%2F").body(()).unwrap_or_default().into_parts().0;
         let query = |action| AccessQuery {
             bucket: Some(bucket.as_str()),
             listing: ListingArguments { prefix: Some(""), delimiter: Some("/"), max_keys: None },
-            // The parameters of ListBuckets say nothing about a listing of keys.
             ..AccessQuery::of_service(
                 requester,
                 action,
-                RequestProperties { head: None, ..self.conditions() },
+                RequestProperties { head: Some(&head), ..self.conditions() },
             )
         };
         if self.connection.is_console {
@@ -774,12 +776,10 @@ impl RequestContext {
         owner: &str,
         rules: &BucketRules,
     ) -> bool {
-        // MinIO tells everybody who could have used the object.
+        // MinIO tells those who could have used the object.
         if self.gateway.config.minio.is_some() {
             let missing = Some(ObjectAccessInfo::MISSING);
-            if self.evaluate(subject, missing, true, &rules.of_owner(owner)) == Ok(false) {
-                return true;
-            }
+            return self.evaluate(subject, missing, true, &rules.of_owner(owner)) == Ok(false);
         }
 
         let signer = self.caller.signer();

@@ -108,6 +108,9 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
         }
         let outcome = match service {
             IdentityService::Iam => iam::perform(&call).await,
+            IdentityService::Sts if minio::session::is_meant(&call).await? => {
+                minio::session::begin(&call).await
+            }
             IdentityService::Sts => sts::perform(&call).await,
         };
 

@@ -19,14 +19,14 @@ use crate::protocol::response::Response;
 /// Maximum duration in seconds that a caller may ask for, as on MinIO.
 const ASKED_MAX_S: u32 = 365 * 24 * 3600;
 
-/// Returns whether a call of AssumeRole is meant as MinIO's. Clients that insist on a `RoleArn` are
+/// Returns whether a call is meant as MinIO's AssumeRole. Clients that insist on a `RoleArn` are
 /// given an invented one there.
-pub(in crate::identity) async fn names_no_role(
-    call: &IdentityCall<'_>,
-) -> Result<bool, AttemptError> {
-    if call.context.gateway.config.minio.is_none() {
+pub(in crate::identity) async fn is_meant(call: &IdentityCall<'_>) -> Result<bool, AttemptError> {
+    if call.action != "AssumeRole" || call.context.gateway.config.minio.is_none() {
         return Ok(false);
     }
+    call.signer()?;
+
     let arn = call.form.get("RoleArn").unwrap_or_default().trim().to_ascii_lowercase();
     let Some((account, _)) = EntityKind::Role.split_arn(&arn) else { return Ok(true) };
 
@@ -37,7 +37,7 @@ pub(in crate::identity) async fn names_no_role(
 /// Answers with credentials that stand for the caller itself. This needs no permission.
 pub(in crate::identity) async fn begin(call: &IdentityCall<'_>) -> Result<Response, AttemptError> {
     let (form, identity) = (call.form, call.signer()?.identity.clone());
-    form.refuse(&["PolicyArns", "Tags", "TransitiveTagKeys"])?;
+    form.refuse(&[sts::NOT_BUILT, sts::TAG_PARAMETERS, &["PolicyArns"]].concat())?;
     if identity.is_temporary() {
         let message = "Temporary credentials cannot call AssumeRole without a role.";
         return Err(S3Error::access_denied_openly(message).into());

@@ -114,12 +114,26 @@ impl MinioCondition {
         })
     }
 
-    /// Returns whether its key comes from the server or has only one reading. MinIO takes the others
-    /// from any header or parameter, even one without an effect, so a caller could fake them.
-    pub(super) fn is_verified(&self) -> bool {
+    /// Returns whether MinIO's reading of it cannot be faked. MinIO takes most keys from any header
+    /// or parameter, even one without an effect, and misses those that are sent in another way. So the
+    /// key must come from the server, or have no value in both readings.
+    pub(super) fn is_verified(
+        &self,
+        on_aws: &Condition,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
         let key = self.key.to_ascii_lowercase();
-        (ALWAYS.contains(&key.as_str()) || OF_IDENTITY.contains(&key.as_str()))
-            && !self.wanted.iter().any(|text| super::has_unverified_variable(text))
+        let is_absent = || {
+            let is_empty = |values: &[String]| values.iter().all(String::is_empty);
+            matches!(state_of(&self.key, context, work), KeyState::Values(it) if is_empty(&it))
+                && !on_aws.is_unknown(context)
+                && matches!(on_aws.key.values(context), KeyValues::Missing)
+        };
+        !self.wanted.iter().any(|text| super::has_unverified_variable(text))
+            && (ALWAYS.contains(&key.as_str())
+                || OF_IDENTITY.contains(&key.as_str())
+                || is_absent())
     }
 
     fn is_wanted(

@@ -181,7 +181,7 @@ impl MinioStatement {
         let mut result = ConditionMatch::Yes;
         for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
             let mut holds = condition.holds(on_aws, context, work);
-            if holds != stricter && !condition.is_verified() {
+            if holds != stricter && !condition.is_verified(on_aws, context, work) {
                 let other = (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work));
                 holds = if other == stricter { other } else { holds.and(other) };
             }

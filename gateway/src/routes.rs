@@ -121,7 +121,8 @@ impl Route {
     /// `head`.
     pub(crate) fn reads(&self, name: &str) -> bool {
         let own: &[&str] = match self.operation.name {
-            "IdentityServices" => return true,
+            // It checks them together with its form, once it has verified its own signature.
+            "IdentityServices" => return false,
             // These are lists, whose order has no meaning.
             "MinioAdmin" => return !["group", "policy", "user", "users"].contains(&name),
             _ if name == "events" => return false,

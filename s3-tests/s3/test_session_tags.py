@@ -110,6 +110,19 @@ def test_only_transitive_tags_pass_through_a_chain(root, box, new_role):
     assert outcome(root.assume(role).assume, for_web, Tags=tags(team="web")) == DENIED
 
 
+def test_inherited_tags_do_not_escape_a_trust_policy(root, alt_root, new_role):
+    own = alt_root.new_role(trust(alt_root.account, Action=WITH_TAGS), allow(WITH_TAGS))
+    for condition in [
+        {"ForAllValues:StringEquals": {"aws:TagKeys": "job"}},
+        {"ForAllValues:StringEquals": {"sts:TransitiveTagKeys": "job"}},
+        {"StringNotEquals": {"aws:RequestTag/team": "ops"}},
+    ]:
+        role = new_role(trust(alt_root.account, Action=WITH_TAGS, Condition=condition))
+        for key, expected in ("job", OK), ("team", DENIED):
+            session = alt_root.assume(own, Tags=tags(**{key: "ops"}), TransitiveTagKeys=[key])
+            assert outcome(session.assume, role) == expected, condition
+
+
 def test_the_limits_of_tags(root, box, new_role):
     role = new_role()
     fifty = tags(team="web", **{f"key{number}": "v" * 60 for number in range(49)})

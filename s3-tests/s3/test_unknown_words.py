@@ -123,6 +123,7 @@ def test_an_unknown_variable_never_widens_access(root, box):
         allow("s3:GetObject", s3_arn(f"{box}/${{glue:Team, 'k'}}")),
         {"Effect": "Allow", "Action": "s3:GetObject", "NotResource": s3_arn(f"{box}/{variable}")},
         allow("s3:GetObject", Condition={"StringNotEquals": {"aws:username": variable}}),
+        allow("s3:GetObject", Condition={"StringLike": {"aws:username": "${glue:Team, ''}*"}}),
     ]:
         root.set_policy(user, statement)
         assert user.reads(box) == DENIED, statement

@@ -154,13 +154,14 @@ def test_a_claim_gives_each_person_a_folder(root, issuer, claim):
         root,
         issuer,
         allow("s3:PutObject", s3_arn(f"{bucket}/{home}")),
-        allow("s3:ListBucket", s3_arn(bucket), Condition={"StringLike": {"s3:prefix": home}}),
+        allow("s3:ListBucket", Condition={"StringLike": {"s3:prefix": [home, "public/*"]}}),
         {"Effect": "Allow", "Action": "s3:GetObject", "NotResource": s3_arn(f"{bucket}/{home}")},
     )
 
     def folders_of(claims):
         """Returns where the person may write, and whether the NotResource allows something."""
         person = assume(root, role, issuer.token(**claims))
+        assert outcome(person.s3.list_objects_v2, Bucket=bucket, Prefix="public/") == OK
         names = ["anna", "bert", "anna/private", "", "*"]
         written = [name for name in names if person.writes(bucket, f"home/{name}/k") == OK]
         for name in names:
@@ -190,6 +191,7 @@ def test_conditions_of_a_role_see_the_claims(root, issuer):
         allow("s3:PutObject", s3_arn(f"{bucket}/${{{claim_key(issuer, 'name')}}}/*")),
     )
     many = [f"group number {number}" for number in range(400)]
+    long_names = {f"https://example.org/{number:060}": "x" for number in range(100)}
     for claims, expected in [
         ({}, (OK, DENIED)),
         ({"groups": ["dev", "ops"]}, (OK, OK)),
@@ -197,6 +199,10 @@ def test_conditions_of_a_role_see_the_claims(root, issuer):
         ({"Groups": ["guests", "ops"]}, (DENIED, DENIED)),
         # A claim that is too large for the session gets around no denial.
         ({"groups": [*many, "guests"]}, (DENIED, DENIED)),
+        ({"groups": [*many[:20], "guests"], **long_names}, (DENIED, DENIED)),
+        ({"groups": ["ops"], **long_names}, (OK, OK)),
+        # The empty name means nothing in a token.
+        ({"": "x" * 3000}, (OK, DENIED)),
     ]:
         person = assume(root, role, issuer.token(name="anna", **claims))
         assert (person.reads(bucket), person.writes(bucket)) == expected, claims

@@ -121,6 +121,7 @@ impl Signers {
         let policies = || credential.policies.iter().chain(&credential.session_policies);
         let tags = credential.principal.tags.iter().map(|(key, value)| key.len() + value.len());
         signer.bytes += tags.sum::<usize>()
+            + credential.principal.session.as_ref().map_or(0, session_bytes)
             + COMPILED_SIZE * policies().map(|policy| policy.document.len()).sum::<usize>();
         signer.authority.access_key.clone_from(&credential.dependencies);
         signer.expires_ms = credential.expires_ms;
@@ -196,6 +197,17 @@ impl Signers {
             pending.remove(access_key);
         }
     }
+}
+
+/// Returns how much memory the tags and the claims of a session take.
+fn session_bytes(session: &wire::om::TokenSession) -> usize {
+    /// Bytes that a text takes besides its characters, with its place in a list or map.
+    const TEXT_BYTES: usize = 100;
+
+    let tags = session.tags.iter().flat_map(|tag| [&tag.key, &tag.value]);
+    let claims = session.web_identity.iter().flat_map(|web| &web.claims);
+    let claims = claims.flat_map(|(name, values)| values.iter().chain([name]));
+    tags.chain(claims).map(|text| text.len() + TEXT_BYTES).sum()
 }
 
 fn parse_cached(cache: &ByteCache<PolicyKey, ParsedPolicy>, key: PolicyKey) -> ParsedPolicy {

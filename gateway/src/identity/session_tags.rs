@@ -95,26 +95,33 @@ impl SessionTags {
         self.inherited.iter().chain(&self.passed)
     }
 
-    /// Returns the condition keys that tell which tags the request passes.
+    /// Returns the condition keys that tell which tags the session would get. They include the
+    /// inherited ones, or a caller could bring any tag along from a role of its own.
     pub(super) fn condition_values(&self) -> ConditionValues {
         let of_tag =
             |tag: &SessionTag| (format!("aws:RequestTag/{}", tag.key), vec![tag.value.clone()]);
-        let mut values: ConditionValues = self.passed.iter().map(of_tag).collect();
+        let mut values: ConditionValues = self.all().map(of_tag).collect();
 
-        let keys = self.passed.iter().map(|tag| tag.key.clone());
-        let transitive = self.passed.iter().filter(|tag| tag.is_transitive);
+        let keys = self.all().map(|tag| tag.key.clone());
+        let transitive = self.all().filter(|tag| tag.is_transitive).map(|tag| tag.key.clone());
         values.push(("aws:TagKeys".to_owned(), keys.collect()));
-        values.push((
-            "sts:TransitiveTagKeys".to_owned(),
-            transitive.map(|tag| tag.key.clone()).collect(),
-        ));
+        values.push(("sts:TransitiveTagKeys".to_owned(), transitive.collect()));
         values
+    }
+
+    fn packed_bytes(&self, policy: Option<&str>) -> usize {
+        let tags = self.all().map(|tag| tag.key.len() + tag.value.len() + TAG_OVERHEAD_BYTES);
+        tags.sum::<usize>() + policy.map_or(0, str::len)
+    }
+
+    /// Returns how many bytes of their limit the tags and this session policy leave free.
+    pub(super) fn free_bytes(&self, policy: Option<&str>) -> usize {
+        PACKED_BYTES_MAX.saturating_sub(self.packed_bytes(policy))
     }
 
     /// Returns how many percent of their limit the tags and this session policy take.
     pub(super) fn packed_percent(&self, policy: Option<&str>) -> Result<usize, S3Error> {
-        let tags = self.all().map(|tag| tag.key.len() + tag.value.len() + TAG_OVERHEAD_BYTES);
-        let bytes = tags.sum::<usize>() + policy.map_or(0, str::len);
+        let bytes = self.packed_bytes(policy);
         let percent = (100 * bytes).div_ceil(PACKED_BYTES_MAX);
         if percent > 100 {
             let message = format!(

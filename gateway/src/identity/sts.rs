@@ -18,7 +18,6 @@ use wire::om::{
 use super::call::{CallTarget, ConditionValues, IdentityCall, parse_for};
 use super::claims;
 use super::form::{invalid, policy_of_arn};
-use super::minio;
 use super::session_tags::SessionTags;
 use crate::access::permission::AttemptError;
 use crate::limits::payer::Payer;
@@ -39,10 +38,10 @@ const SESSION_NAME_BYTES: RangeInclusive<usize> = 2..=64;
 /// Maximum size of a provider's token in bytes, as on AWS.
 const WEB_TOKEN_BYTES_MAX: usize = 20_000;
 /// Parameters of features that do not exist here.
-const NOT_BUILT: &[&str] =
+pub(super) const NOT_BUILT: &[&str] =
     &["ProvidedContexts", "ProviderId", "SerialNumber", "SourceIdentity", "TokenCode"];
 /// The parameters of session tags. Only AssumeRole has them.
-const TAG_PARAMETERS: &[&str] = &["Tags", "TransitiveTagKeys"];
+pub(super) const TAG_PARAMETERS: &[&str] = &["Tags", "TransitiveTagKeys"];
 
 type Outcome<T = Response> = Result<T, AttemptError>;
 
@@ -67,9 +66,6 @@ pub(super) async fn perform(call: &IdentityCall<'_>) -> Outcome {
             xml.text("Account", &identity.account_id);
         })),
         "GetSessionToken" => get_session_token(call).await,
-        "AssumeRole" if minio::session::names_no_role(call).await? => {
-            minio::session::begin(call).await
-        }
         "AssumeRole" => assume_role(call).await,
         other => Err(S3Error::not_implemented(other).into()),
     }
@@ -158,7 +154,7 @@ async fn assume_role_with_web_identity(call: &IdentityCall<'_>) -> Outcome {
 
     let WebToken { subject, audience, claims, tags, transitive_tag_keys } = token;
     let tags = SessionTags::new(tags, &transitive_tag_keys, Vec::new())?;
-    let kept = claims::kept(&claims);
+    let kept = claims::kept(&claims, tags.free_bytes(call.form.get("Policy")));
 
     // Trust policies can test each claim. The verified two come first, so that no other hides them.
     let verified = [("sub", &subject), ("aud", &audience)];

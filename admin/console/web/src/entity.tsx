@@ -60,7 +60,7 @@ export function NewEntity({ place, kind, onCreated }: NewProps) {
     const edits: Edit[] = [{ create: { path: "/" } }];
     if (kind === "policy") {
       edits.push({ set_description: text(fields, "description") });
-      edits.push({ set_document: withText(storedOf(entity), text(fields, "document")) });
+      edits.push({ set_document: { text: text(fields, "document") } });
     }
 
     setBusy(true);
@@ -384,7 +384,7 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
   const documentOf = (policy: Entity) => storedOf(policy)?.text ?? "";
   const save = (fields: FormData) =>
     editEntity(place.account, "policy", entity.name, [
-      { set_document: { text: text(fields, "document") } },
+      { set_document: withText(storedOf(entity), text(fields, "document")) },
     ]);
 
   return (
@@ -408,7 +408,7 @@ function ManagedDocument({ place, entity, loaded }: SectionProps) {
 }
 
 /** Points at the words of a stored policy that have no effect. Its `key` must be the document. */
-function Warnings({ of: document }: { of: PolicyDocument }) {
+function Warnings({ of: document }: { of: Pick<PolicyDocument, "text" | "meaning"> }) {
   const { value = [] } = useLoaded(() => policyWarnings(document));
   return (
     <>

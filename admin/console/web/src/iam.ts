@@ -2,7 +2,14 @@
 // API. Without an `account`, a call is about the first one.
 
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
-import type { BuiltInPolicyInfo, ChangeEntities, CheckPolicy, Entity, EntityKind, PolicyDocument } from "./admin-api";
+import type {
+  BuiltInPolicyInfo,
+  ChangeEntities,
+  CheckPolicy,
+  Entity,
+  EntityKind,
+  PolicyDocument,
+} from "./admin-api";
 import { admin } from "./api";
 import type { Route } from "./route";
 
@@ -53,13 +60,15 @@ export async function editEntity(
 }
 
 /** Returns a sentence for each word of a stored policy that the server does not know. */
-export function policyWarnings(stored: PolicyDocument): Promise<string[]> {
+export function policyWarnings(
+  stored: Pick<PolicyDocument, "text" | "meaning">,
+): Promise<string[]> {
   const request: CheckPolicy = { document: stored.text, dialect: stored.meaning?.dialect };
   return admin("/api/v1/iam/policy-check", request);
 }
 
 /** Returns a policy with a new text. It keeps its dialect, because another one could allow more. */
-export function withText(stored: PolicyDocument | undefined, text: string): PolicyDocument {
+export function withText(stored: PolicyDocument | undefined, text: string) {
   return { text, meaning: { dialect: stored?.meaning?.dialect } };
 }
 

@@ -159,12 +159,13 @@ impl Condition {
         if work.is_exceeded() {
             return false;
         }
-        if self.keys().any(|key| key.is_opaque(context, work)) {
-            return context.is_denial;
-        }
-        // As in a resource, a claim must not open the folders of others.
-        let grants_path = self.key.is_path() && self.is_negated == context.is_denial;
-        if grants_path && self.test.patterns().any(|pattern| pattern.has_unsafe_claim(context)) {
+        // Where texts grant, only those with an opaque variable are left out.
+        let is_opaque = |key: &ConditionKey| key.is_opaque(context, work);
+        let has_opaque_key = match self.granting_texts(context) {
+            Some(_) => is_opaque(&self.key),
+            None => self.keys().any(is_opaque),
+        };
+        if has_opaque_key {
             return context.is_denial;
         }
 
@@ -241,7 +242,27 @@ impl Condition {
         context: &PolicyContext<'_>,
         work: &WorkBudget,
     ) -> bool {
-        self.test.matches(value, context, work) != self.is_negated
+        // As in a resource, a claim must not open the folders of others.
+        let is_doubtful = |pattern: &Pattern| {
+            pattern.variables().any(|key| key.is_opaque(context, work))
+                || (self.key.is_path() && pattern.has_unsafe_claim(context))
+        };
+        let is_match = match self.granting_texts(context) {
+            Some(patterns) => {
+                let text = value.text();
+                patterns.iter().any(|it| !is_doubtful(it) && it.matches(&text, context, work))
+            }
+            None => self.test.matches(value, context, work),
+        };
+        is_match != self.is_negated
+    }
+
+    /// Returns its wanted texts if a match with one of them gives access, or lifts a denial.
+    fn granting_texts(&self, context: &PolicyContext<'_>) -> Option<&[Pattern]> {
+        match &self.test {
+            Comparison::Text(patterns) if self.is_negated == context.is_denial => Some(patterns),
+            _ => None,
+        }
     }
 
     /// Returns whether it is fulfilled only by requests from fixed users, accounts, addresses or

@@ -427,8 +427,13 @@ impl ConditionKey {
 
         // This also pays for the other searches of the claim.
         work.add(CLAIM_STEPS * web.claims.len());
+        let is_kept = web.claims.get(claim).is_some_and(|values| !values.is_empty())
+            || ["sub", "aud"].iter().any(|own| own.eq_ignore_ascii_case(claim));
+
+        // The empty name stands for all claims of which not even the name was kept.
+        let is_meant = |known: &String| known.is_empty() || known.eq_ignore_ascii_case(claim);
         let mut left_out = web.claims.iter().filter(|(_, values)| values.is_empty());
-        work.is_exceeded() || left_out.any(|(known, _)| known.eq_ignore_ascii_case(claim))
+        work.is_exceeded() || (!is_kept && left_out.any(|(known, _)| is_meant(known)))
     }
 
     /// Returns whether it is a claim of a provider's token.

@@ -98,6 +98,10 @@ impl MirrorArgs {
     fn wants(&self, property: Property) -> bool {
         !self.ignore.contains(&property)
     }
+
+    fn wants_admin_actions(&self) -> bool {
+        self.wants(Property::AdminActions)
+    }
 }
 
 /// What to mirror.

@@ -81,23 +81,9 @@ enum SettingDocument {
 impl SettingDocument {
     fn parse(text: &str) -> Option<Self> {
         match serde_json::from_str(text) {
-            Ok(policy) => Some(Self::Json(sorted(policy))),
+            Ok(policy) => Some(Self::Json(minio::sorted(policy))),
             Err(_) => Element::parse(text).map(Self::Xml),
         }
-    }
-}
-
-/// Sorts the lists of a policy. MinIO writes them in another order each time.
-pub(super) fn sorted(json: serde_json::Value) -> serde_json::Value {
-    use serde_json::Value::{Array, Object};
-    match json {
-        Array(items) => {
-            let mut items: Vec<_> = items.into_iter().map(sorted).collect();
-            items.sort_by_cached_key(ToString::to_string);
-            Array(items)
-        }
-        Object(fields) => Object(fields.into_iter().map(|(k, v)| (k, sorted(v))).collect()),
-        other => other,
     }
 }
 

@@ -118,6 +118,20 @@ impl IamExport {
     }
 }
 
+/// Sorts the lists of a policy. MinIO writes them in another order each time.
+pub(in crate::s3::mirror) fn sorted(json: Value) -> Value {
+    use Value::{Array, Object};
+    match json {
+        Array(items) => {
+            let mut items: Vec<_> = items.into_iter().map(sorted).collect();
+            items.sort_by_cached_key(ToString::to_string);
+            Array(items)
+        }
+        Object(fields) => Object(fields.into_iter().map(|(k, v)| (k, sorted(v))).collect()),
+        other => other,
+    }
+}
+
 struct ExportEntries<R> {
     zip: ZipArchive<R>,
     unread: Vec<String>,

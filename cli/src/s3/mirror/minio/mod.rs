@@ -27,10 +27,9 @@ pub(super) use auth::minio::bucket_policy;
 use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 
 use self::admin::{ADMIN_POLICY, ADMIN_TAG};
-pub(super) use self::export::IamExport;
+pub(super) use self::export::{IamExport, sorted};
 use self::users::{ImportedKey, PATH, ROOT_KEY_MARK, identity};
 use super::MirrorArgs;
-use super::properties::Property;
 use super::report::MirrorReport;
 use crate::admin::iam::AccountEntities;
 use crate::provision::entity::difference;
@@ -87,7 +86,7 @@ impl<'a> IamImport<'a> {
         plan.differences.iter().try_for_each(|(what, reason)| self.report.left(what, reason))?;
         for (name, reason) in &plan.admin_differences {
             let user = self.entities.get(&(EntityKind::User.name(), name.to_ascii_lowercase()));
-            if self.args.wants(Property::AdminActions) && !user.is_some_and(is_admin_by_hand) {
+            if self.args.wants_admin_actions() && !user.is_some_and(is_admin_by_hand) {
                 self.report.left(&format!("user {name}"), reason)?;
             }
         }

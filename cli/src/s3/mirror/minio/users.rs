@@ -23,8 +23,7 @@ use wire::om::{
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
-use super::export::{IamExport, PolicyMapping, ServiceAccount};
-use crate::s3::mirror::settings::sorted;
+use super::export::{IamExport, PolicyMapping, ServiceAccount, sorted};
 
 /// The path of all imported entities. An import changes no others.
 pub(super) const PATH: &str = "/minio/";

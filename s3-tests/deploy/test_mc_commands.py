@@ -19,6 +19,7 @@ POLICY = document(
 HOOK = "arn:minio:sqs::HOOK:webhook"
 
 # A command that begins with `!` must fail. One with `?` has only its exit code compared.
+# `svcacct edit` gives the policy again, because MinIO drops it otherwise and we keep it.
 COMMANDS = f"""
 ?ready m
 ?alias set other ENDPOINT {ROOT_ACCESS_KEY} {ROOT_SECRET_KEY}
@@ -83,8 +84,8 @@ admin user svcacct add m alice --access-key alice-app --secret-key a-password --
 admin user svcacct info m alice-app
 !admin user svcacct info m missing
 admin user svcacct ls m alice
-admin user svcacct edit m alice-app --secret-key b-password --name backup --policy policy.json
 admin user svcacct disable m alice-app
+admin user svcacct edit m alice-app --secret-key b-password --name backup --policy policy.json
 admin user svcacct info m alice-app
 admin user svcacct rm m alice-app
 admin accesskey create m --access-key root-app --secret-key a-password

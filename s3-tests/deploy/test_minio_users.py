@@ -114,15 +114,16 @@ def test_a_service_account_needs_its_policy_and_its_parents_present_rights(eithe
     mc(f"admin policy create m {user.access_key} policy.json", moved)
     assert (reader.reads(first), reader.reads(second)) == (DENIED, OK)
 
-    # A new secret keeps the status and the policy. MinIO drops a policy that is not given again.
+    # A new secret keeps the status and the policy. MinIO drops the policy at each change that does
+    # not give it again, even at `disable` and `enable`.
     edit = f"admin user svcacct edit m {reader.access_key}"
     mc(f"admin user svcacct disable m {reader.access_key}")
-    again = " --policy policy.json" if either.is_minio else ""
-    mc(f"{edit} --secret-key another-secret{again}", document(allow("s3:GetObject", s3_arn("*"))))
+    mc(f"{edit} --secret-key another-secret")
     renewed = Caller(either, reader.access_key, "another-secret")
     assert is_refused(renewed.reads(second))
     mc(f"admin user svcacct enable m {reader.access_key}")
-    assert (renewed.reads(second), renewed.writes(second)) == (OK, DENIED)
+    assert renewed.reads(second) == OK
+    assert renewed.writes(second) == (OK if either.is_minio else DENIED)
     assert is_refused(reader.reads(second))
 
     mc(f"{edit} --policy policy.json", document(allow("s3:PutObject", s3_arn("*"))))

@@ -24,10 +24,13 @@ from harness.raw import Raw
 pytestmark = pytest.mark.slow
 
 SOURCES = pathlib.Path(__file__).resolve().parents[2]
+IAM_TABLE = SOURCES / "gateway/src/identity/operations.rs"
 NOT_BUILT = (501, "NotImplemented")
 # Rows of the gateway's table that boto3 does not send as S3's operations. A preflight request needs
 # no permission, a watch is in test_events.py, and the other two have their own tests below.
 NOT_IN_MODEL = {"IdentityServices", "PostObject", "PreflightRequest", "WatchChanges"}
+# These are in test_minio_events.py.
+NOT_IN_MODEL |= {"ListenBucketNotification", "ListenNotification"}
 
 
 @pytest.fixture(scope="module")
@@ -229,6 +232,7 @@ def make_entities(root):
         "ListAccessKeys",
         "UpdateAccessKey",
         "DeleteAccessKey",
+        *re.findall(r'"(\w+)",\s+User,\s+Verb::\w+Absent', IAM_TABLE.read_text()),
     )
     return {
         **names,
@@ -262,8 +266,7 @@ def entities_and_keys(root):
 
 
 def operations_of_iam():
-    table = (SOURCES / "gateway/src/identity/operations.rs").read_text()
-    return set(re.findall(r'\(\s*"(\w+)",\s+\w+,\s+Verb::', table))
+    return set(re.findall(r'\(\s*"(\w+)",\s+\w+,\s+Verb::', IAM_TABLE.read_text()))
 
 
 def test_every_operation_of_iam(root, limited, strangers):
@@ -280,12 +283,14 @@ def test_every_operation_of_iam(root, limited, strangers):
             answer = answer_of(caller.iam, name, requests[name])
             assert root.account not in str(answer), (who, name)
             if not re.fullmatch(r"Create(User|Group|Role|Policy|Open.*)|List[A-Z][a-z]+s", name):
-                is_own = name in ("GetAccountSummary", "ListOpenIDConnectProviders")
-                assert is_own or answer == "NoSuchEntity", (who, name)
+                own = ("GetAccountSummary", "ListOpenIDConnectProviders", "ListVirtualMFADevices")
+                assert name in own or answer == "NoSuchEntity", (who, name)
     assert entities_and_keys(root) == before
 
+    # These are about things that no user or role has here.
+    absent = re.findall(r'"(\w+)",\s+\w+,\s+Verb::UseAbsent', IAM_TABLE.read_text())
     for name, arguments in in_harmless_order(requests):
-        expected = (200, 409) if name in built else (501,)
+        expected = (404,) if name in absent else (200, 409) if name in built else (501,)
         assert send(root.iam, name, arguments)[0] in expected, name
 
 
@@ -345,6 +350,7 @@ def admin_requests(root):
         "volume": "s3v",
         "AddMember": {"raft_id": 0},
         "ChangeEncryptionKey": {"key": fresh_name()},
+        "CheckPolicy": {"document": document(allow("s3:GetObject"))},
         "CreateAccessKey": {"is_root": True},
         "DeleteDamagedKey": {"bucket": fresh_name()},
         "DeleteVolume": {"volume": fresh_name()},

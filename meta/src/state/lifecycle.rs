@@ -342,8 +342,11 @@ impl LifecycleSearch<'_> {
                     self.evaluate_lone_marker(&row_key, &marker, page);
                 }
                 let modified_ms = current_since(rows, prefix)?;
-                above =
-                    VersionsAbove { prefix: prefix.to_vec().into(), modified_ms, noncurrent: 0 };
+                above = VersionsAbove {
+                    prefix: prefix.to_vec().into(),
+                    modified_ms,
+                    ..VersionsAbove::default()
+                };
             }
 
             marker = None;
@@ -397,6 +400,18 @@ impl LifecycleSearch<'_> {
         self.add(page, &name, LifecycleTarget::LoneMarker(marker.name()), 0, due);
     }
 
+    /// Returns whether rules keep a number of a key's versions, and the days of none of them have
+    /// passed since one became noncurrent.
+    fn is_recent(&self, key: &str, since_ms: UnixMs) -> bool {
+        let rules = self.rules.rules.iter().filter(|rule| {
+            rule.is_enabled && key.starts_with(rule.filter.prefix.as_deref().unwrap_or(""))
+        });
+        rules
+            .filter_map(|rule| rule.noncurrent.filter(|it| it.keep.is_some()))
+            .min_by_key(|it| it.days)
+            .is_some_and(|it| self.day.later(since_ms, it.days) > self.until_ms)
+    }
+
     /// Judges a version that is older than another one of its key.
     fn evaluate_noncurrent(
         &self,
@@ -408,11 +423,20 @@ impl LifecycleSearch<'_> {
         let Some(name) = name_of(row_key) else { return };
         let Ok(key) = std::str::from_utf8(&name) else { return };
 
-        let newer = above.noncurrent;
+        let mut newer = above.noncurrent;
         let version = row.name();
         let (subject, judged, since_ms, kept_until_ms) = match &row {
             VersionRow::Object(row) => {
                 above.noncurrent = newer.saturating_add(1);
+                // A stolen source could otherwise have old replicas deleted at once, by sending new
+                // ones.
+                if row.rest.attributes.is_replica() {
+                    newer = newer.saturating_sub(above.recent);
+                }
+                if row.rest.state.noncurrent_ms.is_some_and(|ms| self.is_recent(key, ms)) {
+                    above.recent = above.recent.saturating_add(1);
+                }
+
                 let settings = &row.rest.state.settings;
                 let subject =
                     LifecycleSubject { key, size: Some(row.head.size), tags: Some(&settings.tags) };

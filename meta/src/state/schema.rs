@@ -480,7 +480,7 @@ pub(crate) struct KeyState {
     /// The Raft index of the last change of the settings, or 0. Background work that judged the row
     /// by its settings names it in its command, so that apply sees whether they have changed since.
     pub(crate) changed_index: u64,
-    /// Since when it is not the current version.
+    /// Since when it is not the current version. A new tag of a replica sets it anew.
     pub(crate) noncurrent_ms: Option<UnixMs>,
 }
 
@@ -851,6 +851,14 @@ pub(crate) struct VersionsAbove {
     pub(crate) modified_ms: Option<UnixMs>,
     /// How many of them are objects that are not current.
     pub(crate) noncurrent: u32,
+    /// How many of those have become noncurrent too recently to push a replica out of the versions
+    /// that a rule keeps. Not encoded if it is 0, as in earlier versions of the program.
+    #[serde(default, skip_serializing_if = "is_zero_count")]
+    pub(crate) recent: u32,
+}
+
+fn is_zero_count(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Work too large for one command.

@@ -5,6 +5,7 @@
 use wire::om::{
     ChangeSettings, EventType, Rejection, SettingsChange, SettingsChanged, WriteContext,
 };
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::Apply;
 use crate::state::{StateError, Txn, bucket, lock, version};
@@ -40,7 +41,18 @@ impl Apply for ChangeSettings {
             SettingsChange::Acl(_) => EventType::PutAcl,
         };
         match self.change {
-            SettingsChange::Tags(tags) => settings.tags = tags,
+            SettingsChange::Tags(tags) => {
+                // A new tag can make a lifecycle rule apply, and the source of a replica is not
+                // trusted. So that rule's days count from now.
+                if let Some(since_ms) = &mut row.rest.state.noncurrent_ms
+                    && txn.level >= FeatureLevel::FIRST_RELEASE
+                    && row.rest.attributes.is_replica()
+                    && tags.iter().any(|tag| !settings.tags.contains(tag))
+                {
+                    *since_ms = txn.now_ms.max(*since_ms);
+                }
+                settings.tags = tags;
+            }
             SettingsChange::Retention { retention, bypasses_governance } => {
                 let now_ms = lock::time(txn.now_ms, self.judged_ms);
                 lock::check_retention(settings.retention, retention, now_ms, bypasses_governance)?;

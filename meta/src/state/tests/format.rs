@@ -37,6 +37,7 @@ use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user,
 };
 use crate::inspect;
+use crate::state::RowsExt;
 use crate::state::command::{self, Command};
 use crate::state::schema::{self, Data, KeyRow, TABLES, Work, WorkRow, encode};
 
@@ -379,6 +380,7 @@ fn commands() -> Vec<Command> {
                             prefix: ByteBuf::from(vec![1]),
                             modified_ms: Some(9),
                             noncurrent: 2,
+                            recent: 0,
                         }),
                     },
                 )),
@@ -432,7 +434,29 @@ fn all_commands() -> Vec<Command> {
         }
         .into(),
     ];
-    [commands(), super::journal::apply_samples(&mut core), last].concat()
+    let of_journal = super::journal::apply_samples(&mut core);
+    [commands(), of_journal, last, of_replicas(&core)].concat()
+}
+
+/// Returns commands with the fields that only replicas have.
+fn of_replicas(core: &TestState) -> Vec<Command> {
+    let view = core.view();
+    let (bucket, row) = crate::state::bucket::row_by_id(&view, BucketId(3)).unwrap().unwrap();
+    let info = row.info(bucket.name, view.current().unwrap().defaults);
+    let bucket = info.reference(Default::default());
+
+    let modified_ms = Some(wire::om::GivenTime::Replica((5000,)));
+    let mut commit = commit_key(context(93), bucket.clone(), "replica", Vec::new());
+    commit.attributes.user_metadata = vec![(wire::om::REPLICA_METADATA.into(), "1 x".into())];
+    commit.modified_ms = modified_ms;
+
+    let keys = vec![(commit.key.clone(), WriteCondition::None)];
+    let delete =
+        DeleteKeys { context: context(94), bucket, keys, versions: vec![None], modified_ms };
+    let above = Some(schema::VersionsAbove { noncurrent: 2, recent: 1, ..Default::default() });
+    let place = Some((BucketId(3), schema::SearchPlace { above, ..Default::default() }));
+    let progress = schema::LifecycleRow { place, ..Default::default() };
+    vec![commit.into(), delete.into(), command::NoteLifecycle { progress }.into()]
 }
 
 fn lease() -> Command {

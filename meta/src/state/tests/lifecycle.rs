@@ -58,8 +58,18 @@ impl TestBucket {
     }
 
     fn put(&mut self, key: &str) {
+        self.put_with(key, Vec::new());
+    }
+
+    fn put_replica(&mut self, key: &str) {
+        self.put_with(key, vec![(wire::om::REPLICA_METADATA.to_owned(), "1 x".to_owned())]);
+    }
+
+    fn put_with(&mut self, key: &str, user_metadata: Vec<(String, String)>) {
         let (context, bucket) = (self.context(), bucket_ref("bucket", self.bucket));
-        let reply = self.core.apply(commit_key(context, bucket, key, Vec::new()));
+        let mut commit = commit_key(context, bucket, key, Vec::new());
+        commit.attributes.user_metadata = user_metadata;
+        let reply = self.core.apply(commit);
         assert!(matches!(reply, Reply::Committed(_)), "{reply:?}");
     }
 
@@ -181,6 +191,52 @@ fn shown(found: &[LifecycleAction]) -> Vec<String> {
         format!("{} {target}", found.key.as_str())
     };
     found.iter().map(show).collect()
+}
+
+#[test]
+fn new_versions_push_a_replica_out_only_after_the_days_of_the_rule() {
+    let mut fixture = TestBucket::new();
+    for _ in 0..3 {
+        fixture.put("own");
+        fixture.put_replica("replica");
+    }
+    fixture.core.now_ms += 50_000;
+    for key in ["own", "replica", "own", "replica"] {
+        fixture.put(key);
+    }
+
+    let noncurrent = Some(NoncurrentExpiration { days: 5, keep: Some(2) });
+    let rules = Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], ..Lifecycle::default() };
+    for rows_max in [2, 3, 100] {
+        let after = |ms| shown(&fixture.search(&rules, fixture.core.now_ms + ms, rows_max));
+        assert_eq!(after(4000), ["own noncurrent"; 2]);
+        assert_eq!(after(5000), [["own noncurrent"; 2], ["replica noncurrent"; 2]].concat());
+    }
+}
+
+#[test]
+fn a_rule_counts_from_the_new_tag_of_an_old_replica() {
+    let mut fixture = TestBucket::new();
+    fixture.put("own");
+    fixture.put_replica("replica");
+    let old = ["own", "replica"].map(|key| (key, fixture.object(key, None).head.name()));
+    old.iter().for_each(|(key, _)| fixture.put(key));
+
+    // The second change adds no tag.
+    let tags = vec![("temporary".to_owned(), "yes".to_owned())];
+    for pause_ms in [50_000, 3000] {
+        fixture.core.now_ms += pause_ms;
+        for (key, version) in old {
+            fixture.change(key, Some(version), SettingsChange::Tags(tags.clone()));
+        }
+    }
+
+    let noncurrent = Some(NoncurrentExpiration { days: 5, keep: None });
+    let rule = Rule { noncurrent, filter: Filter { tags, ..Filter::default() }, ..rule() };
+    let rules = Lifecycle { rules: vec![rule], ..Lifecycle::default() };
+    let after = |ms| shown(&fixture.search(&rules, fixture.core.now_ms + ms, 100));
+    assert_eq!(after(1000), ["own noncurrent"]);
+    assert_eq!(after(2000), ["own noncurrent", "replica noncurrent"]);
 }
 
 #[test]

@@ -330,19 +330,25 @@ def test_the_key_makes_a_lock_stricter_but_bypasses_none(sites):
             assert retain(thief, *attempt, BypassGovernanceRetention=bypasses) == DENIED, attempt
 
 
-def test_a_comparison_leaves_out_what_the_targets_rules_have_removed(sites):
+@pytest.mark.parametrize("longer", [{"NoncurrentDays": 36_000}, {"NewerNoncurrentVersions": 5}])
+def test_a_comparison_leaves_out_only_what_the_targets_rules_remove(sites, longer):
     bucket, target = sites.bucket, sites.replicate()
     for body in (b"1", b"2", b"3"):
-        put(sites.s3, bucket, "k", body)
+        put(sending(client_of(sites.first), year=2020), bucket, "k", body)
     target.wait_until_idle()
     sites.expire_at_second(NoncurrentVersionExpiration={"NoncurrentDays": 1})
     wait_until("lifecycle", lambda: len(listing(sites.remote, bucket)[0]) == 1)
 
-    sites.expire_at_second(NoncurrentVersionExpiration={"NoncurrentDays": 36_000})
+    sites.expire_at_second(NoncurrentVersionExpiration={"NoncurrentDays": 1000})
     before = listing(sites.remote, bucket)
     target.command("resync")
     target.wait_until_idle()
     assert listing(sites.remote, bucket) == before
+
+    sites.expire_at_second(NoncurrentVersionExpiration={"NoncurrentDays": 1000} | longer)
+    target.command("resync")
+    target.wait_until_idle()
+    assert len({version["ETag"] for version in listing(sites.remote, bucket)[0]}) == 3
 
 
 def test_the_right_to_replicate_of_an_earlier_version_reads_the_rules_too(sites):

@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use jiff::Timestamp;
 use quick_cache::sync::Cache;
 use s3_client::{Element, VersionEntry};
+use wire::lifecycle::{Day, NoncurrentExpiration};
 use wire::om::{Change, EventType, REPLICA_HEADER, ReplicationRule};
 
 use crate::Location;
@@ -360,12 +361,27 @@ impl KeyReplication<'_> {
 
         // The key need not be allowed to read the rules. Everything is sent then.
         let rules = within_timeout(self.target.xml(None, "lifecycle")).await.unwrap_or_default();
-        if !rules.children.iter().any(|rule| expires_old_versions(rule, self.key)) {
+        let rules =
+            Vec::from_iter(rules.children.iter().filter_map(|it| expiration_of(it, self.key)));
+        if rules.is_empty() {
             return Ok(expired);
         }
 
         let sent_tags = within_timeout(self.source.tags(&source.entries[oldest])).await?;
+        let now_ms = wire::clock::now_ms();
+        let noncurrent_copies = copies.iter().rev().skip(1).flatten().count();
         for at in older {
+            // A version that no rule can have removed yet was lost in another way.
+            let replaced = time_of(&source.entries[at + 1]);
+            let replaced_ms = replaced.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+            let is_due = |rule: &NoncurrentExpiration| {
+                replaced_ms.is_some_and(|since_ms| Day::REAL.later(since_ms, rule.days) <= now_ms)
+                    && noncurrent_copies >= rule.keep.unwrap_or(0) as usize
+            };
+            if !rules.iter().any(is_due) {
+                continue;
+            }
+
             if !sent_tags.is_empty() {
                 let tags = within_timeout(self.source.tags(&source.entries[at])).await?;
                 if sent_tags.iter().any(|(name, value)| tags.get(name) != Some(value)) {
@@ -484,13 +500,18 @@ fn changed_id(change: &Change) -> &str {
     change.version_id.as_deref().unwrap_or("null")
 }
 
-/// Returns whether a lifecycle rule removes the old versions of a key, whatever their tags and sizes.
-fn expires_old_versions(rule: &Element, key: &str) -> bool {
+/// Returns when a lifecycle rule removes the old versions of a key, whatever their tags and sizes.
+fn expiration_of(rule: &Element, key: &str) -> Option<NoncurrentExpiration> {
     let filter = rule.find(&["Filter"]).map_or(&[][..], |filter| &filter.children);
     let mut conditions = filter.iter().chain(rule.find(&["Prefix"]));
-    rule.find(&["Status"]).is_some_and(|status| status.text == "Enabled")
-        && rule.find(&["NoncurrentVersionExpiration"]).is_some()
-        && conditions.all(|it| it.name == "Prefix" && key.starts_with(&it.text))
+    let applies = rule.find(&["Status"])?.text == "Enabled"
+        && conditions.all(|it| it.name == "Prefix" && key.starts_with(&it.text));
+
+    // MinIO accepts a rule without days.
+    let expiration = rule.find(&["NoncurrentVersionExpiration"])?;
+    let number = |name| expiration.find(&[name])?.text.parse().ok();
+    let (days, keep) = (number("NoncurrentDays").unwrap_or(0), number("NewerNoncurrentVersions"));
+    applies.then_some(NoncurrentExpiration { days, keep })
 }
 
 /// Returns the newest `limit` versions of one key, the oldest first, and whether these are all.

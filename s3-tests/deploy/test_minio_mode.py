@@ -7,10 +7,12 @@ import ssl
 import subprocess
 import urllib.request
 
+import botocore
 import pytest
 
 from harness.authority import Authority
-from harness.clients import error_of, fresh_name
+from harness.clients import body_of, client_of, error_of, fresh_name, put_by_upload
+from harness.console import address_of, send, session_of, sign_in
 from harness.iam import OK, Caller, allow, deny, document, outcome, s3_arn, trust
 from harness.minio import DropIn, own_session
 from harness.programs import program
@@ -113,6 +115,71 @@ def test_a_bucket_policy_allows_no_more_than_on_minio(minio):
     assert (reader.reads(bucket), stranger.reads(bucket)) == (OK, DENIED)
     for version in ({}, {"VersionId": "null"}):
         assert outcome(reader.s3.get_object, Bucket=bucket, Key="secret/k", **version) == DENIED
+
+
+def test_a_public_bucket_shows_its_versions_as_on_minio(either):
+    root = Caller(either)
+    bucket = root.new_bucket()
+    listing = allow("s3:ListBucket", s3_arn(bucket), Principal="*")
+    reading = allow("s3:GetObject", s3_arn(f"{bucket}/*"), Principal="*")
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=document(listing, reading))
+
+    for target in ("?versions", "/k?versionId=null"):
+        assert unsigned(either, "GET", f"/{bucket}{target}").status == 200
+    assert unsigned(either, "DELETE", f"/{bucket}/k?versionId=null").status == 403
+
+
+def test_a_public_bucket_takes_parts_and_copies_without_a_signature(either):
+    root, anonymous = Caller(either), client_of(either, signature_version=botocore.UNSIGNED)
+    bucket, private = root.new_bucket(), root.new_bucket()
+    text = document(allow(["s3:GetObject", "s3:PutObject"], s3_arn(f"{bucket}/*"), Principal="*"))
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=text)
+
+    anonymous.put_object(Bucket=bucket, Key="whole", Body=b"kept")
+    put_by_upload(anonymous, bucket, "parts", b"kept")
+    anonymous.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
+    for key in ("whole", "parts", "copy"):
+        assert body_of(root.s3, bucket, key) == body_of(anonymous, bucket, key) == b"kept"
+
+    where = dict(Bucket=bucket, Key="other")
+    assert outcome(anonymous.copy_object, **where, CopySource=f"{private}/k") == DENIED
+    assert outcome(anonymous.create_multipart_upload, Bucket=private, Key="k") == DENIED
+    where["UploadId"] = root.s3.create_multipart_upload(**where)["UploadId"]
+    assert either.is_minio or outcome(anonymous.upload_part, **where, PartNumber=1) == DENIED
+
+
+def test_a_public_link_can_name_its_download(either):
+    bucket = Caller(either).new_bucket()
+    Caller(either).s3.put_bucket_policy(Bucket=bucket, Policy=public_policy(bucket))
+    link = f"/{bucket}/k?response-content-"
+    response = unsigned(either, "GET", f"{link}disposition=attachment%3Bfilename%3Da")
+    assert response.header("content-disposition") == "attachment;filename=a"
+    for override in ("disposition=inline", "type=text/html"):
+        assert either.is_minio or unsigned(either, "GET", link + override).status == 400
+
+
+def test_our_own_tools_publish_no_old_versions(minio, run):
+    by_command, by_console = Caller(minio).new_bucket(), Caller(minio).new_bucket()
+    run("bucket", "public", f"s3://{by_command}", "on", "--data-dir", minio.data)
+    address = address_of(minio, "console")
+    session, body = session_of(sign_in(address)), public_policy(by_console).encode()
+    assert send(address, "PUT", f"/api/s3?to=/{by_console}%3Fpolicy", session, body).status == 204
+
+    for bucket in (by_command, by_console):
+        assert unsigned(minio, "GET", f"/{bucket}/k").status == 200
+        assert unsigned(minio, "GET", f"/{bucket}/k?versionId=null").status == 403
+
+
+def test_a_policy_that_is_not_public_allows_nothing_without_a_signature(minio):
+    root = Caller(minio)
+    bucket = root.new_bucket()
+    # MinIO gives a request without a signature this id.
+    for_nobody = dict(Principal="*", Condition={"StringEquals": {"aws:userid": ""}})
+    for more in (for_nobody, dict(Principal={"AWS": root.new_user().arn})):
+        text = document(allow("s3:GetObject", s3_arn(f"{bucket}/*"), **more))
+        root.s3.put_bucket_policy(Bucket=bucket, Policy=text)
+        assert not root.s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"]
+        assert unsigned(minio, "GET", f"/{bucket}/k").status == 403
 
 
 def test_conditions_are_judged_as_on_minio_too(minio):
@@ -265,6 +332,43 @@ def test_a_denial_covers_what_minio_lacks(minio):
     attach_as_mc(minio, user, *({**denial, "Effect": "Deny"} for denial in denials))
     assert outcome(user.s3.put_object_acl, Bucket=bucket, Key="k", ACL="private") == DENIED
     assert user.admin("GET", "status").status == 403
+
+
+@pytest.mark.parametrize("actions", [{"Action": "admin:*"}, {"NotAction": "s3:GetObject"}])
+def test_a_denial_of_admin_actions_covers_iam(minio, actions):
+    user = Caller(minio).new_user(allow("*"))
+    attach_as_mc(minio, user, {"Effect": "Deny", "Resource": s3_arn("*"), **actions})
+    assert outcome(user.iam.create_user, UserName=fresh_name()) == DENIED
+
+
+def test_a_member_cannot_keep_its_group_from_being_disabled(minio):
+    root = Caller(minio)
+    bucket, user, group = root.new_bucket(), root.new_user(allow("*")), root.new_group()
+    root.iam.add_user_to_group(GroupName=group, UserName=user.name)
+    user.iam.create_access_key()
+
+    target = f"/minio/admin/v3/set-group-status?group={group}&status=disabled"
+    assert Raw(minio.address).request("PUT", target).status == 200
+    assert user.reads(bucket) == DENIED
+
+
+def test_the_exact_key_counts_where_it_restricts(minio):
+    root = Caller(minio)
+    bucket, narrow, wide = root.new_bucket(), root.new_user(), root.new_user()
+    attach_as_mc(minio, narrow, allow("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/a/*")]))
+    assert [narrow.writes(bucket, key) for key in ("a/k", "/a/k", "/")] == [OK, DENIED, DENIED]
+
+    attach_as_mc(minio, wide, allow("s3:*"), deny("s3:*", s3_arn(f"{bucket}/a/*")))
+    for key, expected in (("k", OK), ("a/k", DENIED)):
+        assert outcome(wide.s3.put_object_acl, Bucket=bucket, Key=key, ACL="private") == expected
+
+
+def test_an_empty_header_fakes_no_tag(minio):
+    bucket, user = Caller(minio).new_bucket(), Caller(minio).new_user()
+    approved = {"Null": {"s3:ExistingObjectTag/approved": "false"}}
+    attach_as_mc(minio, user, allow("s3:GetObject", Condition=approved), allow("s3:PutObject"))
+    faked = dict(CopySource=f"{bucket}/k", TaggingDirective="REPLACE", Tagging="approved=")
+    assert outcome(user.s3.copy_object, Bucket=bucket, Key="copy", **faked) == DENIED
 
 
 def test_an_upload_needs_no_permission_for_an_acl_that_grants_nothing(minio):

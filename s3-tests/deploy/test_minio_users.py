@@ -49,6 +49,18 @@ def is_refused(result):
 
 
 @needs_mc
+def test_a_session_survives_a_script_that_adds_its_user_again(either):
+    bucket, user = Caller(either).new_bucket(), new_user(either, policy="readwrite")
+    session = own_session(user)
+    Mc(either)(f"admin user add m {user.access_key} a-password")
+    assert session.reads(bucket) == OK
+
+    Mc(either)(f"admin user add m {user.access_key} another-password")
+    assert is_refused(user.reads(bucket))
+    assert either.is_minio or is_refused(session.reads(bucket))
+
+
+@needs_mc
 @pytest.mark.parametrize(
     "role",
     [

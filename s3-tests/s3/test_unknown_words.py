@@ -132,6 +132,13 @@ def test_an_unknown_variable_never_widens_access(root, box):
     assert user.reads(box) == OK
 
 
+def test_the_location_of_a_new_bucket_is_the_region_of_the_server(root):
+    for region, expected in ((REGION, OK), ("eu-north-1", DENIED)):
+        elsewhere = {"StringNotLike": {"s3:LocationConstraint": region}}
+        user = root.new_user(allow("s3:*"), deny("s3:CreateBucket", Condition=elsewhere))
+        assert outcome(user.s3.create_bucket, Bucket=fresh_name()) == expected
+
+
 def test_the_requested_region_is_that_of_the_server(server, root, box):
     def within(region):
         elsewhere = {"StringNotEquals": {"aws:RequestedRegion": region}}

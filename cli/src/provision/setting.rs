@@ -140,7 +140,7 @@ impl Setting {
         // S3 removes notification rules by an empty document.
         let empty = (self.field == NOTIFICATION).then(|| Table::new().into());
         let written = match value.or(empty.as_ref()) {
-            Some(value) => s3.put_document(bucket, "", &[(query, "")], self.document(value)).await,
+            Some(value) => s3.put_setting(bucket, query, self.document(value)).await,
             None => s3.delete_document(bucket, query).await,
         };
         written.with_context(|| format!("write the {}", self.field))

@@ -72,9 +72,9 @@ fn translate(document: &mut PolicyDocument) -> Vec<String> {
 
         // A policy needs a statement, and no action of `kms:` exists here.
         let mut denied = vec!["kms:*"];
-        denied.extend(found.denies_admin.then_some("admin:*"));
+        denied.extend(&found.denied_calls);
         let denial = serde_json::json!({"Effect": "Deny", "Action": denied, "Resource": "*"});
-        let denial = (found.denies_admin || found.statements.is_empty()).then_some(denial);
+        let denial = (denied.len() > 1 || found.statements.is_empty()).then_some(denial);
         let text = auth::minio::identity_policy(&found.statements, denial).ok()?;
         Some((text, Vec::from_iter(found.losses)))
     };

@@ -17,6 +17,7 @@ use crate::access::rules::BucketRules;
 use crate::protocol::acl::{
     self, ANONYMOUS_ID, MACHINES_ID, NewAcl, UnresolvedAcl, UnresolvedGrantee,
 };
+use crate::protocol::arguments::Arguments;
 use crate::protocol::error::S3Error;
 
 /// Who may do what with a new object.
@@ -134,6 +135,16 @@ impl Gateway {
     }
 }
 
+impl Gateway {
+    /// Returns whether the rules decide about an anonymous request that AWS always refuses. In
+    /// MinIO's place they do for a copy, and for the only ACL that MinIO can set.
+    pub(super) fn waives_signature(&self, arguments: &Arguments) -> bool {
+        self.config.minio.is_some()
+            && (arguments.copy_source.is_some()
+                || matches!(arguments.acl, Some(UnresolvedAcl::Canned(acl::CannedAcl::Private))))
+    }
+}
+
 impl RequestContext {
     /// Returns the user who creates a bucket, an object or an upload with this request.
     pub(crate) fn writer(&self) -> Result<UserInfo, S3Error> {
@@ -235,7 +246,11 @@ impl RequestContext {
         let bucket_owner = &bucket.info.owner;
         let is_for_bucket_owner =
             acl == Some(&NewAcl::Canned(acl::CannedAcl::BucketOwnerFullControl));
+        // MinIO's objects have no owners. Nobody could read one that an anonymous writer owns.
+        let has_no_owner =
+            self.gateway.config.minio.is_some() && matches!(self.caller, Caller::Anonymous(_));
         let owner = match bucket.rules.ownership() {
+            _ if has_no_owner => bucket_owner.clone(),
             Ownership::BucketOwnerEnforced => bucket_owner.clone(),
             Ownership::BucketOwnerPreferred if is_for_bucket_owner => bucket_owner.clone(),
             Ownership::BucketOwnerPreferred | Ownership::ObjectWriter => self.writer()?,

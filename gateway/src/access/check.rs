@@ -86,7 +86,8 @@ impl Gateway {
         checked.arguments.check().map_err(|error| invalid(error.message))?;
 
         let needs_signature = RequiredAction::of(checked.action).needs_signature()
-            || checked.arguments.copy_source.is_some()
+            || checked.arguments.copy_source.is_some();
+        let needs_signature = (needs_signature && !self.waives_signature(&checked.arguments))
             || matches!(checked.arguments.encryption, Some(RequestedEncryption::Named { .. }));
         if checked.user.is_none() && needs_signature {
             let why = "anonymous requests may not do this, whatever the rules say".to_owned();

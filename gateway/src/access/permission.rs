@@ -304,7 +304,9 @@ impl RequestContext {
     /// arguments, so no handler sees them.
     pub(crate) async fn authorize_early(&self) -> Result<(), S3Error> {
         self.authorize_head().await?;
-        if self.operation.required_actions.iter().any(RequiredAction::needs_signature) {
+        if self.operation.required_actions.iter().any(RequiredAction::needs_signature)
+            && !self.gateway.waives_signature(&self.arguments)
+        {
             self.user()?;
         }
         self.arguments.check()

@@ -592,7 +592,12 @@ pub(crate) fn whole_checksum(info: &KeyInfo, algorithm: ChecksumAlgorithm) -> Op
 fn override_headers(context: &RequestContext, headers: &mut HeaderMap) -> Result<(), S3Error> {
     for (parameter, name) in OVERRIDES {
         let Some(value) = context.query.get(parameter) else { continue };
-        if matches!(context.caller, Caller::Anonymous(_)) {
+        // Links to public objects of MinIO name their downloads. Other overrides could turn an
+        // object into a page with scripts.
+        let is_minio_download = context.gateway.config.minio.is_some()
+            && parameter == "response-content-disposition"
+            && value.split(';').next() == Some("attachment");
+        if matches!(context.caller, Caller::Anonymous(_)) && !is_minio_download {
             return Err(S3Error::invalid_request(
                 "Request specific response headers cannot be used for anonymous GET requests.",
             ));

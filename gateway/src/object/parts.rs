@@ -179,7 +179,9 @@ pub(crate) async fn get_upload(
 
     context.resolve_upload(Some(&upload));
     context.bucket().await?;
-    if upload.initiator().id != context.owner()?.id {
+    // Upload ids can be guessed, so an anonymous caller cannot add to a user's upload, unlike on
+    // MinIO.
+    if upload.initiator().id != context.writer()?.id {
         return Err(S3Error::access_denied("another user began this multipart upload"));
     }
     Ok(upload)

@@ -45,10 +45,11 @@ pub(crate) async fn create_multipart_upload(
     _: BodySource,
 ) -> HandlerResult {
     let key = context.key()?.clone();
-    let initiator = context.owner().map_err(|_| {
+    if context.user().is_err() && context.gateway.config.minio.is_none() {
         let why = "Anonymous users cannot initiate multipart uploads. Please authenticate.";
-        S3Error { message: why.to_owned(), ..S3Error::access_denied(why) }
-    })?;
+        return Err(S3Error { message: why.to_owned(), ..S3Error::access_denied(why) });
+    }
+    let initiator = context.writer()?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
     let mut attributes = attributes(
         context.headers(),

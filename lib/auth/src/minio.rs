@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::policy::minio::actions::{ActionPatterns, is_of_minio};
+use crate::policy::minio::only::calls_denied_by;
 use crate::{Action, ActionScope, Policy};
 
 const ARN: &str = "arn:aws:s3:::";
@@ -61,8 +62,8 @@ pub struct Statement {
 pub struct Translation {
     /// Its statements.
     pub statements: Vec<Statement>,
-    /// Whether it denies some of MinIO's admin actions, which have no equivalents here.
-    pub denies_admin: bool,
+    /// The patterns of the actions outside S3 that it denies.
+    pub denied_calls: BTreeSet<&'static str>,
     /// In which ways it allows less than in MinIO.
     pub losses: BTreeSet<String>,
 }
@@ -116,7 +117,8 @@ fn statements_of(policy: &Value) -> Result<Vec<MinioStatement>, TranslationError
 
 /// Translates the policy of a user, a group or a service account.
 pub fn translate(policy: &Value) -> Result<Translation, TranslationError> {
-    let mut translation = Translation::default();
+    let denied_calls = items(&policy["Statement"]).iter().flat_map(calls_denied_by).collect();
+    let mut translation = Translation { denied_calls, ..Translation::default() };
     statements_of(policy)?.iter().try_for_each(|statement| translation.add(statement, false))?;
     Ok(translation)
 }
@@ -199,8 +201,6 @@ impl Translation {
             "a statement has no action",
         )?;
 
-        self.denies_admin |=
-            is_denial && patterns.included.iter().any(|pattern| pattern.starts_with("admin:"));
         let actions = patterns.translate(is_denial);
         if !is_denial {
             let unknown = patterns.unknown().cloned().collect::<BTreeSet<_>>();

@@ -104,6 +104,21 @@ impl S3Client {
         self.call(call.query(&query).payload(document.into_bytes().into())).await.map(drop)
     }
 
+    /// Writes a setting of a bucket, such as `cors`. A policy allows no more than it would on AWS,
+    /// also in the drop-in mode for MinIO.
+    pub async fn put_setting(
+        &self,
+        bucket: &str,
+        name: &str,
+        document: String,
+    ) -> Result<(), Error> {
+        let mut call = S3Call::bucket(Method::PUT, bucket)?;
+        if name == "policy" {
+            call.headers.insert(wire::om::AWS_RULES_HEADER, http::HeaderValue::from_static("true"));
+        }
+        self.call(call.query(&[(name, "")]).payload(document.into_bytes().into())).await.map(drop)
+    }
+
     /// Returns MinIO's JSON document about the quota of a bucket. S3 has no quotas.
     pub async fn get_minio_quota(&self, bucket: &str) -> Result<String, Error> {
         let call = S3Call::object(Method::GET, "minio", "admin/v3/get-bucket-quota")?;

@@ -9,7 +9,9 @@ use client::service::CallError;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_bytes::ByteBuf;
-use wire::om::{BucketInfo, PolicyDocument, PolicyMeaning, Rejection, UserName};
+use wire::om::{
+    AWS_RULES_HEADER, BucketInfo, PolicyDialect, PolicyDocument, PolicyMeaning, Rejection, UserName,
+};
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
@@ -93,8 +95,19 @@ async fn bind(
 
     let find = |request| gateway.session.call(request);
     let principals = principals::bind(&text, previous.as_ref(), find).await??;
-    let meaning = PolicyMeaning { dialect: gateway.config.policy_dialect(), principals };
+    let meaning = PolicyMeaning { dialect: dialect_of(context), principals };
     Ok(PolicyDocument { meaning, ..text.into() })
+}
+
+/// Returns the dialect of a new policy. In the drop-in mode, PutBucketPolicy is one of MinIO's own
+/// APIs. But the console and the command line promise what their policies mean on AWS.
+fn dialect_of(context: &RequestContext) -> PolicyDialect {
+    let is_for_aws =
+        context.connection.is_console || context.headers().contains_key(AWS_RULES_HEADER);
+    match context.gateway.config.policy_dialect() {
+        PolicyDialect::Minio if !is_for_aws => PolicyDialect::MinioOnly,
+        dialect => dialect,
+    }
 }
 
 /// Refuses a policy that names an unknown account.

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use wire::om::{
     AccessKeyInfo, Edit, Entity, EntityChange, EntityKind, EntitySelection, KeyEdit, KeySecret,
-    Secret,
+    Secret, SignV2,
 };
 
 use super::policies::attached_names;
@@ -72,6 +72,15 @@ impl RootCall<'_> {
         let known = self.find(EntityKind::User, name).await?;
         let own = self.own_keys(known.map(|user| user.access_keys).unwrap_or_default()).await?;
 
+        // Scripts repeat this call at each start, and a new key would end the user's sessions.
+        let is_usable = |key: &AccessKeyInfo| key.is_active && key.expires_ms.is_none();
+        if is_enabled(&status)?
+            && own.iter().any(|key| key.access_key == name && is_usable(key))
+            && self.has_secret(name, &secret_key).await
+        {
+            return Ok(done());
+        }
+
         let access_key = name.to_owned();
         let mut edits = vec![Edit::CreateIfMissing];
         if own.iter().any(|key| key.access_key == name) {
@@ -93,6 +102,15 @@ impl RootCall<'_> {
         }
 
         self.change(EntityKind::User, name, edits).await.map(|()| done())
+    }
+
+    /// Returns whether a key is known to have this secret. Secrets never leave OM, so both sides
+    /// sign the same text.
+    async fn has_secret(&self, access_key: &str, secret: &Secret) -> bool {
+        let expected = auth::sign_v2(&auth::SecretKey::new(secret.0.clone()), access_key);
+        let (access_key, string_to_sign) = (access_key.to_owned(), access_key.to_owned());
+        let sign = SignV2 { access_key, string_to_sign, token: None };
+        self.context.gateway.session.call(sign).await.is_ok_and(|it| it.signature == expected)
     }
 
     /// Returns those of a user's keys that are no service accounts.

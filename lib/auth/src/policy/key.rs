@@ -321,6 +321,7 @@ impl ConditionKey {
             "s3:tlsversion" => everywhere(RequestAttribute::TlsVersion),
             "s3:x-amz-content-sha256" => everywhere(RequestAttribute::PayloadHash),
             "s3:delimiter" => only(RequestAttribute::Delimiter, &LISTS),
+            "s3:locationconstraint" => only(RequestAttribute::Region, &[Action::CreateBucket]),
             "s3:max-keys" => only(RequestAttribute::MaxKeys, &LISTS),
             "s3:prefix" => only(
                 RequestAttribute::Prefix,

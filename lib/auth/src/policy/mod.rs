@@ -52,7 +52,8 @@ pub struct Policy {
     statements: Arc<[Statement]>,
     /// The same statements in MinIO's reading, if the policy has that dialect.
     minio: Option<Arc<[MinioStatement]>>,
-    /// Whether only `minio` has the actions and the resources.
+    /// Whether `minio` can allow a request by itself. Unless the policy is a bucket's, `statements`
+    /// then lacks the actions and the resources.
     is_minio_only: bool,
     is_public: bool,
     /// See [`Self::for_batch`].
@@ -125,13 +126,16 @@ impl Policy {
         })
     }
 
-    /// Returns the policy in a dialect. `document` is the text that it was parsed from. AWS's
-    /// reading always stays.
+    /// Returns the policy in a dialect. `document` is the text that it was parsed from. What it
+    /// denies in AWS's reading stays denied.
     pub fn in_dialect(self, dialect: PolicyDialect, document: &str) -> Option<Self> {
         Some(match dialect {
             PolicyDialect::Aws => self,
             PolicyDialect::Minio | PolicyDialect::MinioOnly => {
-                Self { minio: Some(minio::parse(document.trim_start().as_bytes())?.into()), ..self }
+                let is_of_bucket = !self.bucket.is_empty();
+                let minio = minio::parse(document.trim_start().as_bytes(), is_of_bucket)?;
+                let is_minio_only = is_of_bucket && dialect == PolicyDialect::MinioOnly;
+                Self { minio: Some(minio.into()), is_minio_only, ..self }
             }
         })
     }
@@ -152,9 +156,11 @@ impl Policy {
         self
     }
 
-    /// Returns whether a statement allows or denies actions of the admin API by their names.
+    /// Returns whether a statement allows or denies actions of the admin API by their names. A
+    /// policy with MinIO's meaning has none of our names.
     pub fn names_admin_actions(&self) -> bool {
-        self.statements.iter().any(|statement| !statement.admin_calls.is_empty())
+        !self.is_minio_only
+            && self.statements.iter().any(|statement| !statement.admin_calls.is_empty())
     }
 
     /// Returns a warning for each unknown action of S3, and for each statement with an unknown
@@ -276,12 +282,17 @@ impl Policy {
         let is_bucket_denial = is_denial && !self.bucket.is_empty();
         let context = &PolicyContext { is_denial, is_bucket_denial, ..*context };
 
+        // If MinIO's reading of a bucket's policy allows nothing by itself, both readings may.
+        let mut alone = PolicyMatch::Nothing;
         if let Some(minio) = &self.minio
             && self.is_minio_only
             && context.call.is_none()
+            && !is_bucket_denial
         {
-            let found = minio::find(minio, &self.statements, effect, context, work);
-            return if work.is_exceeded() { PolicyMatch::TooCostly } else { found };
+            alone = minio::find(minio, &self.statements, effect, context, work);
+            if self.bucket.is_empty() || matches!(alone, PolicyMatch::Statement(_)) {
+                return if work.is_exceeded() { PolicyMatch::TooCostly } else { alone };
+            }
         }
 
         let mut found = PolicyMatch::Nothing;
@@ -311,8 +322,11 @@ impl Policy {
             }
         }
 
-        let found = self.restrict_to_minio(found, effect, context, work);
-        if work.is_exceeded() { PolicyMatch::TooCostly } else { found }
+        match self.restrict_to_minio(found, effect, context, work) {
+            _ if work.is_exceeded() => PolicyMatch::TooCostly,
+            PolicyMatch::Nothing => alone,
+            found => found,
+        }
     }
 
     /// Joins what was `found` in AWS's reading with MinIO's reading, if the policy has that one. An
@@ -338,7 +352,7 @@ impl Policy {
             if on_aws.effect != effect {
                 continue;
             }
-            match (statement.applies(on_aws, !self.bucket.is_empty(), context, work), effect) {
+            match (statement.applies(on_aws, context, work), effect) {
                 (ConditionMatch::Yes, Effect::Allow) => return found,
                 (ConditionMatch::Yes, Effect::Deny) => return PolicyMatch::Statement(position),
                 (ConditionMatch::Unknown, _) => is_unknown = true,

@@ -43,6 +43,10 @@ impl PolicyDialect {
     }
 }
 
+/// The header by which a client says that it wrote a bucket's policy by AWS's rules. The drop-in
+/// mode then does not give it the dialect [`PolicyDialect::MinioOnly`].
+pub const AWS_RULES_HEADER: &str = "x-amz-ferrozone-aws-rules";
+
 /// The user or role that a principal in a policy stands for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PrincipalBinding {

@@ -11,7 +11,7 @@ use crate::action::Action::{self, *};
 use crate::policy::work::WorkBudget;
 
 /// The actions that have the same name and meaning in MinIO.
-const SAME: [Action; 39] = [
+const SAME: [Action; 41] = [
     AbortMultipartUpload,
     BypassGovernanceRetention,
     CreateBucket,
@@ -41,6 +41,7 @@ const SAME: [Action; 39] = [
     ListMultipartUploadParts,
     ListenBucketNotification,
     ListenNotification,
+    PutBucketNotification,
     PutBucketObjectLockConfiguration,
     PutBucketPolicy,
     PutBucketTagging,
@@ -51,6 +52,7 @@ const SAME: [Action; 39] = [
     PutObjectLegalHold,
     PutObjectRetention,
     PutObjectTagging,
+    PutReplicationConfiguration,
 ];
 
 /// The other actions, each with the action of MinIO that allows and denies it. A further one can
@@ -132,7 +134,9 @@ impl ActionPatterns {
 
         match action {
             GetObjectAcl | GetObjectVersionAcl => self.matches("s3:GetBucketPolicy"),
-            PutBucketAcl | PutObjectAcl | PutObjectVersionAcl => self.matches("s3:PutBucketPolicy"),
+            PutBucketAcl | PutObjectAcl | PutObjectVersionAcl => {
+                self.matches("s3:PutBucketPolicy") || (is_denial && self.matches(action.name()))
+            }
             // This is the one request for which MinIO asks about `s3:GetObjectVersion`.
             GetObjectVersionAttributes => {
                 let mut names = [action.name(), GetObjectVersion.name()].into_iter();

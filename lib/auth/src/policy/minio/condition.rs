@@ -125,7 +125,10 @@ impl MinioCondition {
     ) -> bool {
         let key = self.key.to_ascii_lowercase();
         let is_absent = || {
-            let is_empty = |values: &[String]| values.iter().all(String::is_empty);
+            // A caller can send an empty value. Only that of the version's id comes from the
+            // server.
+            let is_empty =
+                |values: &[String]| values.is_empty() || (key == "s3:versionid" && values == [""]);
             matches!(state_of(&self.key, context, work), KeyState::Values(it) if is_empty(&it))
                 && !on_aws.is_unknown(context)
                 && matches!(on_aws.key.values(context), KeyValues::Missing)

@@ -6,7 +6,9 @@
 //! Invariants:
 //! * This reading only takes away. A policy allows what it allows in both readings, and denies what
 //!   it denies in either. So the raw headers that it looks at can never open anything. For a policy
-//!   from MinIO's own APIs (see `only`), this holds for each condition on headers or the query.
+//!   from MinIO's own APIs (see `only`), this holds for each condition on headers or the query. So
+//!   it does for what a bucket's policy from the drop-in mode allows to requests without a
+//!   signature.
 //! * It concerns only requests of S3, because MinIO has no IAM API and another admin API.
 //!
 //! Not here: translations that also keep what only MinIO allows (see `crate::minio`).
@@ -14,7 +16,7 @@
 pub(crate) mod actions;
 mod condition;
 mod glob;
-pub(super) mod only;
+pub(crate) mod only;
 
 use self::actions::ActionPatterns;
 use self::condition::{MinioCondition, substitute};
@@ -33,21 +35,24 @@ pub(super) struct MinioStatement {
     /// The patterns in its resources, without the beginning of their ARNs.
     paths: Vec<String>,
     has_not_resource: bool,
+    /// Whether it belongs to the policy of a bucket.
+    is_of_bucket: bool,
     /// Its conditions, in the order of [`Statement::conditions`].
     conditions: Vec<MinioCondition>,
 }
 
 /// Reads the statements of a document that AWS's parser has accepted, in the same order.
-pub(super) fn parse(document: &[u8]) -> Option<Vec<MinioStatement>> {
+pub(super) fn parse(document: &[u8], is_of_bucket: bool) -> Option<Vec<MinioStatement>> {
     let json: Json = serde_json::from_slice(document).ok()?;
+    let parse = |statement| MinioStatement::parse(statement, is_of_bucket);
     Some(match element(&json, "Statement")? {
-        Json::List(statements) => statements.iter().map(MinioStatement::parse).collect(),
-        statement => vec![MinioStatement::parse(statement)],
+        Json::List(statements) => statements.iter().map(parse).collect(),
+        statement => vec![parse(statement)],
     })
 }
 
-/// Finds the first statement with this effect that applies to a request, in a policy that `only` has
-/// parsed.
+/// Finds the first statement with this effect that applies to a request by MinIO's actions and
+/// resources alone.
 pub(super) fn find(
     statements: &[MinioStatement],
     on_aws: &[Statement],
@@ -103,7 +108,7 @@ fn is_anonymous_retention(question: &AccessQuery<'_>) -> bool {
 }
 
 impl MinioStatement {
-    fn parse(json: &Json) -> Self {
+    fn parse(json: &Json, is_of_bucket: bool) -> Self {
         let list = |name| texts(element(json, name));
         let patterns = ActionPatterns { included: list("Action"), excluded: list("NotAction") };
         let is_denial = list("Effect") == ["Deny"];
@@ -125,6 +130,7 @@ impl MinioStatement {
             actions: ActionSet::of(|action| patterns.decides(action, is_denial)),
             paths: included.iter().chain(&excluded).filter_map(path).collect(),
             has_not_resource: !excluded.is_empty(),
+            is_of_bucket,
             conditions,
         }
     }
@@ -133,17 +139,17 @@ impl MinioStatement {
     pub(super) fn applies(
         &self,
         on_aws: &Statement,
-        is_of_bucket: bool,
         context: &PolicyContext<'_>,
         work: &WorkBudget,
     ) -> ConditionMatch {
         // MinIO ignores a bucket's policy if the request is signed. Here its denials still hold.
-        let is_ignored = is_of_bucket && matches!(context.question.requester, Requester::User(_));
+        let is_ignored =
+            self.is_of_bucket && matches!(context.question.requester, Requester::User(_));
         let is_never_allowed = is_ignored || is_anonymous_retention(context.question);
         if (is_never_allowed && on_aws.effect == Effect::Allow)
             || !self.actions.contains(context.question.action)
             || !on_aws.names_requester(context)
-            || !self.names_resource(is_of_bucket, context, work)
+            || !self.names_resource(context, work)
         {
             return ConditionMatch::No;
         }
@@ -163,7 +169,7 @@ impl MinioStatement {
         result
     }
 
-    /// Like [`Self::applies`], for a policy of a user that has no other reading.
+    /// Like [`Self::applies`], but AWS's reading of the actions and resources does not count.
     fn applies_alone(
         &self,
         on_aws: &Statement,
@@ -171,7 +177,8 @@ impl MinioStatement {
         work: &WorkBudget,
     ) -> ConditionMatch {
         if !self.actions.contains(context.question.action)
-            || !self.names_resource(false, context, work)
+            || (self.is_of_bucket && !self.is_for_anonymous(on_aws, context))
+            || !self.covers_resource(on_aws.effect, context, work)
         {
             return ConditionMatch::No;
         }
@@ -181,7 +188,10 @@ impl MinioStatement {
         let mut result = ConditionMatch::Yes;
         for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
             let mut holds = condition.holds(on_aws, context, work);
-            if holds != stricter && !condition.is_verified(on_aws, context, work) {
+            // Such a condition is why the block of public access lets the policy pass.
+            let keeps_private = self.is_of_bucket && on_aws.fixes_origin();
+            if holds != stricter && (keeps_private || !condition.is_verified(on_aws, context, work))
+            {
                 let other = (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work));
                 holds = if other == stricter { other } else { holds.and(other) };
             }
@@ -192,6 +202,15 @@ impl MinioStatement {
             }
         }
         result
+    }
+
+    /// Returns whether the request has no signature, and this statement of a bucket's policy can
+    /// allow it by MinIO's rules.
+    fn is_for_anonymous(&self, on_aws: &Statement, context: &PolicyContext<'_>) -> bool {
+        context.question.requester == Requester::Anonymous
+            && on_aws.names_requester(context)
+            && !is_anonymous_retention(context.question)
+            && !self.paths.iter().any(|path| path.contains("${"))
     }
 
     /// Returns whether it names an action, and the question's bucket or an object in it.
@@ -206,12 +225,31 @@ impl MinioStatement {
             && self.paths.iter().any(concerns) != self.has_not_resource
     }
 
-    fn names_resource(
+    /// Like [`Self::names_resource`], but the exact key also counts where it restricts. MinIO drops
+    /// a key's leading slash, and its objects have no ACLs that could open them.
+    fn covers_resource(
         &self,
-        is_of_bucket: bool,
+        effect: Effect,
         context: &PolicyContext<'_>,
         work: &WorkBudget,
     ) -> bool {
+        let (question, is_denial) = (context.question, effect == Effect::Deny);
+        let is_named = self.names_resource(context, work);
+        let sets_acl =
+            matches!(question.action, Action::PutObjectAcl | Action::PutObjectVersionAcl);
+        let key = question.key.filter(|key| {
+            question.action.scope() == ActionScope::Object
+                && (key.starts_with('/') || (is_denial && sets_acl))
+        });
+        let Some(key) = key.filter(|_| is_named != is_denial) else { return is_named };
+
+        let resource = format!("{}/{key}", question.bucket.unwrap_or(""));
+        let matches =
+            |path: &String| glob::matches(&substitute(path, context, work), &resource, work);
+        self.paths.iter().any(matches) != self.has_not_resource
+    }
+
+    fn names_resource(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
         let bucket = question.bucket.unwrap_or("");
         let is_of_object = question.action.scope() == ActionScope::Object
@@ -219,7 +257,7 @@ impl MinioStatement {
         let resource = match question.key.filter(|_| is_of_object) {
             Some(key) => format!("{bucket}/{}", key.strip_prefix('/').unwrap_or(key)),
             None if question.action == Action::ListAllMyBuckets => "/".to_owned(),
-            None if is_of_bucket => bucket.to_owned(),
+            None if self.is_of_bucket => bucket.to_owned(),
             None => format!("{bucket}/"),
         };
 

@@ -41,16 +41,14 @@ pub(in crate::policy) fn parse(text: &str) -> Result<(String, Vec<MinioStatement
     };
 
     // Both readings must have the conditions in the same order, which is that of `policy`.
-    let mut statements = super::parse(policy.to_string().as_bytes()).unwrap_or_default();
+    let mut statements = super::parse(policy.to_string().as_bytes(), false).unwrap_or_default();
     let (mut for_aws, mut denied_calls) = (Vec::new(), BTreeSet::<&str>::new());
     for (json, statement) in given.iter().zip(&mut statements) {
         let mut kept = fields(json, FIELDS)?.clone();
         check(json, statement)?;
         let (mut patterns, is_denial) = (texts(json, "Action")?, json["Effect"] == "Deny");
         statement.drop_unverified_variables(is_denial);
-        if is_denial {
-            denied_calls.extend(patterns.iter().flat_map(|pattern| calls_of(pattern)));
-        }
+        denied_calls.extend(calls_denied_by(json));
 
         // AWS's parser makes the warnings about unknown actions.
         patterns.retain(|pattern| pattern.starts_with("s3:") && !actions::exists(pattern));
@@ -68,11 +66,29 @@ pub(in crate::policy) fn parse(text: &str) -> Result<(String, Vec<MinioStatement
     Ok((json!({"Version": "2012-10-17", "Statement": for_aws}).to_string(), statements))
 }
 
+/// Returns the calls outside S3 that a statement denies.
+pub(crate) fn calls_denied_by(statement: &Value) -> Vec<&'static str> {
+    if statement["Effect"] != "Deny" {
+        return Vec::new();
+    }
+    let list = |name| texts(statement, name).unwrap_or_default();
+    let has_all = |name| list(name).iter().any(|arn| arn.trim_start_matches(S3_ARN) == "*");
+    let is_everywhere =
+        has_all("Resource") || (list("Resource").is_empty() && !has_all("NotResource"));
+
+    let mut patterns = list("Action");
+    if patterns.is_empty() && is_everywhere && !list("NotAction").contains(&"admin:*") {
+        patterns.push("admin:*");
+    }
+    patterns.into_iter().flat_map(calls_of).copied().collect()
+}
+
 /// Returns the calls that a denial of a pattern denies, whatever its resources and conditions are.
 /// MinIO's actions outside S3 have no equivalents here, so a denial of one denies its whole service.
+/// Its admin actions also manage users, which IAM does here.
 fn calls_of(pattern: &str) -> &'static [&'static str] {
     match pattern.split_once(':') {
-        Some(("admin", _)) => &["admin:*"],
+        Some(("admin", _)) => &["admin:*", "iam:*"],
         Some(("sts", _)) => &["sts:*"],
         Some(("s3" | "kms", _)) => &[],
         _ => &["admin:*", "iam:*", "sts:*"],

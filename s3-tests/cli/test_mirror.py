@@ -809,6 +809,8 @@ def test_settings_wait_for_complete_copies(mirror, old, source, s3):
     retain_by_default(source, bucket, 1)
     expire(source, bucket)
     source.put_bucket_policy(Bucket=bucket, Policy=policy_of(bucket, "Deny", "s3:PutObjectAcl"))
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}
+    source.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rules)
 
     # First the copy fails, and then the comparison of its lock.
     for tamper in (
@@ -817,13 +819,15 @@ def test_settings_wait_for_complete_copies(mirror, old, source, s3):
     ):
         with proxy(old, tamper) as endpoint:
             left = reasons(mirror("--source-endpoint", endpoint, f"s3://{bucket}", code=1))
-        assert left[""].count("it waits") == 3
+        assert left[""].count("it waits") == 4
         assert settings_of(s3, bucket) == {} and default_days(s3, bucket) is None
 
     # No run can copy the object with SSE-C, so nothing waits for it.
     assert list(reasons(mirror(f"s3://{bucket}", code=1))) == ["own"]
     assert lock_of(s3, bucket, "free") == (None, None, False) and default_days(s3, bucket) == 1
     assert settings_of(s3, bucket).keys() == {"policy", "lifecycle_configuration"}
+    assert "aws:kms" in str(s3.get_bucket_encryption(Bucket=bucket))
+    assert "SSEKMSKeyId" not in s3.head_object(Bucket=bucket, Key="free")
 
 
 def test_a_default_retention_locks_no_later_copy_and_is_not_replaced(mirror, source, s3):

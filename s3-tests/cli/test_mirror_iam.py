@@ -141,6 +141,20 @@ def test_what_has_no_translation_allows_less(imported, target):
     }
 
 
+def test_a_policy_that_is_understood_stays_as_it_is_written(imported, target):
+    actions = ["s3:GetObject", "s3:PutBucketNotification"]
+    own = policy(*(statement("Allow", action, "data/*") for action in actions))
+    export = dict(policies={"own": own}, users={"ann": USER}, user_mappings=mappings(ann="own"))
+    assert imported(**export)[1] == {}
+
+    root, s3 = Caller(target), client_of(target, "ann", SECRET)
+    arn = f"arn:aws:iam::{root.account}:policy/minio/own"
+    stored = root.iam.get_policy_version(PolicyArn=arn, VersionId="v1")["PolicyVersion"]
+    assert stored["Document"] == json.loads(json.dumps(own))
+    s3.get_object(Bucket="data", Key="a/k", VersionId="null")
+    s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={})
+
+
 def test_what_the_target_has_is_never_used(imported, target, run):
     admin = ["admin", *target.operated_by()]
     run(*admin, "key", "create", "--user", "Ann", "--policy", "AdministratorAccess")
@@ -252,6 +266,17 @@ def test_what_the_operator_has_given_stays(imported, target):
     assert readable(target, key["AccessKeyId"], key["SecretAccessKey"]) == "ab"
     assert (report["updated"], left) == (0, {}) and is_admin(target, "ann")
     assert readable(target, "ben") == readable(target, "cem") == "ab"
+
+
+def test_a_key_that_was_made_here_ends_with_its_user(imported, target):
+    export = dict(policies={"all": ALL}, user_mappings=mappings(ann="all", ben="all"))
+    imported(**export, users={"ann": USER, "ben": USER})
+    keys = [Caller(target).new_key(name) for name in ("ann", "ben")]
+
+    export |= dict(users={"ann": USER | {"status": "disabled"}}, user_mappings=mappings(ann="all"))
+    assert set(imported(**export)[1]) == {"key ben", f"key {keys[1].access_key}"}
+    assert imported("--delete", **export)[1] == {}
+    assert [readable(target, key.access_key, key.secret_key) for key in keys] == ["", ""]
 
 
 def test_a_bad_file_is_refused(run, write_export, tmp_path):

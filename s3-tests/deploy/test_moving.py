@@ -418,7 +418,8 @@ def test_the_manuals_way_ends_with_0_and_has_admins_and_quotas(minio, make_serve
 
     minio.mc("quota set m/small --size 4KiB")
     old.put_object(Bucket="small", Key="third", Body=pattern(700))
-    assert "set the quota" in shell(switch)
+    output = shell(switch)
+    assert "is lifted" in output and "set the quota" in output
     minio.mc("quota clear m/small")
     assert "keeps its quota of 4" in shell(switch)
 

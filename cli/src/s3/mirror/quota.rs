@@ -47,10 +47,14 @@ impl BucketMirror<'_> {
     /// may be above it, and the target holds old and new versions together until `--delete` has run.
     pub(super) async fn lift_quota(&self) -> anyhow::Result<()> {
         // `update_quota` reports what cannot be read.
-        let Ok(Some(_)) = self.source_quota().await else { return Ok(()) };
+        let Ok(Some(wanted)) = self.source_quota().await else { return Ok(()) };
         let Ok(found) = self.target_quota().await else { return Ok(()) };
-        if found.bytes.is_none() {
-            return Ok(());
+        let Some(bytes) = found.bytes else { return Ok(()) };
+        if bytes != wanted {
+            let (to, bytes) = (self.to, size(bytes));
+            self.report.note_once(format!(
+                "the quota of {to}, {bytes}, is lifted while this run copies"
+            ))?;
         }
 
         let (volume, bucket) = (found.volume.clone(), found.bucket.clone());

@@ -5,7 +5,8 @@
 //! * No setting of a bucket changes if that has objects from others. A policy could publish them,
 //!   and a lifecycle rule could delete them.
 //! * A setting is removed, and a policy or default retention is replaced, only with `--delete`.
-//! * The default retention, the lifecycle rules and the policy wait until the copies are complete.
+//! * The default retention and encryption, the lifecycle rules and the policy wait until the copies
+//!   are complete.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
@@ -41,6 +42,7 @@ const fn setting(name: &'static str, shown: &'static str, handling: Handling) ->
 
 const OBJECT_LOCK: &str = "object-lock";
 const BLOCK: &str = "publicAccessBlock";
+const ENCRYPTION: &str = "encryption";
 const LIFECYCLE: &str = "lifecycle";
 const POLICY: &str = "policy";
 
@@ -48,7 +50,7 @@ const POLICY: &str = "policy";
 /// forbid the other writes.
 const SETTINGS: [BucketSetting; 12] = [
     setting(OBJECT_LOCK, "object lock configuration", Handling::Copied),
-    setting("encryption", "default encryption", Handling::Copied),
+    setting(ENCRYPTION, "default encryption", Handling::Copied),
     setting("ownershipControls", "ownership controls", Handling::Copied),
     setting(BLOCK, "public access block", Handling::Copied),
     setting("tagging", "tags", Handling::Mirrored),
@@ -161,7 +163,7 @@ impl BucketSettings for RemoteBucket<'_> {
 
     async fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
         let text = match name {
-            "encryption" => self.default_encryption().await?,
+            ENCRYPTION => self.default_encryption().await?,
             _ => self.document(None, name).await?,
         };
         let Some(text) = text else { return Ok(None) };
@@ -185,7 +187,7 @@ impl BucketSettings for RemoteBucket<'_> {
     }
 
     async fn write(&self, name: &str, document: String) -> anyhow::Result<()> {
-        Ok(self.client.put_document(self.name, "", &[(name, "")], document).await?)
+        Ok(self.client.put_setting(self.name, name, document).await?)
     }
 }
 
@@ -270,7 +272,8 @@ impl BucketMirror<'_> {
                 "the target has another one, and only --delete replaces that"
             );
             ensure!(
-                !self.is_incomplete.get() || !(protects(&wanted) || name == LIFECYCLE),
+                !self.is_incomplete.get()
+                    || !(protects(&wanted) || matches!(name, LIFECYCLE | ENCRYPTION)),
                 "it waits for a run in which every key is copied and its lock is compared"
             );
 

@@ -99,9 +99,14 @@ impl<'a> IamImport<'a> {
         {
             let is_exported =
                 export.users.contains_key(id) || export.service_accounts.contains_key(id);
-            match planned.get(id) {
+            // A user's own key has the user's name.
+            let of_user = key.user.as_ref().and_then(|name| planned.get(name));
+            let wanted = match !is_exported && is_made_here(key) {
+                true => of_user,
+                false => planned.get(id),
+            };
+            match wanted {
                 Some(true) => {}
-                None if !is_exported && is_made_here(key) => {}
                 None if !is_exported && !self.args.delete => {
                     let reason = "it works here but is not in the export, and only --delete \
                                   disables it";

@@ -18,8 +18,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::om::{
-    Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyMeaning, PolicyRef, PolicyVersion,
-    SERVICE_ACCOUNT_POLICY_BYTES_MAX, Secret, built_in_policy,
+    Entity, EntityKind, IAM_POLICY_BYTES_MAX, PolicyDialect, PolicyDocument, PolicyMeaning,
+    PolicyRef, PolicyVersion, SERVICE_ACCOUNT_POLICY_BYTES_MAX, Secret, built_in_policy,
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
@@ -141,9 +141,8 @@ fn entity(kind: EntityKind, name: &str) -> Entity {
     Entity { kind, name: name.to_owned(), path: PATH.to_owned(), ..Entity::default() }
 }
 
-/// Returns a document whose conditions the target also judges as MinIO does.
-fn in_dialect(text: String) -> PolicyDocument {
-    let meaning = PolicyMeaning { dialect: PolicyDialect::Minio, principals: Vec::new() };
+fn in_dialect(text: String, dialect: PolicyDialect) -> PolicyDocument {
+    let meaning = PolicyMeaning { dialect, principals: Vec::new() };
     PolicyDocument { meaning, ..text.into() }
 }
 
@@ -189,7 +188,18 @@ impl<'a> ImportPlanner<'a> {
             // Our ready-made policies with these names allow other things.
             let prefix = if built_in_policy(name).is_some() { "minio-" } else { "" };
             let mut policy = entity(EntityKind::Policy, &format!("{prefix}{name}"));
-            let document = in_dialect(identity_policy(&statements, [])?);
+
+            // A policy stays as it is written if all of it is understood. A denial of one admin
+            // action would deny all of ours, also those that the operator gives later.
+            let text = sorted(document).to_string();
+            let is_understood = losses.is_empty()
+                && !admin.may_deny
+                && text.len() <= IAM_POLICY_BYTES_MAX
+                && auth::Policy::parse_stored(&text, PolicyDialect::MinioOnly).is_ok();
+            let document = match is_understood {
+                true => in_dialect(text, PolicyDialect::MinioOnly),
+                false => in_dialect(identity_policy(&statements, [])?, PolicyDialect::Minio),
+            };
             policy.versions = vec![PolicyVersion { number: 0, created_ms: 0, document }];
 
             reference = Some(PolicyRef::named(&policy.name));
@@ -271,7 +281,10 @@ impl<'a> ImportPlanner<'a> {
         if is_admin {
             user.attached_policies.push(PolicyRef::named(ADMIN_POLICY));
             user.tags.insert(ADMIN_TAG.to_owned(), "true".to_owned());
-            self.plan.notes.push(format!("{} is an administrator, as in MinIO", user.name));
+            self.plan.notes.push(format!(
+                "{} is an administrator, as in MinIO, until {ADMIN_POLICY} is detached from it",
+                user.name
+            ));
         } else if !allowed.is_empty() {
             let reason = format!(
                 "there is nothing like {} here. Attach admin-monitoring or admin-full, or give \

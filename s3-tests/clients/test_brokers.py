@@ -289,6 +289,20 @@ def test_minios_variables_publish_to_nats(make_either, tmp_path, request, jetstr
     assert asyncio.run(receive()) == expected
 
 
+@pytest.mark.timeout(900)
+def test_minios_variables_publish_to_kafka(make_either, tmp_path, request):
+    broker = Kafka(tmp_path)
+    broker.start()
+    request.addfinalizer(broker.kill)
+    broker.create()
+    login = dict(SASL="on", SASL_USERNAME=USER, SASL_PASSWORD=PASSWORD)
+    settings = dict(BROKERS=f"127.0.0.1:{broker.port}", TOPIC="events", **login)
+
+    put(minio_server(make_either, "kafka", A=settings), "box", "k", b"x")
+    expected = {"EventName": "s3:ObjectCreated:Put", "Key": "box/k", "Records": [ANY]}
+    assert json.loads(wait_until("the event", broker.messages)[0]) == expected
+
+
 def test_plain_nats_that_forbids_the_subject_fails_the_test_event(make_server, tmp_path, request):
     server, broker = make_server().start(), Nats(tmp_path)
     user = f'{{user: {USER}, password: "{PASSWORD}", permissions: {{publish: "open"}}}}'

@@ -3,6 +3,9 @@
 Both servers get the same bucket, the same policies and the same requests. MinIO's answer is the
 right one. A request counts as allowed unless it is refused for lack of permission, so those that
 would change the bucket's settings have a body that both refuse afterwards.
+
+MinIO has neither IAM's API nor roles, so a policy that comes in these ways was written for AWS.
+A third server without the mode says which requests AWS's rules refuse under such a policy.
 """
 
 import base64
@@ -28,18 +31,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 SEED = int(os.environ.get("FERROZONE_GRID_SEED", "1"))
 POLICIES_PER_KIND = 24
 REQUESTS_PER_POLICY = 40
-# MinIO's own ways to set a policy. Here they may refuse at most 1 % of the requests in addition.
-NATIVE_KINDS = [
-    "user",
-    "group",
-    "own session",
-    "root's session",
-    "service account",
-    "root's account",
-]
-# These policies must also allow a request by AWS's rules, or have been translated.
-OTHER_KINDS = ["anonymous", "signed", "inline", "role's session", "moved account"]
-KINDS = NATIVE_KINDS + OTHER_KINDS
+DERIVED_KINDS = ["own session", "root's session", "service account", "root's account"]
+AWS_KINDS = ["inline", "role's session"]
+KINDS = ["user", "group", *DERIVED_KINDS, "anonymous", "signed", *AWS_KINDS, "moved account"]
 ELEMENTS = ["Deny", "NotAction", "NotResource", "Condition"]
 FOLDERS = ["open/", "secret/", "home/alice/", "é/"]
 TAGS = {"secret/": "class=secret", "open/": "class=open", "é/": "Class=open"}
@@ -216,7 +210,7 @@ REQUESTS += [(folder, request) for folder in FOLDERS for request in object_reque
 
 
 class Store:
-    """One of the two servers, with the bucket `grid` and the users of each kind."""
+    """One of the servers, with the bucket `grid` and the users of each kind."""
 
     def __init__(self, server, run_mc):
         self.server, self.mc = server, run_mc
@@ -300,6 +294,13 @@ def stores(minio, tmp_path):  # noqa: F811
         server.end()
 
 
+@pytest.fixture
+def plain(make_server):
+    """The server without the mode."""
+    keys = {"FERROZONE_ROOT_USER": ROOT[0], "FERROZONE_ROOT_PASSWORD": ROOT[1]}
+    return Store(make_server(environment=keys).start(), None)
+
+
 def import_service_accounts(theirs, ours, draw, tmp_path):
     """Gives a user of MinIO service accounts with policies, and moves them. Returns those that
     have arrived, with their policies.
@@ -330,8 +331,8 @@ def import_service_accounts(theirs, ours, draw, tmp_path):
     return [(name, text) for name, text in policies.items() if name in names]
 
 
-def rounds(theirs, ours, draw, tmp_path):
-    """Sets up one policy after the other. Yields its kind, its text, and the two callers."""
+def rounds(theirs, ours, plain, draw, tmp_path):
+    """Sets up one policy after the other. Yields its kind, its text, and each server's caller."""
     both = (theirs, ours)
     for name, text in import_service_accounts(theirs, ours, draw, tmp_path):
         yield "moved account", text, [store.user(name) for store in both]
@@ -347,6 +348,8 @@ def rounds(theirs, ours, draw, tmp_path):
         store.mc("admin group add @ team carol")
         store.mc("admin policy attach @ shared --group team")
     role = ours.root.new_role(trust(ours.user("alice").arn), allow("s3:*"), name="alice")
+    plain_user, assumer = plain.root.new_user(name="bert"), plain.root.new_user()
+    plain_role = plain.root.new_role(trust(assumer.arn), allow("s3:*"), name="alice")
 
     def set_up(kind, text):
         """Returns the callers, or None if a server refuses the policy."""
@@ -360,7 +363,7 @@ def rounds(theirs, ours, draw, tmp_path):
 
         if kind != "inline" and "NotAction" in text:
             return None
-        if kind in NATIVE_KINDS:
+        if kind in DERIVED_KINDS:
             if not all(store.create_policy("probe", text) for store in both):
                 return None
             # The parent has a generated policy too, in half of the rounds.
@@ -377,9 +380,11 @@ def rounds(theirs, ours, draw, tmp_path):
         if outcome(ours.root.iam.put_user_policy, **inline) != OK:
             return None
         if kind == "inline":
-            return [store.user("bert") for store in both]
+            plain.root.iam.put_user_policy(**inline)
+            return [*(store.user("bert") for store in both), plain_user]
         assert all(store.create_policy("own", everything) for store in both)
-        return [store.user("alice").assume(role, Policy=text) for store in both]
+        sessions = [store.user("alice").assume(role, Policy=text) for store in both]
+        return [*sessions, assumer.assume(plain_role, Policy=text)]
 
     for kind in KINDS[:-1]:
         # A signed request gets nothing from a bucket's policy, so a few of these are enough.
@@ -391,7 +396,7 @@ def rounds(theirs, ours, draw, tmp_path):
             store.root.s3.delete_bucket_policy(Bucket="grid")
 
 
-def test_no_request_is_allowed_only_here(stores, tmp_path):
+def test_no_request_is_allowed_only_here(stores, plain, tmp_path):
     # Each request must be one whose answer depends on permission.
     for store in stores:
         for folder, request in REQUESTS:
@@ -399,10 +404,10 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
             assert not store.allows(None, folder, request), (store.server.endpoint, request)
 
     draw, counts, only_here, only_there = random.Random(SEED), collections.Counter(), [], []
-    for kind, text, callers in rounds(*stores, draw, tmp_path):
+    for kind, text, callers in rounds(*stores, plain, draw, tmp_path):
         # A request with a bad body is refused before OM has confirmed the caller's cached policies.
-        if callers[1]:
-            stores[1].allows(callers[1], None, Request("GET", "/grid?x-id=List"))
+        for store, caller in zip((stores[1], plain), callers[1:]):
+            store.allows(caller, None, Request("GET", "/grid?x-id=List"))
 
         counts.update(word for word in ELEMENTS if word in text)
         for folder, request in draw.sample(REQUESTS, REQUESTS_PER_POLICY):
@@ -414,8 +419,11 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
             counts[kind, answers] += 1
             if answers == (False, True):
                 only_here.append(f"{kind}: {request} under {text}")
-            if answers == (True, False) and kind in NATIVE_KINDS:
-                only_there.append(f"{kind}: {request} under {text}")
+            if answers == (True, False):
+                if kind in AWS_KINDS and not plain.allows(callers[2], folder, request):
+                    counts["refused by AWS"] += 1
+                else:
+                    only_there.append(f"{kind}: {request} under {text}")
             if kind == "anonymous" and request[:2] == ("DELETE", "/grid?policy="):
                 assert all(store.put_bucket_policy(text) for store in stores)
 
@@ -424,12 +432,12 @@ def test_no_request_is_allowed_only_here(stores, tmp_path):
     for kind in KINDS:
         print(f"{kind:16}", *(f"{counts[kind, column]:12}" for column in columns))
     print(*only_there, sep="\n")
+    print(f"only MinIO allows {len(only_there)}, and {counts['refused by AWS']} that AWS refuses")
     print("policies with", {word: counts[word] for word in ELEMENTS})
     assert all(counts[word] for word in ELEMENTS)
     both, refused_here, neither, _ = (sum(counts[kind, it] for kind in KINDS) for it in columns)
 
     assert not only_here, "\n".join([f"{len(only_here)} requests:", *only_here[:40]])
-    native = sum(counts[kind, column] for kind in NATIVE_KINDS for column in columns)
-    assert len(only_there) <= native / 100
     total = both + refused_here + neither
+    assert len(only_there) <= total / 100
     assert total >= 2000 and both >= total / 3 and neither >= total / 3

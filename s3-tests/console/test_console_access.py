@@ -107,6 +107,7 @@ def test_one_form_gives_an_app_one_prefix_and_nothing_else(browser, make_server,
     assert body_of(root, "builds", "nightly/app.tar") == b"built"
 
     root.create_bucket(Bucket="other")
+    assert [bucket["Name"] for bucket in app.list_buckets()["Buckets"]] == ["builds"]
     written = {"Bucket": "builds", "Key": "nightly/app.tar"}
     for call, arguments in [
         (app.put_object, {"Bucket": "builds", "Key": "release/app.tar"}),
@@ -116,7 +117,6 @@ def test_one_form_gives_an_app_one_prefix_and_nothing_else(browser, make_server,
         (app.delete_object, written),
         (app.put_object_acl, {**written, "ACL": "bucket-owner-full-control"}),
         (app.list_objects_v2, {"Bucket": "builds", "Prefix": "nightly/"}),
-        (app.list_buckets, {}),
         (app.create_bucket, {"Bucket": "mine"}),
         (app.delete_bucket, {"Bucket": "other"}),
         (app.delete_public_access_block, {"Bucket": "builds"}),

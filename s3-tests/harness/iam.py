@@ -96,7 +96,13 @@ class Caller:
 
     @functools.cached_property
     def s3(self):
-        return self.client("s3", signature_version="s3v4")
+        s3 = self.client("s3", signature_version="s3v4")
+        # MinIO drops a connection on which it has refused a body.
+        if getattr(self.server, "is_minio", False):
+            s3.meta.events.register(
+                "before-send.s3", lambda request, **_: request.headers.update(Connection="close")
+            )
+        return s3
 
     @functools.cached_property
     def iam(self):

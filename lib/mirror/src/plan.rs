@@ -2,7 +2,7 @@
 //!
 //! Each object has an [`Origin`], which all its copies share. The planner pairs the versions of both
 //! sides by it, and copies what is missing in the source's order. S3 only adds versions at the end,
-//! so the two [`Mode`]s differ in what they do if the target has something newer:
+//! so the two modes differ in what they do if the target has something newer:
 //!
 //! * `mirror` appends. It never covers what others have written, and says what stays different.
 //! * Replication merges, because both sides may be written. The object with the greatest origin is

@@ -34,7 +34,7 @@ def test_javascript(sdk, javascript, works):
 
 @pytest.mark.parametrize("sdk", ["aws", "minio"])
 def test_golang(sdk, installed, install, works):
-    install("go", "go", "build", "-o", installed / "go/", f"./{sdk}")
+    install("go", "go", "build", "-o", installed / "go" / sdk, f"./{sdk}")
     works(installed / "go" / sdk)
 
 

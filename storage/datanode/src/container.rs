@@ -565,13 +565,15 @@ impl Container {
 
     /// Refuses a block that does not fit and marks the container as full. The first block always
     /// fits; otherwise a container smaller than one block would refuse forever. No block fits once
-    /// replicas have reached [`Disk::convertible_bytes_max`].
+    /// replicas have reached [`Disk::convertible_bytes_max`] or [`Disk::rewritable_bytes_max`].
     fn check_fit(&self, state: &mut ContainerInner, size: u64) -> Result<(), BlockError> {
         if let Some(why) = state.refusal() {
             return Err(BlockError::Refused(self.id(), why));
         }
         let is_empty = state.next_offset == self.layout.first_extent();
-        let is_too_long = !is_empty && state.next_offset + size > self.disk.container_bytes_max();
+        let is_too_long = !is_empty
+            && (state.next_offset + size > self.disk.container_bytes_max()
+                || state.next_offset >= self.disk.rewritable_bytes_max);
         let is_convertible = self.header.replication == Replication::Three;
         if is_too_long || (is_convertible && state.used_bytes >= self.disk.convertible_bytes_max) {
             state.is_full = true;

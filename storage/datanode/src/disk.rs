@@ -98,6 +98,9 @@ pub(crate) struct Disk {
     /// reserve is made for shards of such containers. SCM closes them only a heartbeat later, which
     /// is too late on a small, fast disk.
     pub(crate) convertible_bytes_max: u64,
+    /// The length of a file from which it begins no further block, if the disk cannot punch holes.
+    /// Half of it fits into the part of the reserve that a rewrite may use.
+    pub(crate) rewritable_bytes_max: u64,
     config: DatanodeConfig,
     growth_step: u64,
     pub(crate) ledger: SpaceLedger,
@@ -178,6 +181,7 @@ impl Disk {
             scrub: ScrubLedger::default(),
             can_punch: io.can_punch(),
             convertible_bytes_max,
+            rewritable_bytes_max: if io.can_punch() { u64::MAX } else { largest },
             io,
             index,
             files,

@@ -31,7 +31,6 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::chunk::chunk_count;
 use wire::ids::LocalId;
-use wire::limits::CONTAINERS_PER_DISK_MIN;
 use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
 
@@ -159,13 +158,12 @@ fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
     if disk.can_punch || disk.is_failed() {
         return None;
     }
-    let (space, room) = (disk.space().ok()?, disk.available_for(SpaceUse::Replacement).ok()?);
+    let room = disk.available_for(SpaceUse::Replacement).ok()?;
 
     let (mut best, mut best_bytes) = (None, 0);
     for container in node.all_containers() {
         let mut state = container.state.lock();
-        // Half of this size fits into the part of the reserve that a rewrite may use.
-        let is_to_close = state.next_offset >= space.capacity / CONTAINERS_PER_DISK_MIN
+        let is_to_close = state.next_offset >= disk.rewritable_bytes_max
             || is_mostly_dead(&state, CLOSE_BYTES_MIN);
         if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
             disk.changed(container.id());

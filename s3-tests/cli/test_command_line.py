@@ -454,6 +454,29 @@ def test_deleted_keys_come_back(run, text, s3, versioned):
     assert "is not enabled" in text("undelete", f"s3://{bucket}/", code=3)
 
 
+def test_a_folder_needs_no_slash_unless_an_object_has_its_name(run, s3, versioned):
+    for key in ("taxes/a", "taxes/b", "taxes-old", "both", "both/a"):
+        s3.put_object(Bucket=versioned, Key=key)
+        s3.delete_object(Bucket=versioned, Key=key)
+    for name in ("taxes", "both"):
+        run("undelete", f"s3://{versioned}/{name}")
+    assert keys_of(s3, versioned) == ["both", "taxes/a", "taxes/b"]
+
+
+def test_a_restore_takes_local_times_and_says_them(run, client_environment, s3, versioned):
+    s3.put_object(Bucket=versioned, Key="taxes/a")
+    client_environment["TZ"] = "JST-9"
+    words = ["restore", f"s3://{versioned}/taxes", "--dry-run", "--json", "--at"]
+    for time in ("yesterday", "1d", "2020-12-26", "2020-12-27 12:40"):
+        report = json.loads(run(*words, time))
+        assert report["deleted"] == 1
+    assert report["at"] == "2020-12-27T03:40:00Z"
+
+    said = run("restore", f"s3://{versioned}/none", "--at", "2020-12-26", code=4)
+    assert "2020-12-26 00:00:00 +09:00 (JST)" in said
+    assert "write yesterday" in run(*words, "last week", code=2)
+
+
 def test_versions_are_deleted_for_good(run, s3, versioned):
     bucket = versioned
     for body in (b"1", b"2"):

@@ -16,6 +16,7 @@ mod copy;
 mod du;
 mod files;
 mod mirror;
+mod point_in_time;
 mod restore;
 mod share;
 mod stat;

@@ -21,11 +21,12 @@ use clap::Args;
 use futures_util::stream::{self, StreamExt};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
-use jiff::Timestamp;
+use jiff::{Timestamp, Zoned};
 use mirror::listing::time_of;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
 use serde::Serialize;
 
+use super::point_in_time;
 use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print, print_result, usage};
@@ -42,7 +43,8 @@ versions were all deleted for good cannot come back.";
 
 const RESTORE_EXAMPLES: &str = "\
 Examples:
-  ferrozone restore s3://photos/2026/ --at 2026-12-01T10:00Z --dry-run
+  ferrozone restore s3://photos/2026/ --at yesterday --dry-run
+  ferrozone restore s3://photos/cat.jpg --at '2026-12-27 12:40'
 
 Objects that were changed or deleted since then get the version of that time again, and those that \
 did not exist are
@@ -73,12 +75,12 @@ const HEADERS_OF_ONE_VERSION: [&str; 11] = [
 #[derive(Debug, Args)]
 #[command(after_help = UNDELETE_EXAMPLES)]
 pub(crate) struct UndeleteArgs {
-    /// s3://BUCKET/KEY. If it ends with a slash, it means every key below it.
+    /// s3://BUCKET/KEY. If it ends with a slash or names no object, it means the folder.
     place: String,
     /// Everything below a folder, also without a slash at its end.
     #[arg(short, long)]
     recursive: bool,
-    /// Every key that begins with the address.
+    /// Every object that begins with the address.
     #[arg(long, conflicts_with = "recursive")]
     prefix: bool,
     /// Only say what would be done.
@@ -92,9 +94,10 @@ pub(crate) struct UndeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
-    /// The time with its offset, as 2026-12-01T10:00Z or 2026-12-01T11:00:30+01:00.
-    #[arg(long, value_name = "TIME")]
-    at: Timestamp,
+    /// The time: yesterday, 3h, 1d, 2026-12-26, '2026-12-27 12:40' or 2026-12-27T11:40Z. A day
+    /// means its beginning, and the zone is this machine's.
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
+    at: Zoned,
     /// Judge replicas by the time of their arrival. Use it if the first site was attacked, because
     /// that site chooses their modification times.
     #[arg(long)]
@@ -122,6 +125,15 @@ impl KeySelector {
 
         let key = if is_folder { place.folder() } else { place.key };
         Ok(Self { bucket: place.bucket, key, is_prefix: is_prefix || is_folder })
+    }
+
+    /// Returns the folder with the key's name, if no object ever had that name.
+    async fn meant_folder(&self, client: &S3Client) -> Option<Self> {
+        // The listing that follows reports an error.
+        if self.is_prefix || VersionReader::new(client, self).next().await.ok()?.is_some() {
+            return None;
+        }
+        Some(Self { bucket: self.bucket.clone(), key: format!("{}/", self.key), is_prefix: true })
     }
 
     fn includes(&self, key: &str) -> bool {
@@ -382,6 +394,9 @@ async fn attributes(
 struct RestoreReport {
     #[serde(rename = "dry_run")]
     is_dry_run: bool,
+    /// The time of `restore`, in UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
     restored: u64,
     deleted: u64,
     unchanged: u64,
@@ -417,7 +432,8 @@ impl RestoreReport {
     }
 
     fn text(&self) -> String {
-        let Self { is_dry_run, restored, deleted, unchanged, failed, failures_by_reason } = self;
+        let Self { is_dry_run, restored, deleted, unchanged, failed, failures_by_reason, .. } =
+            self;
         let mut text = match is_dry_run {
             true => format!("Nothing was changed: {restored} to restore, {deleted} to delete"),
             false => format!("{restored} restored, {deleted} deleted"),
@@ -441,7 +457,10 @@ pub(crate) async fn undelete(args: UndeleteArgs) -> anyhow::Result<ExitCode> {
 /// Makes keys what they were at a time.
 pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let point = if args.by_arrival { RestorePoint::ArrivedBy } else { RestorePoint::At };
-    run(args.keys, point(args.at)).await
+    if !args.keys.server.json {
+        eprintln!("The time is {}.", point_in_time::describe(&args.at));
+    }
+    run(args.keys, point(args.at.timestamp())).await
 }
 
 /// Makes the chosen version of each selected key the current one. Deletes the keys that did not
@@ -459,8 +478,9 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
         .into());
     }
 
-    let keys =
-        CandidateReader { versions: VersionReader::new(client, &selector), point, current: None };
+    let folder = selector.meant_folder(client).await;
+    let versions = VersionReader::new(client, folder.as_ref().unwrap_or(&selector));
+    let keys = CandidateReader { versions, point, current: None };
     let keys = stream::try_unfold(keys, async |mut keys| {
         let next = keys.next().await;
         next.map(|found| found.map(|found| (found, keys)))
@@ -481,7 +501,11 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     let mut outcomes = std::pin::pin!(outcomes.buffer_unordered(KEYS_AT_ONCE));
 
     let bar = counter("keys");
-    let mut report = RestoreReport { is_dry_run, ..RestoreReport::default() };
+    let at = match point {
+        RestorePoint::At(time) | RestorePoint::ArrivedBy(time) => Some(time.to_string()),
+        RestorePoint::Undelete => None,
+    };
+    let mut report = RestoreReport { is_dry_run, at, ..RestoreReport::default() };
     let (mut is_empty, mut listing_error) = (true, None);
     while let Some(outcome) = outcomes.next().await {
         match outcome {

@@ -30,7 +30,8 @@ RUN useradd --system --uid 10001 --create-home --home-dir /data ferrozone \
 VOLUME /data
 # Published ports reach only what listens on all interfaces. /dev/shm can be written even if the
 # container's file system is read-only.
-ENV FERROZONE_NODE__LISTEN=0.0.0.0 FERROZONE_READY_SOCKET=/dev/shm/ferrozone-ready
+ENV FERROZONE_NODE__LISTEN=0.0.0.0 FERROZONE_READY_SOCKET=/dev/shm/ferrozone-ready \
+    FERROZONE_RUNTIME_DIR=/dev/shm/ferrozone
 HEALTHCHECK --interval=5s --timeout=15s --start-period=5m CMD ["ferrozone", "ready"]
 
 # Stands in for the image minio/minio. Like that, it runs as root, because Docker gives the

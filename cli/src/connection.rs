@@ -1,7 +1,9 @@
 //! How every command finds its server, and the keys with which it signs (docs/cli.md).
 //!
-//! A server is named by its files (`--config`, `--data-dir`) or by its URLs (`--endpoint`,
-//! `--admin`). Flags come first, then the variables of the same meaning, then `./ferrozone-data`.
+//! A server is named by its files (`--config`, `--data-dir`), by its URLs (`--endpoint`, `--admin`)
+//! or by a profile. Flags come first, then the variables of the same meaning. If nothing names one,
+//! there must be only one candidate: a server that runs here, `./ferrozone-data` or a saved
+//! profile.
 //!
 //! Invariants:
 //! * A command talks only to the server that was named. If URLs name it, files that no flag names
@@ -12,27 +14,34 @@
 //!
 //! Not here: which certificate is accepted (`tls`), exit codes and JSON (`output`).
 
+mod files;
+pub(crate) mod profile;
+pub(crate) mod registry;
 pub(crate) mod tls;
+pub(crate) mod variables;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::unix::fs::MetadataExt;
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use admin_api::{AccessKey, Client, ClientKey};
 use anyhow::Context;
 use clap::Args;
 use http_client::{ClientTls, Endpoint, TrustStore, system_authorities};
 use node::Endpoints;
-use node::config::{Config, Role};
-use node::files::read_json;
+use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
 use s3_client::S3Client;
 use wire::cluster_key::ClusterKey;
 use wire::om::Secret;
 
+use self::files::{ServerFiles, on_loopback};
+pub(crate) use self::files::{is_same_port, is_this_machine};
+use self::profile::Profile;
+use self::registry::{RunningServer, has_endpoints};
+use self::variables::{path_variable, variable};
 use crate::output::usage;
-use crate::show::printable;
+use crate::show::{printable, quoted};
 
 /// Where `ferrozone server` puts its data unless it is told.
 const DATA_DIR_DEFAULT: &str = "./ferrozone-data";
@@ -47,15 +56,18 @@ const HEADING: &str = "Options of all commands";
 /// How the server is found, for the end of the help.
 pub(crate) const SERVER_ORDER: &str = "\
 The server is the first of these that is named:
-  1. --config, --data-dir, --endpoint, --admin
-  2. FERROZONE_CONFIG, FERROZONE_DATA_DIR, AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL
-  3. the one in ./ferrozone-data";
+  1. --profile, --config, --data-dir, --endpoint, --admin
+  2. FERROZONE_PROFILE, FERROZONE_CONFIG, FERROZONE_DATA_DIR, AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL
+  3. AWS_PROFILE
+Otherwise it is the only one that runs on this machine, lies in ./ferrozone-data, or has a login.";
 
 /// Arguments of every command that talks to a server.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConnectionArgs {
-    /// Data directory of a server on this machine, which has its addresses and keys [default:
-    /// ./ferrozone-data].
+    /// A profile from `ferrozone login`, or one of the aws cli that has an endpoint_url.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    profile: Option<String>,
+    /// The data directory or any disk of a server on this machine.
     #[arg(long, global = true, help_heading = HEADING, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Configuration of a node, which has its addresses and keys.
@@ -89,7 +101,7 @@ impl ConnectionArgs {
 
     /// Finds the server.
     pub(crate) fn server(&self) -> anyhow::Result<Server> {
-        self.find(&Names::of_environment(), Path::new(DATA_DIR_DEFAULT))
+        self.find(&Names::of_environment(), &Candidates::find())
     }
 
     /// Finds a server by its files, for the commands that are about these files. URLs in the
@@ -97,7 +109,8 @@ impl ConnectionArgs {
     pub(crate) fn local_server(&self) -> anyhow::Result<Server> {
         let Names { config, data_dir, .. } = Names::of_environment();
         let environment = Names { config, data_dir, ..Names::default() };
-        let server = self.find(&environment, Path::new(DATA_DIR_DEFAULT))?;
+        let candidates = Candidates { profiles: Vec::new(), ..Candidates::find() };
+        let server = self.find(&environment, &candidates)?;
         if server.files.is_none() {
             return Err(usage(format!(
                 "this command needs the files of the server at {}: name them by --data-dir DIR or \
@@ -118,31 +131,52 @@ impl ConnectionArgs {
         self.server()?.s3_client()
     }
 
-    fn find(&self, environment: &Names, default_dir: &Path) -> anyhow::Result<Server> {
+    fn find(&self, environment: &Names, candidates: &Candidates) -> anyhow::Result<Server> {
         let flags = Names {
             config: self.config.clone(),
             data_dir: self.data_dir.clone(),
             s3: self.endpoint.clone(),
             admin: self.admin.clone(),
-            profile: None,
+            profile: self.profile.clone(),
+            aws_profile: None,
         };
-        let is_by_flags = flags.has_files() || flags.has_urls();
+        let is_by_flags = flags.has_files() || flags.has_urls() || flags.profile.is_some();
         let named = if is_by_flags { &flags } else { environment };
-        if let Some(profile) = &named.profile
-            && !named.has_files()
-            && !named.has_urls()
-        {
-            return Err(usage(format!(
-                "AWS_PROFILE is {profile}, but profiles are not read: name the server by \
-                 --endpoint URL or --data-dir DIR, or unset the variable"
-            )));
+        let (cluster_file, ca) = (self.cluster_file.clone(), self.ca.clone());
+
+        let is_named = named.has_files() || named.has_urls();
+        let profile = match (&named.profile, &named.aws_profile) {
+            (Some(_), _) if named.has_files() || (named.has_urls() && !is_by_flags) => {
+                return Err(usage(
+                    "a profile and something else name two servers: leave out a flag, or unset a \
+                     variable",
+                ));
+            }
+            (Some(name), _) => Some(Profile::named(name)?),
+            _ if is_named => None,
+            (None, Some(name)) => Some(Profile::of_aws(name).context("read AWS_PROFILE")?),
+            (None, None) => candidates.only_profile()?,
+        };
+        if let Some(mut profile) = profile {
+            profile.endpoint = named.s3.clone().or(profile.endpoint);
+            profile.admin = named.admin.clone().or(profile.admin);
+            profile.ca = ca.or(profile.ca);
+            if profile.endpoint.is_none() {
+                return Err(usage(
+                    "the profile has no endpoint_url, so it means AWS: name another server by \
+                     --profile NAME or --data-dir DIR, or unset AWS_PROFILE",
+                ));
+            }
+            return Ok(Server { cluster_file, ..Server::of_profile(profile) });
         }
 
-        let files = if flags.has_files() || !named.has_urls() {
-            Some(ServerFiles::open(named, default_dir)?)
+        let files = if let (false, [only]) = (is_named, candidates.running.as_slice()) {
+            Some(ServerFiles::of_running(only, None))
+        } else if flags.has_files() || !named.has_urls() {
+            Some(candidates.open(named)?)
         } else if !is_by_flags && environment.has_files() {
-            let files = ServerFiles::open(environment, default_dir)?;
-            if !files.endpoints.admin.is_empty() && !files.listens_at(named) {
+            let files = candidates.open(environment)?;
+            if !files.endpoints.admin.is_empty() && !named.lead_to(&files) {
                 return Err(usage(format!(
                     "the environment names two servers, {} and the one of {}: unset a variable, \
                      or choose by --endpoint, --admin, --config or --data-dir",
@@ -150,10 +184,19 @@ impl ConnectionArgs {
                     files.source.display()
                 )));
             }
-            Some(files).filter(|files| files.listens_at(named))
+            Some(files).filter(|files| named.lead_to(files))
         } else {
-            // Nobody asked for these files, so it is no fault if they cannot be read.
-            ServerFiles::open(environment, default_dir).ok().filter(|files| files.listens_at(named))
+            // Nobody asked for these files, so it is no fault if they cannot be read. Who names an
+            // admin port or has the access key of an app gets no stronger key from a running
+            // server.
+            let port = |url: &str| url.parse().ok().as_ref().map(Endpoint::port);
+            let wanted = named.s3.as_deref().and_then(port).filter(|_| named.admin.is_none());
+            let running = candidates.running.iter();
+            let running = running.filter(|it| wanted.is_some() && port(&it.endpoints.s3) == wanted);
+            let running = running.map(|server| ServerFiles::of_running(server, None));
+            let at_hand = candidates.open(environment).ok().into_iter();
+            let mut all = running.filter(ServerFiles::is_root_in_environment).chain(at_hand);
+            all.find(|files| named.lead_to(files))
         };
 
         Ok(Server {
@@ -161,21 +204,93 @@ impl ConnectionArgs {
             s3: named.s3.clone(),
             admin: named.admin.clone(),
             files,
-            cluster_file: self.cluster_file.clone(),
-            ca: self.ca.clone(),
+            profile: None,
+            cluster_file,
+            ca,
         })
     }
 }
 
+/// The servers that a command can mean if nothing names one.
+#[derive(Default)]
+struct Candidates {
+    default_dir: PathBuf,
+    running: Vec<RunningServer>,
+    /// The names of the saved profiles.
+    profiles: Vec<String>,
+}
+
+impl Candidates {
+    fn find() -> Self {
+        let (running, profiles) = (RunningServer::all(), Profile::saved_names());
+        Self { default_dir: DATA_DIR_DEFAULT.into(), running, profiles }
+    }
+
+    fn running_on(&self, disk: &Path) -> Option<&RunningServer> {
+        self.running.iter().find(|server| server.has_disk(disk))
+    }
+
+    /// Opens the files that are named, or else those in the default directory.
+    fn open(&self, names: &Names) -> anyhow::Result<ServerFiles> {
+        match names.data_dir.as_deref().and_then(|it| Some((self.running_on(it)?, it))) {
+            Some((server, disk)) if names.config.is_none() || !has_endpoints(disk) => {
+                Ok(ServerFiles::of_running(server, Some(disk)))
+            }
+            _ => ServerFiles::read(names.config.clone(), names.data_dir.clone(), &self.default_dir),
+        }
+    }
+
+    /// Returns the flags that name each of them.
+    fn flags(&self) -> Vec<String> {
+        let flag = |name, path: &Path| format!("--{name} {}", quoted(&path.to_string_lossy()));
+        let mut all = Vec::from_iter(self.profiles.iter().map(|name| format!("--profile {name}")));
+        for server in &self.running {
+            let disk = flag("data-dir", server.disks.first().unwrap_or(&self.default_dir));
+            let Endpoints { s3, admin, .. } = &server.endpoints;
+            all.push(format!("{disk}  # {}", on_loopback(if s3.is_empty() { admin } else { s3 })));
+        }
+        if self.default_dir.exists() && self.running_on(&self.default_dir).is_none() {
+            all.push(flag("data-dir", &self.default_dir));
+        }
+        all
+    }
+
+    /// Fails if there are several. Returns the only one if that is a profile.
+    fn only_profile(&self) -> anyhow::Result<Option<Profile>> {
+        let flags = self.flags();
+        if flags.len() > 1 {
+            return Err(usage(format!(
+                "several servers are known here. Add one of these flags, or set FERROZONE_PROFILE \
+                 or FERROZONE_DATA_DIR:\n  {}",
+                Vec::from_iter(flags.iter().map(|it| printable(it))).join("\n  ")
+            )));
+        }
+        let Some(name) = self.profiles.first() else { return Ok(None) };
+
+        // The user may be thinking of a server on this machine that has stopped.
+        static NOTICE: Once = Once::new();
+        if std::io::stderr().is_terminal() {
+            NOTICE.call_once(|| eprintln!("(profile {})", printable(name)));
+        }
+        Profile::saved(name)
+    }
+}
+
+/// Returns whether commands that have this process's environment need no flag to find a server.
+pub(crate) fn has_one_candidate() -> bool {
+    Names::of_environment() == Names::default() && Candidates::find().flags().len() == 1
+}
+
 /// What the flags, or the variables, say about the server.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Names {
     config: Option<PathBuf>,
     data_dir: Option<PathBuf>,
     s3: Option<String>,
     admin: Option<String>,
-    /// A profile of the aws cli. It is not read, but it shows that the user means some server.
     profile: Option<String>,
+    /// A profile of the aws cli, which counts only if nothing else names a server.
+    aws_profile: Option<String>,
 }
 
 impl Names {
@@ -186,8 +301,15 @@ impl Names {
             // The aws cli prefers the first one too, so both talk to the same server.
             s3: variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")),
             admin: variable("FERROZONE_ADMIN_URL"),
-            profile: variable("AWS_PROFILE"),
+            profile: variable("FERROZONE_PROFILE"),
+            aws_profile: variable("AWS_PROFILE"),
         }
+    }
+
+    /// Returns whether each of the URLs is one of this server.
+    fn lead_to(&self, files: &ServerFiles) -> bool {
+        self.s3.as_ref().is_none_or(|url| files.serves_s3_at(url))
+            && self.admin.as_ref().is_none_or(|url| is_same_port(&files.endpoints.admin, url))
     }
 
     fn has_files(&self) -> bool {
@@ -199,92 +321,15 @@ impl Names {
     }
 }
 
-/// The configuration or the data directory of a server.
-struct ServerFiles {
-    /// The one that was named.
-    source: PathBuf,
-    config: Option<Config>,
-    data_dir: PathBuf,
-    /// Where the server listens. An address that is not known is empty.
-    endpoints: Endpoints,
-}
-
-impl ServerFiles {
-    fn open(names: &Names, default_dir: &Path) -> anyhow::Result<Self> {
-        let Some(file) = &names.config else {
-            let data_dir = names.data_dir.as_deref().unwrap_or(default_dir).to_owned();
-            let endpoints = read_json(&Endpoints::file(&data_dir))?.unwrap_or_default();
-            if names.data_dir.is_none() {
-                require_own(&data_dir, &endpoints)?;
-            }
-            return Ok(Self { source: data_dir.clone(), config: None, data_dir, endpoints });
-        };
-
-        let directories = names.data_dir.as_slice();
-        let mut config = Config::load_with_directories(Some(file), std::env::vars(), directories)?;
-        // The first of several disks may have failed. Those that have this file have the keys too.
-        let intact = config.all_disks().find(|disk| Endpoints::file(disk).exists()).cloned();
-        config.data_dir = intact.unwrap_or(config.data_dir);
-        let stored = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
-        Ok(Self {
-            source: file.clone(),
-            endpoints: endpoints_of_config(&config, stored),
-            data_dir: config.data_dir.clone(),
-            config: Some(config),
-        })
-    }
-
-    /// Returns whether each of the URLs is one of this server.
-    fn listens_at(&self, names: &Names) -> bool {
-        let Endpoints { s3, admin, .. } = &self.endpoints;
-        [(s3, &names.s3), (admin, &names.admin)]
-            .into_iter()
-            .all(|(own, url)| url.as_ref().is_none_or(|url| is_same_port(own, url)))
-    }
-
-    fn cluster_file(&self) -> PathBuf {
-        self.config
-            .as_ref()
-            .map_or_else(|| self.data_dir.join("cluster.json"), Config::cluster_file)
-    }
-
-    fn root_credentials(&self) -> anyhow::Result<Credentials> {
-        let Some(file) = self.config.as_ref().map(Config::credentials_file) else {
-            return Endpoints::credentials(&self.data_dir);
-        };
-        read_json(&file)?.with_context(|| format!("{} does not exist", file.display()))
-    }
-}
-
-/// Fails if somebody else may have put a data directory here, to lead requests to their server.
-fn require_own(data_dir: &Path, endpoints: &Endpoints) -> anyhow::Result<()> {
-    let user = rustix::process::geteuid().as_raw();
-    let files =
-        [data_dir.symlink_metadata(), data_dir.metadata(), Endpoints::file(data_dir).metadata()];
-    let is_remote =
-        |url: &&String| url.parse().is_ok_and(|it: Endpoint| !is_own_address(it.host()));
-
-    let problem = if files.iter().flatten().any(|file| ![0, user].contains(&file.uid())) {
-        "belongs to another user".to_owned()
-    } else if let Some(url) = [&endpoints.s3, &endpoints.admin].into_iter().find(is_remote) {
-        format!("names {}, which is not on this machine", printable(url))
-    } else {
-        return Ok(());
-    };
-    Err(usage(format!("{} {problem}: if you trust it, name it by --data-dir", data_dir.display())))
-}
-
-/// Returns whether a server on this machine could listen at a host's address.
-fn is_own_address(host: &str) -> bool {
-    is_this_machine(host) || host.parse().is_ok_and(|ip: IpAddr| UdpSocket::bind((ip, 0)).is_ok())
-}
-
 /// The server of a command.
+#[derive(Default)]
 pub(crate) struct Server {
     /// The URLs that were given. They come before those in the files.
     s3: Option<String>,
     admin: Option<String>,
     files: Option<ServerFiles>,
+    /// The profile whose access key signs.
+    profile: Option<Profile>,
     /// Whether requests to S3 are signed with the root user's key in the files.
     is_root: bool,
     cluster_file: Option<PathBuf>,
@@ -292,6 +337,12 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Returns the server of a profile.
+    pub(crate) fn of_profile(profile: Profile) -> Self {
+        let Profile { endpoint: s3, admin, ca, .. } = profile.clone();
+        Self { s3, admin, ca, profile: Some(profile), ..Self::default() }
+    }
+
     /// Returns the URL of S3, if it is known.
     pub(crate) fn known_s3_url(&self) -> Option<&str> {
         let own = self.files.as_ref().map(|files| files.endpoints.s3.as_str());
@@ -311,6 +362,12 @@ impl Server {
 
     fn unknown_port(&self, port: &str, flag: &str) -> anyhow::Error {
         let problem = match (&self.files, self.s3.as_ref().or(self.admin.as_ref())) {
+            (None, Some(url)) if self.profile.is_some() => {
+                return usage(format!(
+                    "this command needs {port}, which the profile lacks: give {flag} beside \
+                     --profile NAME, or save it with `ferrozone login {url} {flag}`"
+                ));
+            }
             (None, Some(url)) => format!(
                 "this command needs {port} of the server at {url}, whose files are not known"
             ),
@@ -322,23 +379,28 @@ impl Server {
                 format!("no server has run in {}", directory.display())
             }
         };
-        usage(format!("{problem}: name it by --data-dir DIR, --config node.toml or {flag}"))
+        usage(format!(
+            "{problem}: name it by --data-dir DIR, --config node.toml or {flag}, or use `ferrozone \
+             login URL`"
+        ))
     }
 
     /// Returns the region that requests are signed for.
     pub(crate) fn region(&self) -> String {
         let own = self.files.as_ref().map(|files| files.endpoints.region.clone());
         let own = own.filter(|region| !region.is_empty());
-        own.or_else(|| variable("AWS_REGION"))
+        own.or_else(|| self.profile.as_ref()?.region.clone())
+            .or_else(|| variable("AWS_REGION"))
             .or_else(|| variable("AWS_DEFAULT_REGION"))
             .unwrap_or_else(|| Config::default().s3.region)
     }
 
     /// Returns the addresses and the region, for the settings of other clients.
     pub(crate) fn endpoints(&self) -> Endpoints {
+        let own = || self.files.as_ref().map(ServerFiles::public_s3_url);
         Endpoints {
-            s3: self.known_s3_url().unwrap_or_default().to_owned(),
-            admin: self.known_admin_url().unwrap_or_default().to_owned(),
+            s3: self.s3.clone().or_else(own).unwrap_or_default(),
+            admin: on_loopback(self.known_admin_url().unwrap_or_default()),
             region: self.region(),
             ..Endpoints::default()
         }
@@ -352,13 +414,14 @@ impl Server {
     /// Returns the server's configuration, or the defaults if it was not named.
     pub(crate) fn config(&self) -> anyhow::Result<Config> {
         let files = self.files.as_ref().context("the server's files are not known")?;
-        match &files.config {
-            Some(config) => Ok(config.clone()),
-            None => {
-                let data_dir = files.data_dir.clone();
-                Ok(Config { data_dir, ..Config::load(None, std::env::vars())? })
+        let config = match (&files.config, &files.running) {
+            (Some(config), _) => return Ok(config.clone()),
+            (None, Some(RunningServer { config, data_disks, .. })) => {
+                Config::load_with_directories(config.as_deref(), std::env::vars(), data_disks)?
             }
-        }
+            (None, None) => Config::load(None, std::env::vars())?,
+        };
+        Ok(Config { data_dir: files.data_dir.clone(), ..config })
     }
 
     /// Returns a client of the admin API.
@@ -414,8 +477,13 @@ impl Server {
         })
     }
 
-    /// Returns the access key in the environment.
+    /// Returns the access key of the profile, or else that in the environment.
     fn access_key(&self, url: &str) -> anyhow::Result<AccessKey> {
+        if let Some(profile) = self.profile.clone() {
+            let Profile { access_key: id, secret_key: secret, session_token: token, .. } = profile;
+            return Ok(AccessKey { id, secret, token, region: self.region() });
+        }
+
         let (Some(id), Some(secret)) =
             (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
         else {
@@ -444,6 +512,7 @@ impl Server {
         let beside = self.key_file().map(|file| file.with_file_name("ca.pem"));
         let authority = (self.ca.clone())
             .or_else(|| config.and_then(|config| config.internal.ca.clone()))
+            .or_else(|| self.files.as_ref()?.running.as_ref()?.ca.clone())
             .or(beside.filter(|file| file.is_file()))
             .or_else(|| path_variable("AWS_CA_BUNDLE"))
             .or_else(system_authorities);
@@ -464,11 +533,12 @@ impl Server {
 
     /// Returns the file with the certificate that the server shows at `url`.
     fn own_certificate(&self, url: &str) -> Option<&Path> {
-        let own = &self.files.as_ref()?.endpoints;
-        [(&own.s3, &own.s3_certificate), (&own.admin, &own.admin_certificate)]
-            .into_iter()
-            .find(|(own, _)| is_same_port(own, url))
-            .and_then(|(_, file)| file.as_deref())
+        let files = self.files.as_ref()?;
+        let own = &files.endpoints;
+        match is_same_port(&own.admin, url) {
+            true => own.admin_certificate.as_deref(),
+            false => own.s3_certificate.as_deref().filter(|_| files.serves_s3_at(url)),
+        }
     }
 }
 
@@ -481,8 +551,7 @@ pub(crate) fn foreign_s3_client(
     ca: Option<PathBuf>,
 ) -> anyhow::Result<S3Client> {
     let ca = ca.or_else(system_authorities);
-    let server =
-        Server { s3: None, admin: None, files: None, is_root: false, cluster_file: None, ca };
+    let server = Server { ca, ..Server::default() };
     Ok(S3Client::new(s3_client::Config {
         credentials,
         region: region.unwrap_or_else(|| Config::default().s3.region),
@@ -492,69 +561,6 @@ pub(crate) fn foreign_s3_client(
 
 fn parse_url(url: &str) -> anyhow::Result<Endpoint> {
     url.parse().map_err(|error| usage(format!("{error}")))
-}
-
-fn path_variable(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
-}
-
-fn variable(name: &str) -> Option<String> {
-    path_variable(name).map(|value| value.to_string_lossy().into_owned())
-}
-
-/// Returns whether `url` leads to the port that listens at `own`.
-pub(crate) fn is_same_port(own: &str, url: &str) -> bool {
-    let (Ok(own), Ok(url)) = (own.parse::<Endpoint>(), url.parse::<Endpoint>()) else {
-        return false;
-    };
-    let is_same_host = match own.host().parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => is_this_machine(url.host()),
-        Ok(ip) if url.host() == "localhost" => {
-            ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
-        }
-        _ => own.host() == url.host(),
-    };
-    is_same_host && (own.port(), own.is_https()) == (url.port(), url.is_https())
-}
-
-/// Returns whether a host is loopback, or an address like 0.0.0.0 that stands for all of this
-/// machine's.
-pub(crate) fn is_this_machine(host: &str) -> bool {
-    host == "localhost"
-        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
-}
-
-/// Returns where a configured node listens, as reached from its own machine. `stored` is what it
-/// wrote at its last start.
-fn endpoints_of_config(config: &Config, stored: Option<Endpoints>) -> Endpoints {
-    let url = |mut address: SocketAddr, certificate: &Option<PathBuf>| {
-        if address.ip().is_unspecified() {
-            address.set_ip(match address.ip() {
-                IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-                IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-            });
-        }
-        let scheme = if certificate.is_some() { "https" } else { "http" };
-        if address.port() == 0 { String::new() } else { format!("{scheme}://{address}") }
-    };
-
-    let Config { s3, admin, .. } = config;
-    let mut endpoints = stored.unwrap_or_else(|| Endpoints {
-        s3: match config.has_role(Role::Gateway) {
-            true => url(s3.address, &s3.certificate),
-            false => String::new(),
-        },
-        s3_certificate: s3.certificate.clone(),
-        region: s3.region.clone(),
-        ..Endpoints::default()
-    });
-    // The configurations of all nodes may name the same directory, so this address is what tells
-    // them apart.
-    if admin.address.port() != 0 {
-        endpoints.admin = url(admin.address, &admin.certificate);
-        endpoints.admin_certificate = admin.certificate.clone();
-    }
-    endpoints
 }
 
 /// Returns the name that a certificate must be for. A cluster's certificate names the node as other
@@ -570,6 +576,7 @@ fn certified_name(host: &str, config: Option<&Config>) -> anyhow::Result<String>
 mod tests {
     use clap::Parser;
 
+    use super::files::endpoints_of_config;
     use super::*;
 
     fn config(dir: &Path, text: &str) -> Config {
@@ -600,8 +607,10 @@ mod tests {
         };
 
         let ConnectionArgs { config, data_dir, endpoint: s3, admin, .. } = parse(variables);
-        let environment = Names { config, data_dir, s3, admin, profile: None };
-        let Ok(server) = parse(flags).find(&environment, &dir.path().join("default")) else {
+        let environment = Names { config, data_dir, s3, admin, ..Names::default() };
+        let candidates =
+            Candidates { default_dir: dir.path().join("default"), ..Default::default() };
+        let Ok(server) = parse(flags).find(&environment, &candidates) else {
             return "refused".to_owned();
         };
         let port =

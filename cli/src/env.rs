@@ -8,6 +8,7 @@ use node::identity::Credentials;
 
 use crate::connection::ConnectionArgs;
 use crate::output::print;
+use crate::show::quoted;
 
 /// Arguments of `ferrozone env`.
 #[derive(Debug, Args)]
@@ -89,22 +90,4 @@ pub(crate) fn settings(format: Format, credentials: &Credentials, endpoints: &En
     };
     let is_unknown = |line: &str| line.ends_with("_URL=\n") || line.ends_with(" = \n");
     text.split_inclusive('\n').filter(|line| !is_unknown(line)).collect()
-}
-
-/// Quotes a word for a POSIX shell.
-fn quoted(text: &str) -> String {
-    let is_plain =
-        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shell_words_survive_quotes() {
-        assert_eq!(quoted("http://127.0.0.1:9000"), "http://127.0.0.1:9000");
-        assert_eq!(quoted("it's $HOME"), "'it'\\''s $HOME'");
-    }
 }

@@ -14,6 +14,8 @@ mod connection;
 mod disk;
 mod doctor;
 mod env;
+mod help;
+mod login;
 mod manual;
 mod mc;
 mod minio;
@@ -29,6 +31,7 @@ mod show;
 mod temporary;
 mod top;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
@@ -46,6 +49,12 @@ struct Arguments {
 enum Command {
     /// Run the service: all roles in one process, or a node of a cluster.
     Server(Box<server::ServerArgs>),
+    /// Save the URL of a server and an access key as a profile, which all commands then use.
+    Login(login::LoginArgs),
+    /// Delete a saved profile.
+    Logout(login::LogoutArgs),
+    /// Show what is wrong with the store, and the store at a glance.
+    Status(admin::StatusArgs),
     /// Check that the server of this container is ready.
     Ready(ready::ReadyArgs),
     /// Print client settings for a server on this machine.
@@ -88,9 +97,9 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Make the files of a cluster's nodes.
     Cluster(cluster_init::ClusterArgs),
-    /// Manage a cluster: status, access keys, users, datanodes, containers, repair.
+    /// Manage access keys, users, nodes and repair.
     Admin(admin::AdminArgs),
-    /// Declare buckets, users, keys and policies in one file, and make a server match it.
+    /// Declare buckets, users, access keys and policies in one file, and make a server match it.
     Provision(provision::ProvisionArgs),
     /// Look for what makes a server slow, unreachable or unsafe, and say what to do.
     Doctor(doctor::DoctorArgs),
@@ -104,6 +113,8 @@ enum Command {
     Completions(manual::CompletionsArgs),
     /// Print a page for man.
     Man(manual::ManArgs),
+    /// Print the version of this program.
+    Version,
 }
 
 fn main() -> ExitCode {
@@ -113,13 +124,16 @@ fn main() -> ExitCode {
 
     let words = minio::arguments()
         .map_err(|error| Arguments::command().error(ErrorKind::InvalidSubcommand, error));
-    let arguments = match words.and_then(Arguments::try_parse_from) {
+    let arguments = match words.and_then(parse) {
         Ok(arguments) => arguments,
         Err(error) => return output::refuse_arguments(&error),
     };
 
     let outcome = match arguments.command {
         Command::Server(args) => server::run(*args),
+        Command::Login(args) => run_async(login::login(args)),
+        Command::Logout(args) => login::logout(&args),
+        Command::Status(args) => run_async(admin::run(args.into())),
         Command::Ready(args) => ready::run(&args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Mb(args) => run_async(s3::mb(args)),
@@ -148,10 +162,20 @@ fn main() -> ExitCode {
         Command::Sh(args) => run_async(sh::run(args)),
         Command::Bench(args) => run_async(bench::run(*args)),
         Command::Completions(args) => manual::completions(&args, Arguments::command()),
-        Command::Man(args) => manual::man(&args, Arguments::command()),
+        Command::Man(args) => manual::man(&args, help::arranged(Arguments::command())),
+        Command::Version => {
+            output::print(&Arguments::command().render_version()).map(|()| ExitCode::SUCCESS)
+        }
     };
 
     outcome.unwrap_or_else(|error| output::report(&error))
+}
+
+/// Parses the arguments. Only if they run no command is the help arranged, because that takes time.
+fn parse(words: Vec<OsString>) -> Result<Arguments, clap::Error> {
+    Arguments::try_parse_from(&words).map_err(|error| {
+        help::arranged(Arguments::command()).try_get_matches_from(&words).err().unwrap_or(error)
+    })
 }
 
 fn run_async(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {

@@ -127,12 +127,25 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
             }
             json!({ "error": fields }).to_string()
         }
-        false => format!("ferrozone: {error:#}"),
+        false => format!("ferrozone: {error:#}{}", advice(error).unwrap_or_default()),
     };
 
     // If standard error is closed, the exit code must still say what happened.
     let _ = writeln!(std::io::stderr(), "{line}");
     exit.into()
+}
+
+/// Returns a further line that says how to learn why access was denied.
+fn advice(error: &anyhow::Error) -> Option<String> {
+    let response = cause(error).and_then(s3_client::Error::s3)?;
+    let id = &response.request_id;
+    // The answer to HEAD has no code. The id comes from the server, and people will paste it.
+    let is_explained = response.status == http::StatusCode::FORBIDDEN
+        && matches!(response.code.as_str(), "AccessDenied" | "")
+        && !id.is_empty()
+        && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    is_explained
+        .then(|| format!("\n  An operator can see why: ferrozone admin access explain {id}"))
 }
 
 /// Ends the program because its arguments cannot be parsed, or because they ask for help.

@@ -11,6 +11,7 @@ use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -22,14 +23,21 @@ use node::{Certificates, Endpoints, Node, SetupError, systemd};
 use platform::machine::Machine;
 use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use wire::names::BucketName;
 
+use crate::connection::has_one_candidate;
+use crate::connection::registry::Registration;
 use crate::minio::MinioFlags;
+use crate::show::quoted;
 use crate::temporary::{self, TemporaryStore};
 use crate::{provision, ready, restart};
 
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
 const BLOCKING_THREADS_MAX: usize = 128;
+
+/// Whether the log shows only warnings and errors, so that a new user sees the banner first.
+static IS_LOG_QUIET: AtomicBool = AtomicBool::new(false);
 
 /// Arguments of `ferrozone server`.
 #[derive(Debug, Args)]
@@ -153,6 +161,19 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
 
 fn start_logging(config: &Config) -> anyhow::Result<()> {
     let given = std::env::var("RUST_LOG").or_else(|_| std::env::var("FERROZONE_LOG"));
+    // Later starts and those of clusters can take long, and the log says why.
+    let is_quiet = std::io::stderr().is_terminal()
+        && given.is_err()
+        && config.log == Config::default().log
+        && !config.is_cluster();
+    if is_quiet {
+        IS_LOG_QUIET.store(true, Ordering::Relaxed);
+        // A disk may hang.
+        for file in config.all_disks().map(|disk| Endpoints::file(disk)) {
+            std::thread::spawn(move || IS_LOG_QUIET.fetch_and(!file.exists(), Ordering::Relaxed));
+        }
+    }
+
     let filter = given.unwrap_or_else(|_| config.log.clone());
     // rustls warns of every client that names the server by its address, which is no fault. A
     // broker's client logs each failed attempt, which status shows. A filter for them that is given
@@ -164,7 +185,9 @@ fn start_logging(config: &Config) -> anyhow::Result<()> {
 
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(std::io::stderr.with_filter(|event| {
+            *event.level() <= tracing::Level::WARN || !IS_LOG_QUIET.load(Ordering::Relaxed)
+        }))
         .with_ansi(std::io::stderr().is_terminal())
         // If the log cannot be written, this option would report that to the same place, and panic.
         .log_internal_errors(false)
@@ -185,6 +208,12 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
 
     let mut node = Node::start(config, Machine::REAL).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
+    // The store of a test must never be taken for the machine's own.
+    let registration = (!args.temporary).then(|| Registration::of(&node, args.config.as_deref()));
+    let registration = registration.transpose().unwrap_or_else(|error| {
+        tracing::info!("commands will need --data-dir or --config to find this server: {error:#}");
+        None
+    });
 
     let provision = async |node: &Node| match &args.provision {
         Some(_) if node.is_closed().await => {
@@ -201,12 +230,13 @@ async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
             outcome?;
             match args.temporary {
                 true => temporary::announce(&node)?,
-                false => announce(&node).await?,
+                false => announce(&node, registration.is_some()).await?,
             }
             systemd::notify(systemd::READY);
             let Endpoints { s3, admin, .. } = node.endpoints();
             let data_dir = node.config().data_dir.display();
             tracing::info!(%s3, %admin, %data_dir, "serving");
+            IS_LOG_QUIET.store(false, Ordering::Relaxed);
             tokio::select! {
                 () = stop.wait() => {}
                 never = ready::answer(args.ready_socket.as_deref()) => match never {},
@@ -235,7 +265,7 @@ async fn reload_on(mut hangup: Signal, certificates: Certificates) {
 }
 
 /// Prints what a person needs first: the addresses, the keys, and commands to try.
-async fn announce(node: &Node) -> anyhow::Result<()> {
+async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
     let (config, endpoints) = (node.config(), node.endpoints());
     let (root, origin) = node.root_credentials();
     let data_dir = config.data_dir.display();
@@ -286,12 +316,16 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
     }
     text += &format!("  Health   {admin}/healthz/ready   Metrics {admin}/metrics\n");
     if config.has_role(Role::Gateway) {
-        // Commands look in the default directory without being told.
-        let is_default = config.data_dir == Config::default().data_dir;
-        let here = if is_default { String::new() } else { format!(" --data-dir {data_dir}") };
+        let here = match is_registered && has_one_candidate() {
+            true => String::new(),
+            false => {
+                let data_dir = std::path::absolute(&config.data_dir)?;
+                format!(" --data-dir {}", quoted(&data_dir.to_string_lossy()))
+            }
+        };
         text += &format!(
-            "  {keys}\n  Try: ferrozone mb s3://demo{here}; ferrozone cp README.md \
-             s3://demo/{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
+            "  {keys}\n  Try: ferrozone mb s3://demo{here}; echo hello | ferrozone cp - \
+             s3://demo/hello.txt{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
     }
 
@@ -300,7 +334,7 @@ async fn announce(node: &Node) -> anyhow::Result<()> {
                  MINIO_ROOT_USER and MINIO_ROOT_PASSWORD\n";
     }
     // Browsers refuse the address that stands for all interfaces.
-    let text = text.replace("://0.0.0.0:", "://localhost:");
+    let text = text.replace("://0.0.0.0:", "://localhost:").replace("://[::]:", "://localhost:");
 
     // The server goes on even if standard output is closed.
     let mut out = std::io::stdout().lock();

@@ -151,6 +151,13 @@ pub(crate) fn time(ms: UnixMs) -> String {
         .map_or_else(|| ms.to_string(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
 }
 
+/// Quotes a word for a POSIX shell.
+pub(crate) fn quoted(text: &str) -> String {
+    let is_plain =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -172,6 +179,12 @@ mod tests {
             fields(&[("a", "b\r".to_owned()), ("longer", String::new())]),
             "a       b\\r\nlonger\n"
         );
+    }
+
+    #[test]
+    fn shell_words_survive_quotes() {
+        assert_eq!(quoted("http://127.0.0.1:9000"), "http://127.0.0.1:9000");
+        assert_eq!(quoted("it's $HOME"), "'it'\\''s $HOME'");
     }
 
     #[test]

@@ -22,10 +22,13 @@ from harness.waiting import wait_until
 pytestmark = pytest.mark.skipif(servers.is_cluster(), reason="it uses no cluster")
 
 # They call no server.
-OFFLINE = {"server", "recover", "ready", "disk", "cluster", "completions", "man", "help"}
+OFFLINE = {"server", "recover", "ready", "disk", "cluster", "completions", "man", "help", "version"}
+# They make and delete what names a server.
+OFFLINE |= {"login", "logout"}
 # They are about the files of a server, so URLs alone do not name one.
 LOCAL = {"env", "doctor"}
 COMMON = ["--data-dir", "--config", "--endpoint", "--admin", "--cluster-file", "--ca", "--json"]
+COMMON += ["--profile"]
 
 # A value for each required argument, by its name in the usage line. Others get "1".
 VALUES = {
@@ -72,10 +75,10 @@ def at_once(function, items):
 def commands(*words):
     """Returns the help of each command below `words` that calls a server."""
     done = subprocess.run([servers.binary(), *words, "-h"], capture_output=True, text=True)
-    below = re.search(r"^Commands:\n(.*?)\n\n", done.stdout, re.M | re.S)
+    below = "\n".join(re.findall(r"^(?:C|\S+ c)ommands:\n(.*?)\n\n", done.stdout, re.M | re.S))
     if not below:
         return {" ".join(words): done.stdout}
-    names = set(re.findall(r"^  (\S+)", below[1], re.M)) - ({"help"} if words else OFFLINE)
+    names = set(re.findall(r"^  (\S+)", below, re.M)) - ({"help"} if words else OFFLINE)
     return {name: text for word in sorted(names) for name, text in commands(*words, word).items()}
 
 

@@ -264,7 +264,7 @@ def test_a_source_that_cannot_be_used(run, old):
     assert "keys for the source are missing" in run(
         "mirror", "--source-endpoint", old.endpoint, "s3://", code=1
     )
-    assert "no profile" in run("mirror", "--source-profile", "none", "s3://", code=1)
+    assert "no profile" in run("mirror", "--source-profile", "none", "s3://", code=2)
 
 
 def reasons(report):

@@ -144,6 +144,7 @@ class Server:
         self.environment = {
             "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
             "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
+            "FERROZONE_RUNTIME_DIR": str(self.directory / "running"),
         }
         self.environment.update(environment or {})
         self.process = None

@@ -65,6 +65,22 @@ pub(crate) struct AdminArgs {
     command: AdminCommand,
 }
 
+/// Arguments of `ferrozone status`, which is short for `ferrozone admin status`.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Exit with code 10 if there are warnings, and with 11 if something is critical.
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl From<StatusArgs> for AdminArgs {
+    fn from(StatusArgs { check, connection }: StatusArgs) -> Self {
+        Self { connection, command: AdminCommand::Status { check } }
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum AdminCommand {
     /// Show what is wrong with the cluster, and the cluster at a glance.
@@ -73,7 +89,7 @@ enum AdminCommand {
         #[arg(long)]
         check: bool,
     },
-    /// Give an app an access key, and list, import, disable or delete keys.
+    /// Give an app an access key, and list, import, disable or delete access keys.
     Key(iam::InAccount<iam::key::KeyCommand>),
     /// Manage IAM users, and what they may do in buckets.
     User(iam::InAccount<iam::user::UserCommand>),
@@ -123,7 +139,7 @@ enum AdminCommand {
     /// List datanodes, decommission them, or take them out for maintenance.
     #[command(subcommand)]
     Datanode(datanode::DatanodeCommand),
-    /// List and show containers and their keys, close them, or raise them to three replicas.
+    /// List and show containers and their objects, close them, or raise them to three replicas.
     #[command(subcommand)]
     Container(container::ContainerCommand),
     /// Show pipelines: which datanodes are written to together.
@@ -142,12 +158,12 @@ enum AdminCommand {
     /// Verify all data on all disks, and show when each disk was last verified.
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
-    /// Show where a key's bytes are: blocks, containers, datanodes and disks, with health.
+    /// Show where an object's bytes are: blocks, containers, datanodes and disks, with health.
     Where {
         /// s3://BUCKET/KEY
         #[arg(value_parser = parse_object)]
         object: (BucketName, KeyName),
-        /// A version of the key. By default the current one.
+        /// A version of the object. By default the current one.
         #[arg(long, value_name = "ID")]
         version_id: Option<String>,
     },
@@ -169,17 +185,17 @@ enum AdminCommand {
     /// Manage the keys by which objects are encrypted.
     #[command(subcommand)]
     EncryptionKey(encryption_key::EncryptionKeyCommand),
-    /// Show the keys that are lost, unreachable or at risk, and damaged rows of metadata.
+    /// Show the objects that are lost, unreachable or at risk, and damaged rows of metadata.
     Damage,
     /// Save the metadata of OM and SCM in one file and verify it, for `ferrozone recover`.
     Backup {
         /// File to create. It must not exist.
         file: PathBuf,
     },
-    /// Compare the metadata with the datanodes: find missing blocks, and free those of no key.
+    /// Compare the metadata with the datanodes: find missing blocks, and free unused ones.
     #[command(subcommand)]
     Reconcile(reconcile::ReconcileCommand),
-    /// Delete a key whose metadata is damaged, or its damaged versions. Refused if it can be
+    /// Delete an object whose metadata is damaged, or its damaged versions. Refused if it can be
     /// deleted as usual.
     DeleteDamaged {
         /// s3://BUCKET/KEY

@@ -53,7 +53,8 @@ pub(crate) struct ShareArgs {
 
 pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     args.object.require_key()?;
-    let client = args.server.s3_client()?;
+    let server = args.server.server()?;
+    let client = server.s3_client()?;
     let S3Address { bucket, key } = &args.object;
 
     let (method, found) = match args.upload {
@@ -72,7 +73,7 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
         found => found.with_context(|| format!("look at {}", args.object))?,
     }
 
-    let endpoint = args.public_url.as_ref().unwrap_or(client.endpoint());
+    let endpoint = &args.public_url.clone().map_or_else(|| server.endpoints().s3.parse(), Ok)?;
     let now_ms = wire::clock::now_ms();
     let url = client.presign(endpoint, &method, bucket, key, args.expires)?;
     let expires_at = time(now_ms + args.expires.as_secs() * 1000);

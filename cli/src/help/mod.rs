@@ -1,0 +1,125 @@
+//! Arranges `--help`: what to type first, the commands in groups, and an example for each.
+//!
+//! A command whose examples need explaining has them beside its arguments. All others get theirs
+//! from `examples.txt`.
+
+use clap::Command;
+
+const QUICK_START: &str = "\
+To begin:
+  ferrozone server ./data                 # start a server, and go on in another terminal
+  ferrozone login https://s3.example.com  # or use a server elsewhere
+  ferrozone mb s3://photos
+  ferrozone cp cat.jpg s3://photos/
+  ferrozone status
+
+";
+
+/// Headings, each with the names of its commands.
+type Groups = &'static [(&'static str, &'static str)];
+
+const GROUPS: Groups = &[
+    ("Connection", "server login logout env"),
+    ("Object", "ls cp mv rm cat stat du sync share watch undelete restore"),
+    ("Bucket", "mb rb bucket mirror provision sh"),
+    ("Operating", "status top doctor admin disk cluster recover"),
+    ("Other", "bench ready completions man version"),
+];
+
+const ADMIN_GROUPS: Groups = &[
+    ("Access", "key user group policy account access encryption-key"),
+    ("Bucket", "bucket lifecycle target"),
+    ("Health", "status damage repair scrub reconcile where delete-damaged backup"),
+    ("Cluster", "add-node remove-node replace-node datanode coding failure-domain upgrade"),
+    ("Low-level", "om scm container pipeline workers get"),
+];
+
+const EXAMPLES: &str = include_str!("examples.txt");
+/// Maximum number of examples that a command with many subcommands shows.
+const EXAMPLES_MAX: usize = 4;
+
+/// Returns the program with its help arranged.
+pub(crate) fn arranged(program: Command) -> Command {
+    grouped(program, GROUPS, QUICK_START)
+        .mut_subcommands(|command| with_examples(command, "ferrozone"))
+        .mut_subcommand("admin", |admin| grouped(admin, ADMIN_GROUPS, ""))
+}
+
+/// Lists the subcommands in groups. clap has only one heading for them.
+fn grouped(command: Command, groups: Groups, introduction: &str) -> Command {
+    let width = command.get_subcommands().map(|it| it.get_name().len()).max().unwrap_or(0);
+    let mut list = String::new();
+    for (heading, names) in groups {
+        list += &format!("{heading} commands:\n");
+        for below in names.split(' ').filter_map(|name| command.find_subcommand(name)) {
+            let about = below.get_about().map(ToString::to_string).unwrap_or_default();
+            list += &format!("  {:width$}  {about}\n", below.get_name());
+        }
+        list.push('\n');
+    }
+
+    command.help_template(format!(
+        "{{about}}\n\n{introduction}Usage: {{usage}}\n\n{list}Options:\n{{options}}{{after-help}}"
+    ))
+}
+
+fn with_examples(command: Command, parent: &str) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let command = command.mut_subcommands(|below| with_examples(below, &path));
+    let notes = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    if notes.contains("Examples:") {
+        return command;
+    }
+
+    let is_own = |line: &&str| *line == path || line.starts_with(&format!("{path} "));
+    let lines = Vec::from_iter(EXAMPLES.lines().filter(is_own).take(EXAMPLES_MAX));
+    command.after_help(format!("Examples:\n  {}\n\n{notes}", lines.join("\n  ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::Arguments;
+
+    fn visible(command: &Command) -> impl Iterator<Item = &Command> {
+        command.get_subcommands().filter(|below| !below.is_hide_set())
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let program = Arguments::command();
+        let admin = program.find_subcommand("admin").unwrap();
+        for (command, groups) in [(&program, GROUPS), (admin, ADMIN_GROUPS)] {
+            let mut listed = Vec::from_iter(groups.iter().flat_map(|(_, names)| names.split(' ')));
+            listed.sort_unstable();
+            let all = BTreeSet::from_iter(visible(command).map(Command::get_name));
+            assert_eq!(listed, Vec::from_iter(all));
+        }
+    }
+
+    #[test]
+    fn every_command_has_an_example() {
+        fn check(command: &Command, parent: &str) {
+            for below in visible(command) {
+                let path = format!("{parent} {}", below.get_name());
+                assert!(below.get_after_help().unwrap().to_string().contains(&path), "{path}");
+                check(below, &path);
+            }
+        }
+        check(&arranged(Arguments::command()), "ferrozone");
+    }
+
+    #[test]
+    fn the_examples_parse() {
+        let lines = EXAMPLES.lines().chain(QUICK_START.lines().skip(1)).filter(|it| !it.is_empty());
+        let errors = Vec::from_iter(lines.filter_map(|line| {
+            let words = line.split_whitespace().take_while(|word| !["#", "<", ">"].contains(word));
+            Arguments::try_parse_from(words).err().map(|error| format!("{line}: {error}"))
+        }));
+        assert!(errors.is_empty(), "{}", errors.concat());
+    }
+}

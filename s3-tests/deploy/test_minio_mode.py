@@ -158,6 +158,18 @@ def test_a_public_link_can_name_its_download(either):
         assert either.is_minio or unsigned(either, "GET", link + override).status == 400
 
 
+def test_listings_have_milliseconds(either):
+    root = Caller(either)
+    bucket = root.new_bucket()
+    for key in "abcd":
+        assert root.writes(bucket, key) == OK
+
+    times = [it["LastModified"] for it in root.s3.list_objects_v2(Bucket=bucket)["Contents"]]
+    versions = root.s3.list_object_versions(Bucket=bucket)["Versions"]
+    assert any(time.microsecond for time in times)
+    assert [version["LastModified"] for version in versions] == times
+
+
 def test_our_own_tools_publish_no_old_versions(minio, run):
     by_command, by_console = Caller(minio).new_bucket(), Caller(minio).new_bucket()
     run("bucket", "public", f"s3://{by_command}", "on", "--data-dir", minio.data)

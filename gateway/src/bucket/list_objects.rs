@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use client::service::CallError;
+use wire::clock::UnixMs;
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::om::{KeyHead, KeyPage, ListItem, ListKeys, ObjectDetails};
 
@@ -136,9 +137,18 @@ fn last_name(page: &KeyPage) -> &str {
     }
 }
 
-/// Writes the elements of an entry that stand between its key and its owner.
+/// Writes the time of an entry. MinIO's has milliseconds. Without them, `mc mirror` takes a file
+/// for newer than the copy that it made in the same second.
+pub(super) fn write_time(xml: &mut XmlWriter, context: &RequestContext, modified_ms: UnixMs) {
+    let time = match context.gateway.config.minio {
+        Some(_) => response::iso_date_ms(modified_ms),
+        None => response::iso_date(modified_ms),
+    };
+    xml.text("LastModified", &time);
+}
+
+/// Writes the elements of an entry that stand between its time and its owner.
 pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
-    xml.text("LastModified", &response::iso_date(head.modified_ms));
     xml.open("ETag");
     xml.raw("&quot;");
     xml.escaped(&head.etag.to_string());
@@ -153,6 +163,7 @@ pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
 
 fn write_contents(
     xml: &mut XmlWriter,
+    context: &RequestContext,
     page: &KeyPage,
     encoding: ListingEncoding,
     owners: Option<&ObjectOwners>,
@@ -162,6 +173,7 @@ fn write_contents(
         let ListItem::Key(key, head) = item else { continue };
         xml.open("Contents");
         xml.text("Key", &encoding.show(key.as_str()));
+        write_time(xml, context, head.modified_ms);
         write_head(xml, head);
         if let Some(owners) = owners {
             xml.owner("Owner", owners.of(&head.owner));
@@ -203,7 +215,7 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: BodySource) -
         xml.text("NextMarker", &parameters.encoding.show(last_name(&page)));
     }
     xml.boolean("IsTruncated", page.is_truncated);
-    write_contents(&mut xml, &page, parameters.encoding, Some(&owners), &details);
+    write_contents(&mut xml, context, &page, parameters.encoding, Some(&owners), &details);
     parameters.write_prefixes(&mut xml, &page);
     xml.close("ListBucketResult");
     Ok(response::xml(xml))
@@ -242,7 +254,7 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: BodySource
 
     xml.number("KeyCount", page.items.len() as u64);
     xml.boolean("IsTruncated", page.is_truncated);
-    write_contents(&mut xml, &page, parameters.encoding, owners.as_ref(), &details);
+    write_contents(&mut xml, context, &page, parameters.encoding, owners.as_ref(), &details);
     parameters.write_prefixes(&mut xml, &page);
     xml.close("ListBucketResult");
     Ok(response::xml(xml))

@@ -11,7 +11,7 @@ use crate::access::acl::ObjectOwners;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
-use crate::bucket::list_objects::{ENTRY_BYTES, ListingParameters, write_head};
+use crate::bucket::list_objects::{ENTRY_BYTES, ListingParameters, write_head, write_time};
 use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
@@ -71,6 +71,7 @@ pub(crate) async fn list_object_versions(
                 xml.text("Key", &parameters.encoding.show(key.as_str()));
                 xml.text("VersionId", &id(head.name()));
                 xml.boolean("IsLatest", *is_latest);
+                write_time(&mut xml, context, head.modified_ms);
                 write_object(&mut xml, head, &owners);
                 write_arrival(&mut xml, head.arrived_ms);
                 metadata::write(&mut xml, &details, position);
@@ -81,7 +82,7 @@ pub(crate) async fn list_object_versions(
                 xml.text("Key", &parameters.encoding.show(key.as_str()));
                 xml.text("VersionId", &id(marker.name()));
                 xml.boolean("IsLatest", *is_latest);
-                xml.text("LastModified", &response::iso_date(marker.modified_ms));
+                write_time(&mut xml, context, marker.modified_ms);
                 xml.owner("Owner", owners.of(&marker.owner));
                 write_arrival(&mut xml, marker.arrived_ms);
                 xml.close("DeleteMarker");

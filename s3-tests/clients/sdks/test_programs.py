@@ -46,6 +46,9 @@ def test_mc(program, environment, tmp_path):
     program("mc", "alias", "set", "fz", *keys)
     program("mc", "mb", "--with-lock", bucket)
 
+    # Listings have whole seconds, as on AWS. So a file of this second would be newer than its copy.
+    for file in source.rglob("*"):
+        os.utime(file, (1e9, 1e9))
     program("mc", "mirror", source, f"{bucket}/tree")
     program("mc", "mirror", f"{bucket}/tree", target)
     assert read_tree(target) == FILES

@@ -49,6 +49,19 @@ def is_refused(result):
 
 
 @needs_mc
+def test_sessions_and_service_accounts_have_minios_principal_type(either):
+    root, user = Caller(either), new_user(either, policy="readwrite")
+    bucket = root.new_bucket()
+    for parent, expected in ((user, "AssumedRole"), (root, "Account")):
+        for kind in ("User", "AssumedRole", "Account"):
+            condition = {"StringEquals": {"aws:principaltype": kind}}
+            only = allow("s3:GetObject", s3_arn("*"), Condition=condition)
+            session = own_session(parent, Policy=document(only))
+            found = [it.reads(bucket) for it in (session, new_service_account(parent, only))]
+            assert found == [OK if kind == expected else DENIED] * 2, (expected, kind)
+
+
+@needs_mc
 def test_a_session_survives_a_script_that_adds_its_user_again(either):
     bucket, user = Caller(either).new_bucket(), new_user(either, policy="readwrite")
     session = own_session(user)

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use http::Method;
 use http::request::Parts;
+use wire::om::PrincipalKind;
 
 use super::glob;
 use crate::action::Action;
@@ -215,7 +216,11 @@ fn state_of(name: &str, context: &PolicyContext<'_>, work: &WorkBudget) -> KeySt
         ("aws:principaltype", _) => {
             let kind = match user {
                 None => "Anonymous",
-                Some(user) if user.is_temporary() => "AssumedRole",
+                Some(user) if user.iam().is_none_or(|it| it.kind == PrincipalKind::LimitedRoot) => {
+                    "Account"
+                }
+                // A service account is a session without an end there.
+                Some(user) if user.is_temporary() || user.is_s3_only() => "AssumedRole",
                 Some(_) => "User",
             };
             Some(kind.to_owned()).into()

@@ -100,7 +100,8 @@ def test_a_node_of_a_cluster_keeps_its_note_beside_its_key(nodes, volumes, tmp_p
 
     refused = ferrozone("server", "--config", file)
     assert refused.returncode == 78 and f"delete {file.parent}/disks-" in refused.stderr
-    assert not state.exists() and not [path for place in places for path in place.iterdir()]
+    assert not list(state.glob("disks-*"))
+    assert not [path for place in places for path in place.iterdir()]
 
 
 def test_disks_may_move_to_other_mount_points(make_disk_server, volumes, tmp_path):

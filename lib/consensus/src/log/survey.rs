@@ -23,7 +23,7 @@
 //!
 //! Not here: what happens if entries are lost (see `recovery`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
 use platform::disk::DiskIo;
@@ -47,12 +47,39 @@ const UNKNOWN: u64 = u64::MAX;
 /// damaged. The first one is enough, unless it is damaged as well.
 const SALT_TRIES_MAX: usize = 64;
 
+/// The maximum bytes of applied entries that a new log takes over. A backup lags by about a second.
+const APPLIED_BYTES_MAX: u64 = 32 << 20;
+
+/// The newest entries up to the checkpoint, with neither a gap nor damage between them. The backup
+/// may lack them, and then they are needed if the state turns out to be damaged as well.
+#[derive(Default)]
+struct AppliedTail {
+    entries: VecDeque<Entry>,
+    bytes: u64,
+}
+
+impl AppliedTail {
+    fn push(&mut self, entry: Entry) {
+        if self.entries.back().is_some_and(|last| last.index + 1 != entry.index) {
+            *self = AppliedTail::default();
+        }
+        self.bytes += LogRecord::of_entry(&entry).size();
+        self.entries.push_back(entry);
+        while self.bytes > APPLIED_BYTES_MAX
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes -= LogRecord::of_entry(&oldest).size();
+        }
+    }
+}
+
 /// What can be read of a log.
 pub(crate) struct LogSurvey {
     /// Index and term of the last entry that the state holds.
     checkpoint: (u64, u64),
     /// The term of that entry in the log, if it is readable.
     checkpoint_term: u64,
+    applied: AppliedTail,
     /// The readable entries after the checkpoint.
     entries: BTreeMap<u64, Entry>,
     /// The terms of the entries after which a segment or the log began, by their index.
@@ -81,6 +108,7 @@ impl LogSurvey {
         let mut survey = LogSurvey {
             checkpoint,
             checkpoint_term: checkpoint.1,
+            applied: AppliedTail::default(),
             entries: BTreeMap::new(),
             base_terms: BTreeMap::new(),
             last: 0,
@@ -173,7 +201,7 @@ impl LogSurvey {
         self.lost() == Some(0) && (is_alone || is_certain)
     }
 
-    /// Makes a new log that begins after the checkpoint and holds the kept entries.
+    /// Makes a new log of the kept entries, and of the readable ones just before them.
     /// Returns the names under which the damaged segments are kept.
     pub(crate) fn rebuild(&self, config: &LogConfig) -> Result<Vec<String>, LogError> {
         let entries: Vec<Entry> = self.kept().cloned().collect();
@@ -187,7 +215,15 @@ impl LogSurvey {
         let last = self.checkpoint.0 + entries.len() as u64;
         hard_state.commit = hard_state.commit.clamp(self.checkpoint.0, last);
 
-        let records: Vec<LogRecord<'_>> = entries.iter().map(LogRecord::of_entry).collect();
+        // The oldest applied entry only gives the log its base.
+        let tail = &self.applied.entries;
+        let is_adjacent = tail.back().is_some_and(|it| (it.index, it.term) == self.checkpoint);
+        let mut applied = tail.iter().filter(|_| is_adjacent);
+        let (base_index, base_term) =
+            applied.next().map_or(self.checkpoint, |entry| (entry.index, entry.term));
+
+        let records: Vec<LogRecord<'_>> =
+            applied.chain(&entries).map(LogRecord::of_entry).collect();
         let size = SEGMENT_HEADER_SIZE
             + records.iter().map(LogRecord::size).sum::<u64>()
             + CONTROL_RESERVE_BYTES;
@@ -200,8 +236,8 @@ impl LogSurvey {
                 identity: config.identity,
                 stamp,
                 first_number,
-                base_index: self.checkpoint.0,
-                base_term: self.checkpoint.1,
+                base_index,
+                base_term,
                 hard_state,
                 segment_bytes,
             };
@@ -311,7 +347,8 @@ impl LogSurvey {
                     Some(entry) if index > self.checkpoint.0 => {
                         self.entries.insert(index, entry);
                     }
-                    _ => {}
+                    Some(entry) => self.applied.push(entry),
+                    None => {}
                 }
                 self.last = index;
             }
@@ -321,6 +358,7 @@ impl LogSurvey {
             LogRecord::Truncate { from, .. } => self.resume_after(from.saturating_sub(1)),
             LogRecord::Reset { index, term } => {
                 self.entries.clear();
+                self.applied = AppliedTail::default();
                 self.base_terms.insert(index, term);
                 self.resume_after(index);
                 if self.hard_state.term < term {
@@ -348,6 +386,10 @@ impl LogSurvey {
         self.entries.split_off(&last.saturating_add(1));
         if self.missing > 0 {
             self.damaged_to = self.damaged_to.max(last);
+            if last < self.checkpoint.0 {
+                // The damage can have held entries that replaced the ones before it.
+                self.applied = AppliedTail::default();
+            }
         }
         (self.last, self.missing) = (last, 0);
     }

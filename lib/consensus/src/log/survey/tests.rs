@@ -66,6 +66,22 @@ fn a_replica_with_peers_loses_nothing_below_its_checkpoint() {
 }
 
 #[test]
+fn the_new_log_keeps_the_applied_entries_that_a_backup_may_lack() {
+    for (damaged, first) in [(8, 10), (CHECKPOINT - 2, CHECKPOINT), (CHECKPOINT, CHECKPOINT + 1)] {
+        let (disk, config, offsets) = killed();
+        disk.damage("log.0000000000000001", offsets[damaged as usize - 1], b"!");
+        let survey = |checkpoint| LogSurvey::read(&disk, config.identity, (checkpoint, 3)).unwrap();
+        survey(CHECKPOINT).rebuild(&config).unwrap();
+
+        assert!(survey(first - 1).is_lossless(true), "a rebuilt state can go on from there");
+        assert!(!survey(first - 2).is_lossless(true));
+        let log = SegmentedLog::open(config.clone()).unwrap();
+        let kept = log.entries(log.first_index(), LAST + 1, u64::MAX).unwrap();
+        assert_eq!(kept, (first..=LAST).map(entry).collect::<Vec<_>>());
+    }
+}
+
+#[test]
 fn a_log_that_is_gone_has_lost_an_unknown_number_of_entries() {
     let (_, config, _) = killed();
     config.disk.remove("log.0000000000000001").unwrap();

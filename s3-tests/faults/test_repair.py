@@ -8,6 +8,7 @@ import json
 import pathlib
 import random
 import re
+import signal
 
 import pytest
 
@@ -267,7 +268,9 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
             "a death", lambda: next((n for n in nodes if not n.is_alive()), None), DEADLINE_S
         )
         kills += 1
-        assert whole_blocks() < 1200, "the kills came too late to test anything"
+        assert node.process.returncode == -signal.SIGABRT, "it did not die in a repair"
+        # A replica takes two batches, so a datanode's second death can be in its last batch.
+        assert kills > 17 or whole_blocks() < 1200, "the kills came too late to test anything"
         arm(node, kills) if kills < 18 else cluster.launch_node(node)
 
     wait_until("the repair", lambda: whole_blocks() == 1200 and is_healthy(cluster), 3 * DEADLINE_S)

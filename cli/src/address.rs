@@ -36,7 +36,9 @@ impl S3Address {
     pub(crate) fn require_bucket(&self) -> anyhow::Result<&str> {
         if !self.key.is_empty() {
             let bucket = &self.bucket;
-            return Err(usage(format!("{self} names a key: name a bucket, as {SCHEME}{bucket}")));
+            return Err(usage(format!(
+                "{self} names an object: name a bucket, as {SCHEME}{bucket}"
+            )));
         }
         Ok(&self.bucket)
     }
@@ -129,7 +131,7 @@ impl FromStr for Address {
 pub(crate) fn path_below(folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let is_plain = |part: &str| !matches!(part, "" | "." | "..");
     if !name.split('/').all(is_plain) {
-        bail!("the key cannot become a file: a part of its name is empty, \".\" or \"..\"");
+        bail!("the object cannot become a file: a part of its name is empty, \".\" or \"..\"");
     }
     Ok(folder.join(name))
 }

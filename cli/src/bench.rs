@@ -94,7 +94,7 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     objects: Option<u64>,
 
-    /// Bytes that the objects of one size may take. Beyond that, keys are overwritten.
+    /// Bytes that the objects of one size may take. Beyond that, they are overwritten.
     #[arg(long, default_value = "1GiB")]
     space: ByteSize,
 

@@ -27,25 +27,26 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::str::FromStr;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use node::certificates::CertificateAuthority;
 use node::config::{Config, MetaNode, Replicas, Role};
 use node::files::{read_json, write_json};
 use node::identity::{ClusterIdentity, Credentials};
+use node::join::parse_address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::host::HostPort;
 
 use crate::atomic_file::{AtomicDirectory, AtomicFile};
-use crate::certificates::{CertificateAuthority, write_private};
-
-/// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as
-/// without a cluster.
-const INTERNAL_PORT: u16 = 9002;
+use crate::cluster_token::{self, TokenArgs};
 
 /// Maximum number of nodes with OM and SCM that a new node's file lists. That is as many as two
 /// groups may have, and fewer than a node may know (`client::failover`), so that lost nodes cannot
@@ -64,11 +65,13 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Make the files of a new cluster's nodes.
+    /// Print the command with which another machine joins, or revoke all such tokens.
+    Token(TokenArgs),
+    /// Make the files of a cluster whose nodes have different roles, and do not join by a token.
     Init(InitArgs),
-    /// Make the files of one more node for a cluster.
+    /// Make the files of one more node for such a cluster.
     AddNode(AddNodeArgs),
-    /// Give nodes new certificates and keys.
+    /// Give the nodes of such a cluster new certificates and keys.
     RenewCertificates(RenewArgs),
 }
 
@@ -145,23 +148,7 @@ impl FromStr for HostSpec {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (host, rack) = text.split_once('@').unwrap_or((text, ""));
-        let with_port = match HostPort::new(host) {
-            Ok(address) => address,
-            // An IPv6 address alone reads better without brackets.
-            Err(_) if host.parse::<Ipv6Addr>().is_ok() => {
-                HostPort::new(&format!("[{host}]:{INTERNAL_PORT}"))
-                    .map_err(|error| error.to_string())?
-            }
-            Err(_) => HostPort::new(&format!("{host}:{INTERNAL_PORT}")).map_err(|_| {
-                format!("{text:?} is no host; write HOST, HOST:PORT or HOST:PORT@RACK")
-            })?,
-        };
-
-        // Two ports below are taken too, and ports under 1024 need privileges.
-        if with_port.port() < 1026 {
-            return Err(format!("{text:?}: the port must be 1026 or more"));
-        }
-        Ok(Self { address: with_port, rack: rack.to_owned() })
+        Ok(Self { address: parse_address(host)?, rack: rack.to_owned() })
     }
 }
 
@@ -214,7 +201,7 @@ struct NodeRegistry {
     next_raft_id: u64,
     data_dir: PathBuf,
     tls: bool,
-    /// Number of replicas of a key, unless an operator sets another.
+    /// Number of replicas of an object, unless an operator sets another.
     replication: Replicas,
     /// Nodes with OM and SCM that a new node's file lists: first voters and later ones, without
     /// those that are gone.
@@ -233,14 +220,15 @@ impl NodeRegistry {
 }
 
 /// Runs the command and prints what to do next.
-pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: ClusterArgs) -> anyhow::Result<ExitCode> {
     let text = match &args.command {
+        ClusterCommand::Token(args) => return cluster_token::run(args).await,
         ClusterCommand::Init(args) => init(args)?,
         ClusterCommand::AddNode(args) => add_node(args)?,
         ClusterCommand::RenewCertificates(args) => renew_certificates(args)?,
     };
     print!("{text}");
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 fn init(args: &InitArgs) -> anyhow::Result<String> {
@@ -295,7 +283,8 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
     let staging = AtomicDirectory::begin(out)?;
     let ca = staging.path().join("ca");
     make_dir(&ca)?;
-    authority.write(&ca)?;
+    write_private(&ca.join("ca.key"), &authority.key())?;
+    fs::write(ca.join("ca.pem"), authority.certificate()).context("write ca.pem")?;
     write_json(&ca.join("cluster.json"), &cluster)?;
     write_json(&ca.join("credentials.json"), &credentials)?;
     write_json(&ca.join("nodes.json"), &nodes)?;
@@ -357,7 +346,7 @@ fn renew_certificates(args: &RenewArgs) -> anyhow::Result<String> {
     let ca = args.from.join("ca");
     let registry = NodeRegistry::read(&ca)?;
     let cluster = ClusterIdentity::load(&ca.join("cluster.json"))?;
-    let authority = CertificateAuthority::load(&ca, &cluster.id.to_string())?;
+    let authority = load_authority(&ca, &cluster)?;
     let is_known = |name: &&String| registry.nodes.iter().any(|(known, _)| known == *name);
     if let Some(name) = args.nodes.iter().find(|name| !is_known(name)) {
         let known: Vec<&str> = registry.nodes.iter().map(|(name, _)| name.as_str()).collect();
@@ -481,7 +470,7 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
     let cluster = ClusterIdentity::load(&ca.join("cluster.json"))?;
     let credentials: Credentials =
         read_json(&ca.join("credentials.json"))?.context("ca/credentials.json does not exist")?;
-    let authority = CertificateAuthority::load(&ca, &cluster.id.to_string())?;
+    let authority = load_authority(&ca, &cluster)?;
 
     let name = args.name.clone().unwrap_or_else(|| {
         let address = &args.host.address;
@@ -755,6 +744,25 @@ fn make_dir(dir: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("create directory {}", dir.display()))
 }
 
+fn load_authority(dir: &Path, cluster: &ClusterIdentity) -> anyhow::Result<CertificateAuthority> {
+    let read = |name: &str| {
+        let file = dir.join(name);
+        fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))
+    };
+    CertificateAuthority::load(read("ca.pem")?, &read("ca.key")?, &cluster.id.to_string())
+}
+
+/// Writes a file that only its owner may read. Refuses to replace an existing one.
+fn write_private(file: &Path, text: &str) -> anyhow::Result<()> {
+    let write = || {
+        let mut options = fs::OpenOptions::new();
+        let mut handle = options.write(true).create_new(true).mode(0o600).open(file)?;
+        handle.write_all(text.as_bytes())?;
+        handle.sync_all()
+    };
+    write().with_context(|| format!("write {}", file.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
@@ -776,6 +784,7 @@ mod tests {
             line.split_whitespace().map(|word| if word == "OUT" { dir.as_str() } else { word });
         let args = Program::try_parse_from(std::iter::once("cluster").chain(words))?.args;
         match &args.command {
+            ClusterCommand::Token(_) => unreachable!("it makes no files"),
             ClusterCommand::Init(args) => init(args),
             ClusterCommand::AddNode(args) => add_node(args),
             ClusterCommand::RenewCertificates(args) => renew_certificates(args),

@@ -27,7 +27,7 @@ use std::sync::{Arc, Once};
 use admin_api::{AccessKey, Client, ClientKey};
 use anyhow::Context;
 use clap::Args;
-use http_client::{ClientTls, Endpoint, TrustStore, system_authorities};
+use http_client::{CertificatePin, ClientTls, Endpoint, TrustStore, system_authorities};
 use node::Endpoints;
 use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
@@ -102,6 +102,13 @@ impl ConnectionArgs {
     /// Finds the server.
     pub(crate) fn server(&self) -> anyhow::Result<Server> {
         self.find(&Names::of_environment(), &Candidates::find())
+    }
+
+    /// Finds the server of a command that also talks to another one, which has this profile.
+    pub(crate) fn server_besides(&self, profile: &str) -> anyhow::Result<Server> {
+        let mut candidates = Candidates::find();
+        candidates.profiles.retain(|name| name != profile);
+        self.find(&Names::of_environment(), &candidates)
     }
 
     /// Finds a server by its files, for the commands that are about these files. URLs in the
@@ -343,6 +350,11 @@ impl Server {
         Self { s3, admin, ca, profile: Some(profile), ..Self::default() }
     }
 
+    /// Returns whether a profile names it, so that its files are not known.
+    pub(crate) const fn has_profile(&self) -> bool {
+        self.profile.is_some()
+    }
+
     /// Returns the URL of S3, if it is known.
     pub(crate) fn known_s3_url(&self) -> Option<&str> {
         let own = self.files.as_ref().map(|files| files.endpoints.s3.as_str());
@@ -488,8 +500,8 @@ impl Server {
             (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
         else {
             return Err(usage(format!(
-                "there is no key for {url}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-                 name the server's files by --data-dir or --config"
+                "there is no access key for {url}: set AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY, or name the server's files by --data-dir or --config"
             )));
         };
         let token = variable("AWS_SESSION_TOKEN").map(Secret);
@@ -506,6 +518,12 @@ impl Server {
         let address = parse_url(url)?;
         if !address.is_https() {
             return Ok(None);
+        }
+
+        let pinned = self.profile.as_ref().and_then(|profile| profile.fingerprint);
+        let pinned = pinned.or_else(|| self.files.as_ref()?.endpoints.fingerprint);
+        if let Some(fingerprint) = pinned.filter(|_| self.known_admin_url() == Some(url)) {
+            return Ok(Some(CertificatePin::Authority(fingerprint).into_tls(None, None)));
         }
 
         let config = self.files.as_ref().and_then(|files| files.config.as_ref());
@@ -525,7 +543,7 @@ impl Server {
         };
 
         if let Some(own) = own.filter(|_| self.ca.is_none()) {
-            return own.pinned(Some(name), authority.as_deref()).map(Some);
+            return Ok(Some(own.pinned(Some(name), authority.as_deref())));
         }
         let authority = authority.context("name the authority of the certificate: --ca PEM")?;
         Ok(Some(TrustStore::open(&authority, Some(name))?))
@@ -692,8 +710,8 @@ mod tests {
         for words in [
             "ferrozone server --data-dir d",
             "ferrozone env --data-dir d",
-            "ferrozone admin --data-dir d status",
-            "ferrozone admin status --data-dir d",
+            "ferrozone admin --data-dir d damage",
+            "ferrozone status --data-dir d",
             "ferrozone sh volume list --data-dir d",
             "ferrozone ls --data-dir d",
             "ferrozone server d",

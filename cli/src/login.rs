@@ -9,12 +9,16 @@
 use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use admin_api::{GetStatus, Refusal};
 use anyhow::Context;
 use clap::Args;
 use http_client::Endpoint;
+use node::config::Admin;
 use serde_json::json;
+use tokio::time::timeout;
+use wire::join::Fingerprint;
 use wire::om::Secret;
 
 use crate::connection::profile::Profile;
@@ -25,6 +29,9 @@ use crate::output::{not_found, print_result, usage};
 /// Maximum length of a line that is read from standard input, in bytes.
 const LINE_BYTES_MAX: u64 = 4096;
 
+/// How long an admin port that was not named gets to answer. A firewall may hide it.
+const GUESS_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Arguments of `ferrozone login`.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
@@ -33,9 +40,13 @@ pub(crate) struct LoginArgs {
     /// Name of the profile [default: the server's host].
     #[arg(long)]
     name: Option<String>,
-    /// URL of a node's admin port, which `status` and `admin` need.
+    /// URL of a node's admin port, which `status` and `admin` need [default: the port after that of
+    /// S3, if it answers].
     #[arg(long, value_name = "URL")]
     admin: Option<Endpoint>,
+    /// The fingerprint of a cluster's certificate, as its nodes print it at their start.
+    #[arg(long, value_name = "SHA256")]
+    fingerprint: Option<Fingerprint>,
     /// The access key. Its secret is asked for, or read from standard input [default: both are
     /// asked for. Scripts can set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY].
     #[arg(long, value_name = "ID")]
@@ -78,9 +89,11 @@ pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
     }
 
     // A login that only brings a new access key keeps the rest.
-    let (admin, region, ca) = former.map(|it| (it.admin, it.region, it.ca)).unwrap_or_default();
+    let (admin, region, ca, pinned) =
+        former.map(|it| (it.admin, it.region, it.ca, it.fingerprint)).unwrap_or_default();
     let (access_key, secret_key, session_token) = credentials(args.access_key)?;
-    let profile = Profile {
+    let mut profile = Profile {
+        fingerprint: args.fingerprint.or(pinned),
         endpoint: Some(url.clone()),
         admin: args.admin.map(|url| url.to_string()).or(admin),
         region: args.region.or(region).or_else(|| variable("AWS_DEFAULT_REGION")),
@@ -89,7 +102,20 @@ pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
         secret_key: Secret(secret_key),
         session_token: session_token.map(Secret),
     };
+    let next_port = next_port(&args.url, profile.fingerprint.is_some());
+    if profile.fingerprint.is_some()
+        && !profile.admin.get_or_insert(next_port.clone()).starts_with("https:")
+    {
+        return Err(usage("--fingerprint needs an --admin URL with https"));
+    }
     verify(&Server::of_profile(profile.clone())).await.context("nothing was saved")?;
+    if profile.admin.is_none() {
+        let guess = Profile { admin: Some(next_port), ..profile.clone() };
+        if let Ok(Ok(())) = timeout(GUESS_TIMEOUT, verify(&Server::of_profile(guess.clone()))).await
+        {
+            profile = guess;
+        }
+    }
     let file = profile.save(name)?;
 
     let flag = if has_one_candidate() { String::new() } else { format!(" --profile {name}") };
@@ -99,11 +125,24 @@ pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
         file.display()
     );
     if profile.admin.is_none() {
-        text += "For `status` and `admin`, log in again with --admin URL.\n";
+        text += "For `status` and `admin`, log in again with --admin URL or --fingerprint.\n";
     }
     let result = json!({"name": name, "endpoint": url, "admin": profile.admin});
     print_result(args.json, &result, &text)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns where the admin port is unless the operator has moved it.
+fn next_port(s3: &Endpoint, needs_tls: bool) -> String {
+    let scheme = if needs_tls || s3.is_https() { "https" } else { "http" };
+    let host =
+        if s3.host().contains(':') { format!("[{}]", s3.host()) } else { s3.host().to_owned() };
+    let port = if s3.port() < 1024 {
+        Admin::default().address.port()
+    } else {
+        s3.port().saturating_add(1)
+    };
+    format!("{scheme}://{host}:{port}")
 }
 
 /// Returns the access key, its secret and its session token.

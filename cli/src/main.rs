@@ -8,8 +8,8 @@ mod admin;
 mod atomic_file;
 mod bench;
 mod bucket;
-mod certificates;
 mod cluster_init;
+mod cluster_token;
 mod connection;
 mod disk;
 mod doctor;
@@ -95,7 +95,7 @@ enum Command {
     Disk(disk::DiskArgs),
     /// Bring a store back whose metadata is lost, damaged, or older than it was.
     Recover(recover::RecoverArgs),
-    /// Make the files of a cluster's nodes.
+    /// Let more machines join a cluster.
     Cluster(cluster_init::ClusterArgs),
     /// Manage access keys, users, nodes and repair.
     Admin(admin::AdminArgs),
@@ -133,7 +133,7 @@ fn main() -> ExitCode {
         Command::Server(args) => server::run(*args),
         Command::Login(args) => run_async(login::login(args)),
         Command::Logout(args) => login::logout(&args),
-        Command::Status(args) => run_async(admin::run(args.into())),
+        Command::Status(args) => run_async(admin::run_status(args)),
         Command::Ready(args) => ready::run(&args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Mb(args) => run_async(s3::mb(args)),
@@ -154,7 +154,7 @@ fn main() -> ExitCode {
         Command::Bucket(args) => run_async(bucket::run(args)),
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Recover(args) => run_async(recover::run(args)),
-        Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
+        Command::Cluster(args) => run_async(cluster_init::run(args)),
         Command::Admin(args) => run_async(admin::run(args)),
         Command::Provision(args) => run_async(provision::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),

@@ -20,8 +20,8 @@ Examples:
 const MAN_EXAMPLES: &str = "\
 Examples:
   ferrozone man | man -l -
-  ferrozone man admin status | man -l -
-  ferrozone man --dir ~/.local/share/man/man1           # then: man ferrozone-admin-status";
+  ferrozone man status | man -l -
+  ferrozone man --dir ~/.local/share/man/man1           # then: man ferrozone-status";
 
 /// Arguments of `ferrozone completions`.
 #[derive(Debug, Args)]

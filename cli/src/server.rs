@@ -17,13 +17,15 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use clap::builder::FalseyValueParser;
-use node::config::{Config, Role};
+use node::config::{Config, Role, Secret};
 use node::identity::CredentialsOrigin;
+use node::join::{JoinOptions, parse_address};
 use node::{Certificates, Endpoints, Node, SetupError, systemd};
 use platform::machine::Machine;
 use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
+use wire::host::HostPort;
 use wire::names::BucketName;
 
 use crate::connection::has_one_candidate;
@@ -67,11 +69,29 @@ pub(crate) struct ServerArgs {
     /// is taken].
     #[arg(long, value_name = "HOST:PORT")]
     console_addr: Option<SocketAddr>,
+    /// The name or address by which other machines reach this one. Without --join, the store
+    /// becomes the first node of a cluster, for good. All ports then listen on the network
+    /// (docs/cluster.md).
+    #[arg(long, value_name = "HOST[:PORT]", env = "FERROZONE_ADVERTISE")]
+    #[arg(value_parser = parse_address)]
+    advertise: Option<HostPort>,
+    /// Join a cluster with a token from `ferrozone cluster token`. A node that has joined ignores
+    /// it.
+    #[arg(long, value_name = "TOKEN", env = "FERROZONE_JOIN", hide_env_values = true)]
+    join: Option<String>,
+    /// A file with the token, so that other users of this machine cannot see it.
+    #[arg(long, value_name = "FILE", env = "FERROZONE_JOIN_FILE", conflicts_with = "join")]
+    join_file: Option<PathBuf>,
+    /// Nodes that start together, and share a secret in place of a token. The first founds the
+    /// cluster if all others are empty.
+    #[arg(long, value_name = "HOSTS", env = "FERROZONE_PEERS", value_delimiter = ',')]
+    #[arg(value_parser = parse_address)]
+    peers: Vec<HostPort>,
     /// Buckets to create, owned by the root user.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', env = "FERROZONE_BUCKETS")]
     buckets: Vec<String>,
-    /// TOML file of buckets, users, keys and policies, which is applied at every start. Nothing is
-    /// deleted (docs/provisioning.md).
+    /// TOML file of buckets, users, access keys and policies, which is applied at every start.
+    /// Nothing is deleted (docs/provisioning.md).
     #[arg(long, value_name = "FILE", env = "FERROZONE_PROVISION")]
     provision: Option<PathBuf>,
     /// Stand in for another server: take its flags, variables and defaults (docs/docker.md).
@@ -85,6 +105,7 @@ pub(crate) struct ServerArgs {
     /// Run a store for tests: on free ports, in a fresh directory that is removed at the end.
     /// Prints one line of JSON with the endpoint and the keys when it is ready (docs/testing.md).
     #[arg(long, conflicts_with_all = ["directories", "data_dir", "config"])]
+    #[arg(conflicts_with_all = ["advertise", "join", "join_file"])]
     temporary: bool,
     /// Stop when standard input is closed, so that the server never outlives the test that holds
     /// the pipe.
@@ -116,7 +137,14 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(serve(config, &args));
+    let outcome = runtime.block_on(serve(config.clone(), &args));
+    // A person at a terminal sees it.
+    if let Err(error) = &outcome
+        && error.is::<SetupError>()
+        && !std::io::stderr().is_terminal()
+    {
+        runtime.block_on(node::report_refused_start(&config, error));
+    }
     // Background work that is still running has nothing durable to finish.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.map(|()| ExitCode::SUCCESS)
@@ -140,10 +168,10 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
 
     config.allows_one_device = args.one_device;
     if let Some(address) = args.s3_addr {
-        config.s3.address = address;
+        (config.s3.address, config.has_chosen_addresses[0]) = (address, true);
     }
     if let Some(address) = args.admin_addr {
-        config.admin.address = address;
+        (config.admin.address, config.has_chosen_addresses[1]) = (address, true);
     }
     if args.console_addr.is_some() {
         config.console.address = args.console_addr;
@@ -201,10 +229,23 @@ fn raise_open_files() {
     tracing::info!(before, now, "set the limit of open files");
 }
 
-async fn serve(config: Config, args: &ServerArgs) -> anyhow::Result<()> {
+async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     // A signal that arrives during the start is kept for later, and does not end the process.
     let mut stop = StopSignals::listen()?;
     let hangup = signal(SignalKind::hangup()).context("listen for signals")?;
+
+    let options = JoinOptions {
+        advertise: args.advertise.clone(),
+        secret: args.join.clone().map(Secret),
+        secret_file: args.join_file.clone(),
+        peers: args.peers.clone(),
+    };
+    // It can take long, and the log says why.
+    IS_LOG_QUIET.fetch_and(options.peers.is_empty(), Ordering::Relaxed);
+    tokio::select! {
+        outcome = node::join::prepare(&mut config, &options) => outcome?,
+        () = stop.wait() => return Ok(()),
+    }
 
     let mut node = Node::start(config, Machine::REAL).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
@@ -303,16 +344,14 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
             "  Closed   after a recovery. Admit clients: ferrozone recover {arguments} --open\n"
         );
     }
-    if let Some(console) = &endpoints.console {
+    let s3 = public_url(config, &endpoints.s3, false);
+    if let Some(console) = endpoints.console.as_ref().map(|url| public_url(config, url, true)) {
         text +=
             &format!("  Console  {console}   sign in with the keys below   Help {console}/docs\n");
     }
     let any = if config.s3.strict_region { "no" } else { "yes" };
     if config.has_role(Role::Gateway) {
-        text += &format!(
-            "  S3       {}   region {} (any accepted: {any})\n",
-            endpoints.s3, endpoints.region
-        );
+        text += &format!("  S3       {}   region {} (any accepted: {any})\n", s3, endpoints.region);
     }
     text += &format!("  Health   {admin}/healthz/ready   Metrics {admin}/metrics\n");
     if config.has_role(Role::Gateway) {
@@ -327,6 +366,15 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
             "  {keys}\n  Try: ferrozone mb s3://demo{here}; echo hello | ferrozone cp - \
              s3://demo/hello.txt{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
+        if config.joined.is_some() {
+            let pin = endpoints.fingerprint.map(|it| format!(" --fingerprint {it}"));
+            text += &format!(
+                "  Add machines: ferrozone cluster token{here}\n  From elsewhere: ferrozone login \
+                 {s3} --admin {}{}\n",
+                public_url(config, admin, true),
+                pin.unwrap_or_default()
+            );
+        }
     }
 
     if config.is_minio() && origin != CredentialsOrigin::Given {
@@ -342,6 +390,16 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
         tracing::debug!("nobody reads standard output");
     }
     Ok(())
+}
+
+/// Returns the URL by which other machines reach a port of a node that has joined a cluster.
+fn public_url(config: &Config, local: &str, has_tls: bool) -> String {
+    let advertised = config.joined.as_ref().and(config.internal.advertise.as_ref());
+    let Some((host, _)) = advertised.and_then(|it| it.as_str().rsplit_once(':')) else {
+        return local.to_owned();
+    };
+    let url = if has_tls { local.replace("http://", "https://") } else { local.to_owned() };
+    url.replace("://0.0.0.0:", &format!("://{host}:")).replace("://[::]:", &format!("://{host}:"))
 }
 
 /// The signals that stop the server: SIGTERM and SIGINT.

@@ -1,30 +1,40 @@
-//! `ferrozone top`: shows the cluster live in a terminal: problems, requests, datanodes, repair.
+//! `ferrozone top`: shows the cluster live in a terminal: problems, bottlenecks, the heaviest
+//! callers, and datanodes.
 //!
 //! Everything comes from the admin API, so any node can be asked. If it does not answer, the screen
 //! says so and goes on asking.
 
+use std::cmp::Reverse;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use admin_api::{Activity, ActivityPeriod, Client, GetActivity, GetStatus};
-use clap::Args;
+use admin_api::{
+    Activity, ActivityPeriod, Bottlenecks, Client, Endpoint, GetActivity, GetBottlenecks,
+    GetStatus, GetTopCallers, TopCallers,
+};
+use clap::{Args, ValueEnum};
+use serde_json::json;
 use wire::clock;
+use wire::load::{Caller, Callers};
 
 use crate::admin::overview_text;
 use crate::connection::ConnectionArgs;
 use crate::output::{print_result, write_out};
-use crate::show::{fields, printable, size, time};
+use crate::show::{fields, printable, size, table, time};
 
 /// Switches to the terminal's second screen and hides the cursor; and back.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
+/// How long the figures beside the status may take.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(8);
+
 const EXAMPLES: &str = "\
 Examples:
-  ferrozone top                                      # the server in ./ferrozone-data
-  ferrozone top --config node.toml --every 5
-  ferrozone top | head -20                           # without a terminal it prints once
+  ferrozone top
+  ferrozone top --by bytes --rows 10
+  ferrozone top | head -20    # without a terminal it prints once
 
 Ctrl-C ends it.";
 
@@ -40,26 +50,43 @@ pub(crate) struct TopArgs {
         value_parser = clap::value_parser!(u64).range(1..=3600)
     )]
     every: u64,
+    /// What access keys, buckets and addresses are ranked by.
+    #[arg(long, value_enum, default_value = "requests")]
+    by: Ranking,
+    /// How many of each are shown.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=20))]
+    rows: u8,
     #[command(flatten)]
     connection: ConnectionArgs,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Ranking {
+    Requests,
+    Bytes,
+    Errors,
 }
 
 /// Shows the cluster until a signal ends it, or once if nobody is watching.
 pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
     let api = args.connection.admin_client()?;
     if args.connection.json {
-        print_result(true, &api.call(GetStatus {}).await?, "")?;
+        let mut all = json!(api.call(GetStatus {}).await?);
+        let (bottlenecks, top) =
+            tokio::join!(look(&api, GetBottlenecks {}), look(&api, GetTopCallers {}));
+        (all["bottlenecks"], all["top"]) = (json!(bottlenecks.ok()), json!(top.ok()));
+        print_result(true, &all, "")?;
         return Ok(ExitCode::SUCCESS);
     }
     if !std::io::stdout().is_terminal() {
-        write_out(fetch_overview(&api).await?.as_bytes())?;
+        write_out(fetch_overview(&api, &args).await?.as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
 
     write_out(ENTER.as_bytes())?;
     let watch = async {
         loop {
-            let text = match fetch_overview(&api).await {
+            let text = match fetch_overview(&api, &args).await {
                 Ok(text) => text,
                 Err(error) => format!("No answer: {error:#}\n"),
             };
@@ -76,10 +103,84 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-async fn fetch_overview(api: &Client) -> anyhow::Result<String> {
-    let (status, activity) = tokio::join!(api.call(GetStatus {}), api.call(GetActivity::default()));
-    let requests = activity.map(|activity| requests(&activity)).unwrap_or_default();
-    Ok(overview_text(&status?) + &requests)
+async fn fetch_overview(api: &Client, args: &TopArgs) -> anyhow::Result<String> {
+    let (status, activity, bottlenecks, top) = tokio::join!(
+        api.call(GetStatus {}),
+        look(api, GetActivity::default()),
+        look(api, GetBottlenecks {}),
+        look(api, GetTopCallers {})
+    );
+
+    let mut news = activity.map(|activity| requests(&activity)).unwrap_or_default() + "\n";
+    for (what, action) in bottleneck_lines(bottlenecks) {
+        news += &format!("Bottleneck: {}\n", printable(&what));
+        news.extend(action.map(|action| format!("  -> {}\n", printable(&action))));
+    }
+    news.extend(top.map(|top| callers(top, args)));
+    Ok(overview_text(&status?, &news))
+}
+
+/// Calls an endpoint that needs the leaders, without waiting long for them.
+pub(crate) async fn look<E: Endpoint>(api: &Client, request: E) -> Result<E::Response, String> {
+    let response = tokio::time::timeout(LOOK_TIMEOUT, api.call(request)).await;
+    response.map_err(|_| "no answer in time")?.map_err(|refusal| refusal.message)
+}
+
+/// Returns each bottleneck with its remedy, or why none is named.
+pub(crate) fn bottleneck_lines(
+    found: Result<Bottlenecks, String>,
+) -> Vec<(String, Option<String>)> {
+    let unknown = |why| (format!("not measured: {why}"), Some("see `ferrozone status`".to_owned()));
+    let Bottlenecks { is_quiet, found, silent } = match found {
+        Ok(found) => found,
+        Err(why) => return vec![unknown(why)],
+    };
+
+    let mut lines = Vec::from_iter(found.into_iter().map(|it| (it.what, Some(it.action))));
+    lines.extend(silent.into_iter().map(unknown));
+    if lines.is_empty() {
+        let why = match is_quiet {
+            true => "hardly any request is open now",
+            false => "no CPU, disk or link is saturated, so clients could send more at once",
+        };
+        lines.push((format!("none: {why}"), None));
+    }
+    lines
+}
+
+/// Lists the heaviest access keys, buckets and addresses.
+fn callers(TopCallers { callers, silent }: TopCallers, args: &TopArgs) -> String {
+    let Callers { span_ms, access_keys, buckets, addresses, .. } = callers;
+    let rate = |amount: u64| amount as f64 * 1000.0 / span_ms.max(1000) as f64;
+    let mut rows = Vec::new();
+    for (kind, mut all) in
+        [("access key", access_keys), ("bucket", buckets), ("address", addresses)]
+    {
+        all.sort_by_key(|Caller { traffic, .. }| {
+            Reverse(match args.by {
+                Ranking::Requests => traffic.requests,
+                Ranking::Bytes => traffic.bytes(),
+                Ranking::Errors => traffic.errors,
+            })
+        });
+        for Caller { name, principal, traffic } in all.into_iter().take(args.rows.into()) {
+            rows.push(vec![
+                kind.to_owned(),
+                if name.is_empty() { "(unsigned)".to_owned() } else { name },
+                format!("{:.1}", rate(traffic.requests)),
+                size(rate(traffic.bytes_in) as u64),
+                size(rate(traffic.bytes_out) as u64),
+                traffic.errors.to_string(),
+                principal.unwrap_or_default(),
+            ]);
+        }
+    }
+
+    let header = ["last minute", "name", ">requests/s", ">in/s", ">out/s", ">errors", "of"];
+    let mut text =
+        if rows.is_empty() { String::new() } else { format!("\n{}", table(&header, rows)) };
+    text.extend(silent.iter().map(|gateway| format!("Not counted: {}\n", printable(gateway))));
+    text
 }
 
 /// Describes the requests of the latest period and of the last hour.

@@ -68,7 +68,7 @@ groups:
           severity: critical
         annotations:
           summary: Some data cannot be read or written.
-          description: Run "ferrozone admin status", which names each problem and says what to do.
+          description: Run "ferrozone status", which names each problem and says what to do.
           runbook: docs/monitoring.md#alerts
 
       - alert: FerrozoneStatusWarning
@@ -80,7 +80,7 @@ groups:
           severity: warning
         annotations:
           summary: The status has warnings.
-          description: Run "ferrozone admin status", which names each problem and says what to do.
+          description: Run "ferrozone status", which names each problem and says what to do.
           runbook: docs/monitoring.md#alerts
 
       - alert: FerrozoneDataUnreadable
@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: Replicas or voters are missing, so nothing else should fail.
           description: >-
-            Stop no other node. "ferrozone admin status" says what is missing, and "ferrozone admin
+            Stop no other node. "ferrozone status" says what is missing, and "ferrozone admin
             repair" shows the progress.
           runbook: docs/monitoring.md#alerts
 
@@ -150,7 +150,7 @@ groups:
         annotations:
           summary: The server {{ $labels.instance }} does not use all of its disks.
           description: >-
-            "ferrozone admin status" on that server names the disk and the reason.
+            "ferrozone status" on that server names the disk and the reason.
           runbook: docs/disks.md
 
       - alert: FerrozoneDiskFull
@@ -256,7 +256,7 @@ groups:
           severity: warning
         annotations:
           summary: More than 5% of the S3 requests fail with a server error.
-          description: Run "ferrozone admin status". The dashboard shows which operations fail.
+          description: Run "ferrozone status". The dashboard shows which operations fail.
           runbook: docs/errors.md
 
       - alert: FerrozoneBucketNearQuota

@@ -113,7 +113,7 @@ class Store:
 
     def is_rebuilt(self, disk):
         if self.kind != "minio":
-            return (self.admin("status").get("tolerance") or {}).get("disks") == 2
+            return (self.admin("get", "/api/v1/status").get("tolerance") or {}).get("disks") == 2
         marker = disk / ".minio.sys/buckets/.healing.bin"
         if marker.exists() and b"Finished\xc3" not in marker.read_bytes():
             return False

@@ -426,7 +426,14 @@ class Hosts:
         return f"{rate()}, {rate()} and {rate()} MiB/s"
 
     def has_link_warning(self):
-        status = [self.arguments.binary, "admin", "status", "--admin", "http://127.0.0.1:9001"]
+        status = [
+            self.arguments.binary,
+            "admin",
+            "get",
+            "/api/v1/status",
+            "--admin",
+            "http://127.0.0.1:9001",
+        ]
         return "cannot be reached" in self.tell("run", 1, *status, check=False).stdout
 
     def seconds_to_name(self, fault, remedy):

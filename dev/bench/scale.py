@@ -294,7 +294,7 @@ def count_pages(store):
         assert not store.load(itertools.islice(store.requests(kind), count), 1).errors
 
     steps = {
-        "status": (1, lambda: store.command("admin", "status")),
+        "status": (1, lambda: store.command("status")),
         "listing page": (10, lambda: send_some("LIST", 10)),
         "PUT": (100, lambda: send_some("PUT", 100)),
     }

@@ -105,6 +105,8 @@ pub struct GatewayConfig {
     /// index at which the request took effect, so that a checker can order what clients saw. Off by
     /// default, because it tells strangers how busy the cluster is.
     pub witness: bool,
+    /// Whether metrics may name buckets.
+    pub has_bucket_metrics: bool,
     /// Size of hyper's buffer for each connection in bytes. It also limits the request head. In
     /// measurements 64 KiB was enough to fill the network link.
     pub connection_buffer_bytes: usize,
@@ -189,6 +191,7 @@ impl Default for GatewayConfig {
             access_log: None,
             bucket_log_interval: Duration::from_secs(300),
             witness: false,
+            has_bucket_metrics: false,
             connection_buffer_bytes: 64 << 10,
         }
     }

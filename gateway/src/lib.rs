@@ -57,7 +57,7 @@ pub use bucket::basics::minio_bucket_documents;
 pub use bucket::config::offline::normalize_bucket_document;
 pub use config::{ConsoleLocation, DatanodeList, GatewayConfig, MinioMode};
 pub use delivery::minio::EventOrigin;
-pub use delivery::send_test_event;
+pub use delivery::{Alert, send_alert, send_test_event};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
 #[doc(hidden)]

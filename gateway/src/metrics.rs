@@ -1,14 +1,22 @@
-//! The gateway's metrics, which `docs/metrics.md` explains. No label is chosen by a user.
+//! The gateway's metrics, which `docs/metrics.md` explains. Users choose no label but the names of
+//! buckets, whose number is limited.
 
 use std::collections::BTreeMap;
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 use parking_lot::RwLock;
+use wire::load::Traffic;
 
 /// The metrics of requests by operation and class of status. Keeps them, because finding one by its
 /// labels takes longer than counting.
 #[derive(Default)]
-pub(crate) struct RequestMetrics(RwLock<BTreeMap<Labels, (Counter, Histogram)>>);
+pub(crate) struct RequestMetrics {
+    by_operation: RwLock<BTreeMap<Labels, (Counter, Histogram)>>,
+    by_bucket: RwLock<BTreeMap<String, [Counter; 4]>>,
+}
+
+/// Maximum number of buckets that get series of their own.
+const BUCKETS_MAX: usize = 1000;
 
 /// An operation and a class of status.
 type Labels = (&'static str, &'static str);
@@ -30,7 +38,7 @@ impl RequestMetrics {
             request_seconds.record(seconds);
         };
 
-        if let Some(known) = self.0.read().get(&(operation, class)) {
+        if let Some(known) = self.by_operation.read().get(&(operation, class)) {
             return count(known);
         }
 
@@ -39,7 +47,31 @@ impl RequestMetrics {
             histogram!("gateway_request_seconds", "operation" => operation),
         );
         count(&new);
-        self.0.write().insert((operation, class), new);
+        self.by_operation.write().insert((operation, class), new);
+    }
+
+    /// Counts the traffic of a bucket. Until a request has shown that it `exists`, and beyond
+    /// [`BUCKETS_MAX`], it counts under the empty name.
+    pub(crate) fn count_bucket(&self, bucket: &str, exists: bool, traffic: Traffic) {
+        let Traffic { requests, errors, bytes_in, bytes_out } = traffic;
+        let count = |counters: &[Counter; 4]| {
+            let amounts = [requests, errors, bytes_in, bytes_out];
+            counters.iter().zip(amounts).for_each(|(counter, amount)| counter.increment(amount));
+        };
+        if let Some(known) = self.by_bucket.read().get(bucket) {
+            return count(known);
+        }
+
+        let mut all = self.by_bucket.write();
+        let name = if exists && all.len() < BUCKETS_MAX { bucket } else { "" };
+        count(all.entry(name.to_owned()).or_insert_with_key(|name| {
+            [
+                counter!("gateway_bucket_requests_total", "bucket" => name.clone()),
+                counter!("gateway_bucket_errors_total", "bucket" => name.clone()),
+                counter!("gateway_bucket_received_bytes_total", "bucket" => name.clone()),
+                counter!("gateway_bucket_sent_bytes_total", "bucket" => name.clone()),
+            ]
+        }));
     }
 }
 

@@ -43,6 +43,15 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
             text::<schema::ClockRow>(table, row_key, value)
         }
         schema::META if row_key == schema::META_DOUBT => text::<String>(table, row_key, value),
+        schema::META if row_key == schema::META_RATE_LIMITS => {
+            text::<wire::om::RateLimits>(table, row_key, value)
+        }
+        schema::META if row_key == schema::META_JOIN_TOKENS => {
+            text::<wire::om::JoinTokens>(table, row_key, value)
+        }
+        schema::META if row_key == schema::META_ALERTS => {
+            text::<std::collections::BTreeMap<String, String>>(table, row_key, value)
+        }
         schema::HISTORY => Some(u64::from_le_bytes(value.try_into().ok()?).to_string()),
         schema::META => text::<u64>(table, row_key, value),
         schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),

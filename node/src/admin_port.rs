@@ -10,6 +10,7 @@ use axum::Router;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use client::http::ClientOrigin;
+use client::http::tls::TlsSession;
 use gateway::TrustedProxies;
 use http::StatusCode;
 use platform::fs;
@@ -51,7 +52,7 @@ pub(crate) fn start_metrics(
     let token = metrics_token(&config.admin).context(SetupError)?;
     let settings = MetricsSettings {
         reports_cluster: config.has_role(Role::Om),
-        reports_buckets: token.is_some() || config.admin.public_bucket_metrics,
+        reports_buckets: config.admin.has_bucket_metrics(),
         token,
         certificate_expiries: Box::new(move || certificates.expiries()),
     };
@@ -88,10 +89,10 @@ pub(crate) fn router(
     readiness: Readiness,
     metrics: Arc<Metrics>,
     api: AdminApi,
-    is_secure: bool,
 ) -> anyhow::Result<Router> {
     let proxies = config.trusted_proxies()?;
     Ok(admin::router(readiness, metrics).fallback(move |mut request: Request| {
+        let is_secure = request.extensions().get::<TlsSession>().is_some();
         describe_origin(&mut request, &proxies, is_secure, false);
         api.call(request)
     }))

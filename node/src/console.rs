@@ -12,9 +12,11 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use client::http::tls::TlsSession;
 use client::service::{CallError, GatewayService, ScmService, call_scm};
 use gateway::{Gateway, TrustedProxies};
 use platform::worker::{Progress, Spec, Worker};
+use tower::ServiceExt;
 use web_console::ConsoleSettings;
 use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
 use wire::operator::{DatanodeInfo, ListDatanodes};
@@ -84,8 +86,23 @@ pub(crate) fn router(
     api: AdminApi,
     proxies: TrustedProxies,
 ) -> Router {
-    let is_secure = settings.is_secure;
-    web_console::router(Arc::new(LocalBackend { gateway, api, proxies, is_secure }), settings)
+    let make = |is_secure| {
+        let (gateway, api, proxies) = (gateway.clone(), api.clone(), proxies.clone());
+        let backend = Arc::new(LocalBackend { gateway, api, proxies, is_secure });
+        web_console::router(backend, ConsoleSettings { is_secure, ..settings.clone() })
+    };
+    let plain = make(false);
+    if !settings.is_secure {
+        return plain;
+    }
+
+    // A port with a cluster's own certificate also takes plain HTTP from loopback. To a browser
+    // these are two sites, so they share no sessions.
+    let secure = make(true);
+    Router::new().fallback(move |request: Request| {
+        let has_tls = request.extensions().get::<TlsSession>().is_some();
+        if has_tls { secure } else { plain }.oneshot(request)
+    })
 }
 
 struct LocalBackend {

@@ -28,6 +28,7 @@ use wire::operator::{GetGroup, GetLifecyclePaused, ListDatanodes, LivenessInfo};
 use wire::status::Failure;
 use wire::worker::ListPausedWorkers;
 
+use crate::config::joined::JoinedNode;
 use crate::config::{Config, Group};
 use crate::files::{is_in_read_only_directory, read_json, write_json};
 
@@ -54,6 +55,9 @@ fn file(config: &Config) -> PathBuf {
 /// Reads the remembered addresses. If the file cannot be read there are none, and the configured
 /// ones still work.
 pub(crate) fn read(config: &Config) -> Vec<HostPort> {
+    if let Some(joined) = &config.joined {
+        return joined.record.lock().voters.keys().cloned().collect();
+    }
     // 0.3.0 has kept it with the data.
     let older = || config.has_one_directory().then(|| read_json(&config.data_dir.join(FILE_NAME)));
     match read_json::<Vec<HostPort>>(&file(config)).transpose().or_else(|| older()?.transpose()) {
@@ -68,6 +72,9 @@ pub(crate) fn read(config: &Config) -> Vec<HostPort> {
 
 /// Reads the remembered addresses of datanodes.
 pub(crate) fn read_datanodes(config: &Config) -> BTreeSet<HostPort> {
+    if let Some(joined) = &config.joined {
+        return joined.record.lock().datanodes.clone();
+    }
     read_json(&file(config).with_file_name(DATANODES_NAME)).ok().flatten().unwrap_or_default()
 }
 
@@ -96,6 +103,8 @@ pub(crate) struct Contacts {
     om: Arc<OmClient>,
     configured: Vec<HostPort>,
     file: PathBuf,
+    /// A node that has joined keeps them in its own record, on all its disks.
+    joined: Option<Arc<JoinedNode>>,
     written: BTreeSet<HostPort>,
     /// The datanodes that are remembered. `None` unless this is a meta node.
     datanodes: Option<BTreeSet<HostPort>>,
@@ -108,7 +117,16 @@ impl Contacts {
             (config.meta.iter().map(|meta| meta.address.clone()).collect(), file(config));
         let written = read_json(&file).ok().flatten().unwrap_or_default();
         let datanodes = config.groups().next().map(|_| read_datanodes(config));
-        Self { om, configured, file, written, datanodes, backoff: WarningBackoff::default() }
+        let joined = config.joined.clone();
+        Self {
+            om,
+            configured,
+            file,
+            joined,
+            written,
+            datanodes,
+            backoff: WarningBackoff::default(),
+        }
     }
 }
 
@@ -121,11 +139,20 @@ impl Worker for Contacts {
     }
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
-        let Self { om, configured, file, written, datanodes, backoff } = self;
+        let Self { om, configured, file, joined, written, datanodes, backoff } = self;
         let of_om = call_om(&**om, GetGroup {}).await;
         let of_scm = call_scm(&**scm, GetGroup {}).await;
 
-        if let Some(error) = backoff.error_to_log(&of_om, &of_scm) {
+        let error = backoff.error_to_log(&of_om, &of_scm);
+        if let Some((error, joined)) = error.zip(joined.as_ref()) {
+            let asked = Vec::from_iter(joined.record.lock().voters.keys().map(ToString::to_string));
+            tracing::warn!(
+                asked = asked.join(", "),
+                %error,
+                "no node with a voter answers: start them. If all were replaced while this node \
+                 was away, start it with a new join token"
+            );
+        } else if let Some(error) = error {
             let asked: Vec<&str> = configured.iter().map(HostPort::as_str).collect();
             tracing::warn!(
                 asked = asked.join(", "),
@@ -148,7 +175,10 @@ impl Worker for Contacts {
         // added knows no members.
         let is_whole =
             groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
-        if is_whole && found != *written {
+        if let Some(joined) = joined.as_ref().filter(|_| is_whole) {
+            let voters = groups.iter().flatten().flat_map(voters_of);
+            joined.update(|record| record.voters = voters.collect());
+        } else if is_whole && found != *written {
             match write_json(file, &found.iter().take(CONTACTS_MAX).collect::<Vec<_>>()) {
                 Ok(()) => *written = found,
                 Err(error) => {
@@ -163,7 +193,10 @@ impl Worker for Contacts {
             let found = all.into_iter().filter_map(|info| info.datanode.address);
             let found = BTreeSet::from_iter(found).into_iter().take(CONTACTS_MAX).collect();
             // A directory that cannot be written was reported above.
-            if found != *written && write_json(&file.with_file_name(DATANODES_NAME), &found).is_ok()
+            if let Some(joined) = joined {
+                joined.update(|record| record.datanodes = found);
+            } else if found != *written
+                && write_json(&file.with_file_name(DATANODES_NAME), &found).is_ok()
             {
                 *written = found;
             }
@@ -211,6 +244,19 @@ impl WarningBackoff {
 
 fn addresses(group: &GroupInfo) -> impl Iterator<Item = HostPort> + '_ {
     group.members.iter().map(|member| member.member.address.clone())
+}
+
+/// Returns the node in the name of a datanode or a member. It is empty for one from the time before
+/// the cluster.
+pub(crate) fn node_of(name: &str) -> &str {
+    name.split(":/").next().filter(|node| !node.contains('/')).unwrap_or_default()
+}
+
+/// Returns the address and the name of each node that has a member of a group.
+pub(crate) fn voters_of(group: &GroupInfo) -> impl Iterator<Item = (HostPort, String)> + '_ {
+    let members = group.members.iter().map(|info| &info.member);
+    let named = members.filter(|it| !it.has_no_address() && !node_of(&it.node).is_empty());
+    named.map(|member| (member.address.clone(), node_of(&member.node).to_owned()))
 }
 
 #[cfg(test)]

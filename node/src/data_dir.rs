@@ -31,8 +31,18 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
 fn is_ours(name: &str) -> bool {
     const DIRECTORIES: &[&str] =
         &["om", "scm", "disk1", "backup-om", "backup-scm", "before-upgrade", LOST_AND_FOUND];
-    const FILES: &[&str] =
-        &["cluster", "credentials", "contacts", "endpoints", "lived", "lock", "replace", "stamp"];
+    const FILES: &[&str] = &[
+        "alerts",
+        "cluster",
+        "cluster-node",
+        "credentials",
+        "contacts",
+        "endpoints",
+        "lived",
+        "lock",
+        "replace",
+        "stamp",
+    ];
     let path = Path::new(name);
     let is_file = |stem: &&str| path.file_stem() == Some(stem.as_ref());
     DIRECTORIES.contains(&name) || FILES.iter().any(is_file)

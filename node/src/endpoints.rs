@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
+use wire::join::Fingerprint;
 
 use crate::files::read_json;
 use crate::identity::Credentials;
@@ -29,6 +30,9 @@ pub struct Endpoints {
     /// File with the certificate of the admin port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admin_certificate: Option<PathBuf>,
+    /// The cluster's fingerprint, if the admin port has the cluster's own certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl Endpoints {

@@ -6,6 +6,13 @@ use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
 
+/// The name of the file in which a node keeps the targets of alerts.
+pub(crate) const ALERTS_NAME: &str = "alerts.json";
+
+/// The name of the file of a node that has joined. It sorts before `cluster.json`, so a disk gets
+/// it first and is never taken for that of a single server.
+pub(crate) const NODE_NAME: &str = "cluster-node.json";
+
 /// Returns the path of the root credentials.
 pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {
     data_dir.join("credentials.json")

@@ -17,7 +17,7 @@ use wire::ids::ClusterId;
 
 use crate::config::{Config, Group};
 use crate::files::{
-    check_private, credentials_file, is_in_read_only_directory, read_json, write_json,
+    NODE_NAME, check_private, credentials_file, is_in_read_only_directory, read_json, write_json,
     write_unless_disk_full,
 };
 
@@ -46,6 +46,17 @@ impl ClusterIdentity {
     /// server.
     pub fn establish(config: &Config) -> anyhow::Result<Self> {
         let file = config.cluster_file();
+        match &config.joined {
+            Some(joined) => joined.store(&config.data_dir, &file)?,
+            None if fs::exists(&config.data_dir.join(NODE_NAME)) => bail!(
+                "{} belongs to a node of a cluster, but its {NODE_NAME} cannot be used. If its \
+                 first start was interrupted, repeat that command. If the file is damaged and the \
+                 other nodes are well, empty the directory and join again",
+                config.data_dir.display()
+            ),
+            None => {}
+        }
+
         let kept: Option<Self> = read_json(&file)?;
         let data_cluster = if config.is_cluster() { None } else { cluster_of_data(config) };
 

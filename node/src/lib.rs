@@ -9,6 +9,7 @@
 //! Code map:
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
+//! * [`join`], [`certificates`]: how a machine becomes a node of a cluster without any files;
 //! * `data_dir`, `foreign_data`: checks of directories before a start;
 //! * `roles`, `network`, `role_config`, `contacts`: the settings of these roles, and
 //!   their links to other nodes;
@@ -17,6 +18,7 @@
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * [`hooks`]: where the simulator looks into a node;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
+//! * `alerts`: sends the problems of the store to webhooks;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
 //!
@@ -26,9 +28,11 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
 mod admin_port;
+mod alerts;
 mod backup;
 pub mod backup_file;
 mod backup_schedule;
+pub mod certificates;
 pub mod config;
 mod console;
 mod contacts;
@@ -40,6 +44,7 @@ pub mod files;
 mod foreign_data;
 pub mod hooks;
 pub mod identity;
+pub mod join;
 mod link_check;
 mod listeners;
 mod minio_targets;
@@ -55,6 +60,7 @@ mod vault;
 mod web_identity;
 mod worker_report;
 
+pub use self::alerts::report_refused_start;
 pub use self::endpoints::Endpoints;
 pub use self::error::SetupError;
 pub use self::listeners::Certificates;

@@ -31,16 +31,20 @@ pub struct Certificates {
 impl Certificates {
     pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
         let Config { s3, admin, console, .. } = config;
+        let own = config.joined.as_ref().map(|node| node.record.lock().tls(false)).transpose()?;
         Ok(Self {
             s3: open_tls(&s3.certificate, &s3.key, None)?,
-            admin: open_tls(&admin.certificate, &admin.key, None)?,
-            console: open_tls(&console.certificate, &console.key, None)?,
+            admin: open_tls(&admin.certificate, &admin.key, None)?.or(own.clone()),
+            console: open_tls(&console.certificate, &console.key, None)?.or(own),
             internal: Self::internal_of(config)?,
         })
     }
 
     /// Opens only the certificates for other nodes.
     pub(crate) fn internal_of(config: &Config) -> anyhow::Result<Option<Arc<Tls>>> {
+        if let Some(node) = &config.joined {
+            return node.record.lock().tls(true).map(Some);
+        }
         let internal = &config.internal;
         match internal.tls {
             true => open_tls(&internal.certificate, &internal.key, internal.ca.clone()),
@@ -137,17 +141,23 @@ impl Listeners {
         config: &Config,
         certificates: &Certificates,
     ) -> anyhow::Result<Endpoints> {
-        let url = |listener: &Listener, tls| {
-            listener.local_addr().map(|address| format!("{}://{address}", scheme(tls)))
+        // These are for programs on this machine.
+        let url = |listener: &Listener, tls: &Option<Arc<Tls>>| {
+            let address = listener.local_addr()?;
+            let has_loopback = address.ip().is_loopback() || address.ip().is_unspecified();
+            let tls = tls.clone().filter(|tls| !(has_loopback && tls.is_optional_on_loopback()));
+            anyhow::Ok(format!("{}://{address}", scheme(&tls)))
         };
         let s3 = self.s3.as_ref().map(|listener| url(listener, &certificates.s3));
         let console = self.console.as_ref().map(|listener| url(listener, &certificates.console));
 
+        let joined = config.joined.as_ref().filter(|_| config.admin.certificate.is_none());
         Ok(Endpoints {
             s3: s3.transpose()?.unwrap_or_default(),
             admin: url(&self.admin, &certificates.admin)?,
             console: console.transpose()?,
             region: config.s3.region.clone(),
+            fingerprint: joined.map(|node| node.fingerprint),
             credentials_file: Some(std::path::absolute(config.credentials_file())?),
             s3_certificate: config.s3.certificate.as_ref().map(std::path::absolute).transpose()?,
             admin_certificate: config

@@ -26,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use wire::cluster_key::ClusterKey;
 
 use crate::admin_port::{self, AdminApi};
+use crate::alerts::Alerts;
 use crate::backup::LocalBackups;
 use crate::backup_schedule::BackupSchedule;
 use crate::config::{Config, Role};
@@ -33,6 +34,7 @@ use crate::console::{self, LocalGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
 use crate::error::SetupError;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
+use crate::join::{Sponsor, common_settings};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
 use crate::upgrade::Upgrade;
@@ -65,11 +67,13 @@ pub struct Node {
     console_task: Option<ServerTask>,
     console_location: Option<ConsoleLocation>,
     admin_task: ServerTask,
-    gateway_workers: Vec<JoinHandle<()>>,
+    workers: Vec<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
     backup_schedule: Option<JoinHandle<()>>,
     /// The upgrade of an old store, on a node that has no gateway to wait for it.
     upgrade: Option<AbortOnDropHandle<()>>,
+    /// Admits other nodes while it lives.
+    _sponsor: Option<Arc<Sponsor>>,
     /// Closes the ports of S3 and the console.
     draining: CancellationToken,
     /// Closes all ports when it is dropped.
@@ -121,13 +125,7 @@ impl Node {
         let admin_task = task::spawn(serve_operators(
             listeners.admin,
             certificates.admin.clone(),
-            admin_port::router(
-                &config,
-                readiness.clone(),
-                metrics.clone(),
-                api.clone(),
-                certificates.admin.is_some(),
-            )?,
+            admin_port::router(&config, readiness.clone(), metrics.clone(), api.clone())?,
             stopping.clone().cancelled_owned(),
         ));
 
@@ -154,7 +152,22 @@ impl Node {
             RoleContext { config: &config, cluster: &cluster, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
-        let node = Self {
+        let sponsor = config.joined.clone().map(|node| {
+            let (om, scm) = (roles.om.clone(), roles.scm.clone());
+            Arc::new(Sponsor {
+                node,
+                settings: common_settings(&config),
+                cluster: cluster.clone(),
+                root: root.clone(),
+                om,
+                scm,
+            })
+        });
+        if let Some((sponsor, tls)) = sponsor.as_ref().zip(certificates.internal.as_ref()) {
+            tls.admit_guests(sponsor.handler()?);
+        }
+
+        let mut node = Self {
             machine: Machine::current(),
             config,
             cluster,
@@ -168,6 +181,7 @@ impl Node {
             backups: Arc::new(roles.backups()),
             backup_schedule: None,
             upgrade: None,
+            _sponsor: sponsor,
             roles,
             gateway,
             s3_listener: listeners.s3,
@@ -175,12 +189,17 @@ impl Node {
             console_task,
             console_location,
             admin_task,
-            gateway_workers: Vec::new(),
+            workers: Vec::new(),
             draining,
             stop_guard,
         };
         let admin_context = node.admin_context()?;
         metrics.set_context(admin_context.clone());
+        if node.config.has_role(Role::Om) {
+            let (roles, source) = (&node.roles, node.config.name_for_people());
+            let alerts = Alerts::new(roles.om.clone(), admin_context.clone(), source);
+            node.workers.push(roles.workers.start(&roles.disk_set, alerts));
+        }
         if node.config.has_role(Role::Admin) {
             api.set(admin::api_router(admin_context));
         }
@@ -225,10 +244,10 @@ impl Node {
             let gateway = s3::open_gateway(config, cluster, root, roles, readiness, shared).await?;
             self.gateway.set(&gateway);
             let history = SpaceHistory(roles.scm.clone());
-            self.gateway_workers.push(roles.workers.start(&self.gateway, history));
+            self.workers.push(roles.workers.start(&self.gateway, history));
             if config.is_cluster() {
                 let keeper = s3::RootKeyKeeper::new(cluster, root);
-                self.gateway_workers.push(roles.workers.start(&roles.om, keeper));
+                self.workers.push(roles.workers.start(&roles.om, keeper));
             }
 
             let tls = self.certificates.s3.clone();
@@ -286,7 +305,7 @@ impl Node {
         self.readiness.wait_for("nothing: the server is stopping");
         self.draining.cancel();
         drop(self.upgrade);
-        worker::stop(self.gateway_workers.into_iter().chain(self.backup_schedule).collect()).await;
+        worker::stop(self.workers.into_iter().chain(self.backup_schedule).collect()).await;
         if let Some(task) = self.s3_task {
             task.await.context("gateway task")?.context("serve S3")?;
         }
@@ -314,7 +333,7 @@ impl Node {
         let operators = admin::AdminContext::new(
             roles.om.clone(),
             roles.scm.clone(),
-            key,
+            key.clone(),
             Some(root),
             owner,
             config.admin.disk_full_percent,
@@ -325,6 +344,14 @@ impl Node {
         operators.set_test_event_sender(|target| Box::pin(gateway::send_test_event(target)));
         if config.vault.address.is_some() {
             operators.set_uses_vault();
+        }
+        operators.set_nodes(Box::new(roles.nodes()));
+        if let Some((node, address)) = config.joined.as_ref().zip(roles.address.clone()) {
+            operators.set_token_issuer(admin::TokenIssuer {
+                key,
+                fingerprint: node.fingerprint,
+                address,
+            });
         }
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));

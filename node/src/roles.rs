@@ -16,8 +16,8 @@ use admin::{Gateways, Readiness};
 use anyhow::{Context, bail};
 use client::failover::{OmClient, ScmClient};
 use client::http::tls::Tls;
-use client::http::{self, GatewayStub, Transport as Stubs};
-use client::service::{Datanodes, GatewayService};
+use client::http::{self, GatewayStub, NodeStub, Transport as Stubs};
+use client::service::{Datanodes, GatewayService, NodeService};
 use platform::net::Listener;
 use platform::worker::Workers;
 use tokio_util::sync::CancellationToken;
@@ -101,6 +101,7 @@ impl Roles {
             (disk_set.clone(), config.node.rack.clone(), !config.has_one_directory());
         let hardware = move || NodeHardware {
             rack: rack.clone(),
+            drives: set.drives(),
             disk_set: has_several.then(|| set.status()),
             state_memory: platform::read_ahead::state_memory(),
         };
@@ -148,6 +149,15 @@ impl Roles {
             disk_set: self.disk_set.clone(),
             om_client: self.om.clone(),
             scm_client: self.scm.clone(),
+        }
+    }
+
+    /// Returns a function that reaches the node at an address, or this one.
+    pub(crate) fn nodes(&self) -> impl Fn(Option<HostPort>) -> Arc<dyn NodeService> + use<> {
+        let (stubs, own) = (self.stubs.clone(), Arc::downgrade(&self.disk_set));
+        move |address| match stubs.clone().zip(address) {
+            Some((stubs, address)) => Arc::new(NodeStub::new(stubs, address)),
+            None => Arc::new(NodeEndpoint(own.clone())),
         }
     }
 

@@ -297,6 +297,7 @@ fn gateway_config(
         access_log,
         bucket_log_interval: s3.bucket_log_interval.0,
         witness: s3.witness,
+        has_bucket_metrics: config.admin.has_bucket_metrics(),
         ..shared
     })
 }

@@ -5,6 +5,7 @@ loopback.
     python3 s3-tests/cli/operations.py --binary target/debug/ferrozone
 
 The pages of a run share one shell, and their blocks run in order. A block that fails ends the run.
+Blocks in HTML comments run too, and readers do not see them.
 A `text` block shows part of what the block before it prints. Each of its lines must have been
 printed, except that numbers, ids, sizes and ages may differ and `...` stands for any text.
 

@@ -249,12 +249,17 @@ def test_a_monitoring_job_needs_no_cluster_key(server, tmp_path):
     monitor = user_with("admin-monitoring")
     # The server accepts each signature once, so equal calls in one second must differ.
     for _ in range(3):
-        done = as_user(monitor, "status", "--json")
+        done = as_user(monitor, "get", "/api/v1/status", "--json")
         assert done.returncode == 0 and "problems" in json.loads(done.stdout), done.stderr
 
     assert as_user(monitor, "key", "create", "--root").returncode == 5
-    assert as_user(user_with("AdministratorAccess"), "status").returncode == 5
-    assert as_user(Caller(server, monitor.access_key, "wrong secret"), "status").returncode == 5
+    assert as_user(user_with("AdministratorAccess"), "get", "/api/v1/status").returncode == 5
+    assert (
+        as_user(
+            Caller(server, monitor.access_key, "wrong secret"), "get", "/api/v1/status"
+        ).returncode
+        == 5
+    )
 
     # The signature also covers bodies, and paths and queries with escapes.
     full, name = user_with("admin-full"), f"{fresh_name()}@a+b"

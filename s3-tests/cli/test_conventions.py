@@ -193,9 +193,9 @@ def test_a_server_at_hand_does_not_stand_in_for_the_named_one(refusing, tmp_path
         return done.returncode, found["code"], found["message"]
 
     elsewhere = {"AWS_ENDPOINT_URL": "https://s3.example.com"}
-    assert error("admin", "status", AWS_ENDPOINT_URL=refusing)[:2] == (5, "denied")
+    assert error("status", AWS_ENDPOINT_URL=refusing)[:2] == (5, "denied")
     assert "needs the admin port" in error("sh", "bucket", "delete", "s3://photos", **elsewhere)[2]
-    assert error("admin", "status", AWS_ENDPOINT_URL_S3=refusing, **elsewhere)[0] == 5
+    assert error("status", AWS_ENDPOINT_URL_S3=refusing, **elsewhere)[0] == 5
     assert "two servers" in error("ls", FERROZONE_DATA_DIR="ferrozone-data", **elsewhere)[2]
     assert "no server has run" in error("ls", "--data-dir", "absent", **elsewhere)[2]
     assert error("ls", "photos")[:2] == (2, "usage")
@@ -212,7 +212,7 @@ def test_a_planted_directory_gets_no_request(refusing, tmp_path):
     endpoints = {"s3": refusing, "admin": "http://192.0.2.1:9001", "region": "us-east-1"}
     (tmp_path / "ferrozone-data/endpoints.json").write_text(json.dumps(endpoints))
 
-    assert "needs the admin port" in run_in(tmp_path, f"admin status --endpoint {refusing}").stderr
+    assert "needs the admin port" in run_in(tmp_path, f"status --endpoint {refusing}").stderr
     for line in ("ls", "env"):
         assert "not on this machine" in run_in(tmp_path, line).stderr
     assert run_in(tmp_path, "ls --data-dir ferrozone-data").returncode == 5
@@ -223,7 +223,7 @@ def test_a_planted_directory_gets_no_request(refusing, tmp_path):
 def test_another_users_directory_must_be_named(refusing, tmp_path):
     write_data_dir(tmp_path / "ferrozone-data", refusing)
     os.chown(tmp_path / "ferrozone-data", 12345, -1)
-    assert "needs the admin port" in run_in(tmp_path, f"admin status --endpoint {refusing}").stderr
+    assert "needs the admin port" in run_in(tmp_path, f"status --endpoint {refusing}").stderr
     assert "another user" in run_in(tmp_path, "ls").stderr
     assert run_in(tmp_path, "ls --data-dir ferrozone-data").returncode == 5
 
@@ -271,7 +271,7 @@ def test_a_certificate_with_only_a_dns_name(tmp_path):
     with subprocess.Popen(words, env={}, cwd=tmp_path, stdout=subprocess.DEVNULL) as server:
         try:
             wait_until("the server", lambda: run("mb s3://photos").returncode == 0)
-            for line in ("ls", "admin status", "provision export"):
+            for line in ("ls", "status", "provision export"):
                 for flags in ("", "--config node.toml", "--ca ca.pem"):
                     assert run(f"{line} {flags}").returncode == 0, (line, flags)
             assert "arrive as they were sent" in run("doctor").stdout
@@ -281,7 +281,7 @@ def test_a_certificate_with_only_a_dns_name(tmp_path):
             # The check is not off: the server must show the expected certificate or a signed one.
             file = tmp_path / "ferrozone-data/endpoints.json"
             file.write_text(file.read_text().replace("own.pem", "renewed.pem"))
-            for line in ("ls", "admin status"):
+            for line in ("ls", "status"):
                 done = run(line)
                 assert done.returncode == 6 and "certificate" in done.stderr
                 assert run(line, AWS_CA_BUNDLE="ca.pem").returncode == 0

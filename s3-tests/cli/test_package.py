@@ -33,7 +33,7 @@ def test_completions_and_pages_of_the_manual(run, tmp_path):
     page = run("man", "sync").decode()
     assert ".TH ferrozone-sync" in page and "\n  ferrozone sync photos s3://backup/photos" in page
     run("man", "--dir", str(tmp_path))
-    assert (tmp_path / "ferrozone-admin-status.1").exists() and (tmp_path / "ferrozone.1").exists()
+    assert (tmp_path / "ferrozone-status.1").exists() and (tmp_path / "ferrozone.1").exists()
     assert "no command" in run("man", "nothing", code=1)
 
 

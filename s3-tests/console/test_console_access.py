@@ -332,9 +332,6 @@ def test_a_user_with_one_prefix_finds_its_objects(page, admin, s3, bucket):
     assert pages_of(page) == ["Buckets", "Space", "Access"] and hidden not in page.text()
 
     page.click(bucket)
-    page.sees(f"You may not list {bucket}/")
-    fill(page, prefix="reports/")
-    page.click("Go to prefix")
     page.click("may.txt")
     page.sees("Download")
     assert alerts_of(page) == []
@@ -347,7 +344,7 @@ def test_a_user_with_one_prefix_finds_its_objects(page, admin, s3, bucket):
     assert alerts_of(page) == []
 
     page.click("use its objects")
-    assert page.find("[name=prefix]").get_property("value") == "reports/"
+    page.sees("may.txt")
 
 
 def test_a_monitoring_user_sees_the_cluster_and_no_more(page, admin, bucket):

@@ -166,7 +166,7 @@ def test_secrets_of_docker_and_several_drives(start, tmp_path):
     "command, message",
     [
         # As in MinIO's own compose file.
-        ("minio server http://minio{1...4}/data{1...2}", "ferrozone cluster init"),
+        ("minio server http://minio{1...4}/data{1...2}", "docs/cluster.md"),
         ("mc admin info local", "has no `mc admin`"),
         ("minio gateway nas /data", "no `minio gateway`"),
         ("mkdir /data/.minio.sys && minio server /data", "holds data of MinIO"),

@@ -338,7 +338,7 @@ def test_one_server(namespace):
     namespace.put(objects, "second")
 
     # One of the volumes is lost after the object has been copied to the others.
-    status = "kubectl exec ferrozone-server-0 -- ferrozone admin status"
+    status = "kubectl exec ferrozone-server-0 -- ferrozone status"
     namespace.run(f"until {status} | grep -E '^(Any one|Some dir)'; do sleep 1; done")
     namespace.run("kubectl delete pvc data-ferrozone-server-0 --wait=false")
     namespace.run("kubectl delete pod ferrozone-server-0")
@@ -404,7 +404,7 @@ def test_a_cluster(namespace):
     namespace.check(objects)
 
     namespace.run(f"kubectl uncordon {' '.join(kubelet.NODES)}\nready")
-    namespace.run("until ferrozone admin status --check; do sleep 1; done")
+    namespace.run("until ferrozone status --check; do sleep 1; done")
     assert len(set(namespace.addresses("ferrozone-pods")) - before) == 3
     namespace.check(objects)
 

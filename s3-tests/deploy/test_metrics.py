@@ -1,4 +1,4 @@
-"""The metrics are complete, agree with `admin status`, and name buckets only if allowed."""
+"""The metrics are complete, agree with `ferrozone status`, and name buckets only if allowed."""
 
 import json
 import pathlib
@@ -137,7 +137,7 @@ def test_the_metrics_follow_the_status_and_forget_a_deleted_bucket(make_server):
         server, "a warning", lambda text: values(text, "ferrozone_status") == [1]
     )
     assert values(text, "ferrozone_problems", severity="warning") == [1]
-    assert 'bucket="kept"' in text and 'bucket="gone"' not in text
+    assert 'bucket="kept"' in text and not re.search('ferrozone_bucket_.*bucket="gone"', text)
 
 
 @pytest.mark.slow

@@ -123,7 +123,7 @@ class Cluster:
         gateway = self.container("gateway1")
 
         def lacks():
-            words = ["admin", "--config", "/cluster/nodes/gateway1/node.toml", "status", "--json"]
+            words = ["status", "--config", "/cluster/nodes/gateway1/node.toml", "--json"]
             told = run("docker", "exec", gateway, "ferrozone", *words, check=False)
             if told.returncode != 0:
                 return told.stderr.strip() or "no answer"

@@ -119,7 +119,8 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     server.start()
     # The lost keys are found without being read.
     wait_until(
-        "the number of lost keys", lambda: critical(server, "12 keys cannot be read", "box/key00")
+        "the number of lost objects",
+        lambda: critical(server, "12 objects cannot be read", "box/key00"),
     )
     listed = admin(server, "damage")
     assert all(name in listed for name in gone) and "key12" not in listed

@@ -244,13 +244,13 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
         full = wait_until(
             "status says so", lambda: [p for p in problems(server) if p["severity"] == "critical"]
         )
-        assert "full" in full[0]["what"] and "delete keys" in full[0]["action"], full
+        assert "full" in full[0]["what"] and "delete objects" in full[0]["action"], full
 
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)
         actions = [problem["action"] for problem in problems(server)]
         assert any("come free by themselves within" in action for action in actions), actions
-        assert not any("delete keys" in action for action in actions), "none is left"
+        assert not any("delete objects" in action for action in actions), "none is left"
         server.stop()
 
 

@@ -1,4 +1,4 @@
-"""Runs `ferrozone admin` for a server, as an operator on the same machine would."""
+"""Runs `ferrozone admin` or `status` for a server, as an operator on the same machine would."""
 
 import json
 import subprocess
@@ -7,8 +7,9 @@ from harness.server import binary
 
 
 def run(server, *words):
+    command, words = ("status", words[1:]) if words[0] == "status" else ("admin", words)
     return subprocess.run(
-        [binary(), "admin", *server.operated_by(), *words],
+        [binary(), command, *server.operated_by(), *words],
         capture_output=True,
         text=True,
         timeout=90,
@@ -24,7 +25,7 @@ def admin(server, *words):
 
 def problems(server):
     """Returns the problems that `status` reports, each with severity, what and action."""
-    return json.loads(admin(server, "status", "--json"))["problems"]
+    return json.loads(admin(server, "get", "/api/v1/status"))["problems"]
 
 
 def is_healthy(server):

@@ -245,7 +245,7 @@ def test_a_restore_by_arrival_ignores_forged_times(sites, capfd):
     # A time just before the chosen point wins, so the command says that it is the sender's.
     put(sites.thief(year=2021, replica=True), sites.bucket, "a", b"bad", Metadata=ORIGIN)
     sites.restore("--at", "2021-01-01T00:00Z", "--dry-run")
-    assert "for 1 key" in capfd.readouterr().err
+    assert "for 1 object" in capfd.readouterr().err
 
     assert sites.restore("--at", "2021-01-01T00:00Z", "--by-arrival")["restored"] == 2
     assert [body_of(sites.remote, sites.bucket, key) for key in "ab"] == [b"good"] * 2

@@ -302,7 +302,7 @@ def test_an_object_with_a_customer_key_counts_as_failed(first, second, s3, remot
     assert status_of(s3, bucket, "secret", **CUSTOMER_KEY) == "FAILED"
     assert "SSE-C" in target.failures()[0]["error"]
     assert keys_of(remote, bucket) == ["plain"]
-    assert any(f"1 keys of {bucket}" in problem["what"] for problem in problems(first))
+    assert any(f"1 objects of {bucket}" in problem["what"] for problem in problems(first))
 
 
 def test_a_header_that_is_not_utf_8_is_copied(first, second, s3, versioned):

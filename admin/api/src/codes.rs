@@ -123,6 +123,8 @@ pub enum ProblemCode {
     EventsDropped,
     /// The access log of a gateway loses lines.
     AccessLogFailing,
+    /// A target does not accept alerts.
+    AlertsFailing,
     /// A node of another version has sent a code that this program does not know.
     #[default]
     #[serde(other)]

@@ -6,7 +6,7 @@ use std::fmt;
 use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use wire::domain::{DiskSetStatus, FailureDomain};
+use wire::domain::{DiskSetStatus, Drive, FailureDomain};
 use wire::group::GroupInfo;
 use wire::om::TargetInfo;
 use wire::operator::{
@@ -63,6 +63,17 @@ pub struct Problem {
     pub what: String,
     /// What to do.
     pub action: String,
+    /// The disk, datanode, group, worker or target that it is about. Empty for the whole store.
+    #[serde(default)]
+    pub subject: String,
+}
+
+impl Problem {
+    /// Sets its subject.
+    #[must_use]
+    pub fn about(self, subject: impl Into<String>) -> Self {
+        Self { subject: subject.into(), ..self }
+    }
 }
 
 /// The cluster at a glance. A part that did not answer is missing here and listed among the
@@ -107,6 +118,9 @@ pub struct ClusterStatus {
     /// The targets of events and replication.
     #[serde(default)]
     pub targets: Vec<TargetInfo>,
+    /// The hardware of each disk of the running nodes, by the name of its datanode.
+    #[serde(default)]
+    pub drives: BTreeMap<String, Drive>,
 }
 
 /// What may fail now without an outage, and how much space is usable. It is the lesser of what the

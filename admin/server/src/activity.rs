@@ -8,14 +8,15 @@
 use std::collections::BTreeMap;
 
 use admin_api::{
-    Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, Latency, ListRequests,
-    Problem, ProblemCode, Reason, Requests,
+    Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, GetTopCallers, Latency,
+    ListRequests, Problem, ProblemCode, Reason, Requests, TopCallers,
 };
 use client::service::CallError;
 use futures_util::StreamExt;
 use wire::clock::{self, UnixMs};
 use wire::gateway::{self, GatewayCall, Period, Span};
 use wire::latency::Latencies;
+use wire::load::{Callers, GetCallers};
 use wire::worker::{ACCESS_LOG_WORKER, NodeWorkers, REPORT_STALE_MS};
 
 use crate::access::{call_all, gateways};
@@ -24,11 +25,14 @@ use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 use crate::wording::warning;
 
+/// The number of callers that are shown by each measure.
+const CALLERS_SHOWN: usize = 20;
+
 /// The answers of gateways with their names, and the gateways without an answer with the reason.
 type GatewayResponses<T> = (Vec<(String, T)>, Vec<String>);
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(get), Route::new(list_requests)]
+    vec![Route::new(get), Route::new(list_requests), Route::new(top_callers)]
 }
 
 /// Returns a problem for each gateway whose access log loses lines.
@@ -37,19 +41,22 @@ pub(crate) fn access_log_problems(reports: &[NodeWorkers]) -> Vec<Problem> {
     for report in reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS) {
         let workers = report.workers.iter().filter(|worker| worker.name == ACCESS_LOG_WORKER);
         for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
-            problems.push(warning(
-                ProblemCode::AccessLogFailing,
-                format!("the access log of node {} fails: {error}", report.node),
-                "requests go on without a record. Check the directory of s3.access_log and the \
+            problems.push(
+                warning(
+                    ProblemCode::AccessLogFailing,
+                    format!("the access log of node {} fails: {error}", report.node),
+                    "requests go on without a record. Check the directory of s3.access_log and the \
                  free space there; the log goes on by itself",
-            ));
+                )
+                .about(&report.node),
+            );
         }
     }
     problems
 }
 
 /// Asks all gateways, or `only` the one with that name.
-async fn collect<C: GatewayCall + Clone>(
+pub(crate) async fn collect<C: GatewayCall + Clone>(
     context: &AdminContext,
     only: Option<String>,
     request: &C,
@@ -168,6 +175,12 @@ fn summarize(period: &Period) -> ActivityPeriod {
             .map(|(kind, latencies)| (kind.to_owned(), latency(latencies)))
             .collect(),
     }
+}
+
+pub(crate) async fn top_callers(context: &AdminContext, _: GetTopCallers) -> ApiResult<TopCallers> {
+    let (responses, silent) = collect(context, None, &GetCallers {}).await?;
+    let parts = Vec::from_iter(responses.into_iter().map(|(_, callers)| callers));
+    Ok(TopCallers { silent, callers: Callers::sum(&parts, CALLERS_SHOWN) })
 }
 
 async fn list_requests(context: &AdminContext, request: ListRequests) -> ApiResult<Requests> {

@@ -4,10 +4,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use client::service::{OmService, ScmService, call_om, call_scm};
+use client::service::{NodeService, OmService, ScmService, call_om, call_scm};
 use wire::cluster_key::ClusterKey;
 use wire::domain::DiskSetStatus;
 use wire::host::HostPort;
+use wire::join::Fingerprint;
 use wire::om::{OmCall, UserId};
 use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
@@ -41,11 +42,28 @@ pub struct AdminContext {
     pub(crate) test_event_sender: OnceLock<TestEventSender>,
     /// Set if Vault has the named encryption keys.
     vault: OnceLock<()>,
+    /// How nodes are reached.
+    pub(crate) nodes: OnceLock<NodeConnector>,
+    /// Set if machines can join this cluster by a token.
+    pub(crate) token_issuer: OnceLock<TokenIssuer>,
+}
+
+/// What join tokens are made from.
+pub struct TokenIssuer {
+    /// The cluster key.
+    pub key: ClusterKey,
+    /// The cluster's fingerprint.
+    pub fingerprint: Fingerprint,
+    /// The internal address of this node.
+    pub address: HostPort,
 }
 
 /// Sends a test event to a target, or says why that has failed.
 type TestEventSender =
     fn(wire::om::Target) -> futures_util::future::BoxFuture<'static, Result<(), String>>;
+
+/// Returns the node at an address. Without one, it is this process.
+type NodeConnector = Box<dyn Fn(Option<HostPort>) -> Arc<dyn NodeService> + Send + Sync>;
 
 /// Returns the present state of a server's disks.
 type DiskSetSource = Box<dyn Fn() -> DiskSetStatus + Send + Sync>;
@@ -76,6 +94,8 @@ impl AdminContext {
             policy_dialect: OnceLock::new(),
             test_event_sender: OnceLock::new(),
             vault: OnceLock::new(),
+            token_issuer: OnceLock::new(),
+            nodes: OnceLock::new(),
         })
     }
 
@@ -112,6 +132,16 @@ impl AdminContext {
 
     pub(crate) fn policy_dialect(&self) -> wire::om::PolicyDialect {
         self.policy_dialect.get().copied().unwrap_or_default()
+    }
+
+    /// Sets how nodes are reached. Only the first call counts.
+    pub fn set_nodes(&self, connect: NodeConnector) {
+        self.nodes.get_or_init(|| connect);
+    }
+
+    /// Lets operators make join tokens. Only the first call counts.
+    pub fn set_token_issuer(&self, issuer: TokenIssuer) {
+        self.token_issuer.get_or_init(|| issuer);
     }
 
     /// Records that Vault has the named encryption keys.

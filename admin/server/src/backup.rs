@@ -35,7 +35,7 @@ async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
     let absent = || {
         ApiError::Conflict(
             Reason::RoleAbsent,
-            format!("no replica of {group} runs here: ask a node whose node.roles has {group}"),
+            format!("no replica of {group} runs here: ask one of `admin {group} members`"),
         )
     };
     let mut pieces =

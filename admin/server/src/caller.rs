@@ -51,6 +51,13 @@ impl AdminCaller {
         let Self::Member(member) = self else { return Ok(()) };
         let (identity, permissions) = &**member;
 
+        // A join token is worth the cluster key, and would outlive its maker's rights.
+        if endpoint == "CreateJoinToken" {
+            return Err(ApiError::Denied(
+                "only root's own key or the cluster key makes join tokens".into(),
+            ));
+        }
+
         let action = format!("admin:{endpoint}");
         let call = ServiceCall {
             requester: Requester::User(identity),

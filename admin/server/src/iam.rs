@@ -75,7 +75,7 @@ async fn account_of(context: &AdminContext, name: &Option<String>) -> ApiResult<
     Ok(find_account(context, name.as_deref()).await?.id)
 }
 
-async fn find_entity(
+pub(crate) async fn find_entity(
     context: &AdminContext,
     account: &UserId,
     kind: EntityKind,

@@ -37,6 +37,7 @@ mod access;
 mod activity;
 mod api;
 mod backup;
+mod bottleneck;
 mod caller;
 mod damage;
 mod dispatch;
@@ -45,6 +46,7 @@ mod error;
 mod group;
 mod health;
 mod iam;
+mod join;
 mod lifecycle;
 mod locate;
 mod metrics;
@@ -53,6 +55,7 @@ mod om;
 mod openapi;
 mod operation;
 mod protection;
+mod rate_limit;
 mod restore;
 mod routes;
 mod scm;
@@ -67,7 +70,7 @@ mod wording;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};
-pub use api::AdminContext;
+pub use api::{AdminContext, TokenIssuer};
 pub use backup::{BackupStream, Backups};
 pub use dispatch::{SecureTransport, api_router};
 pub use error::ApiError;
@@ -81,15 +84,18 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         access::routes(),
         activity::routes(),
         backup::routes(),
+        bottleneck::routes(),
         damage::routes(),
         encryption::routes(),
         group::routes(),
         iam::routes(),
+        join::routes(),
         lifecycle::routes(),
         locate::routes(),
         namespace::routes(),
         om::routes(),
         openapi::routes(),
+        rate_limit::routes(),
         restore::routes(),
         scm::routes(),
         scrub::routes(),

@@ -82,8 +82,8 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
             "the metadata was recovered, and that is not confirmed. Until it is, no space is freed, \
              no damaged replica is replaced in place, and neither lifecycle rules nor replication run",
             "start all datanodes, because containers may count as missing until then. See which \
-             keys are lost: ferrozone admin damage. Then run ferrozone recover DIR... --confirm, \
-             which deletes the data of the writes that were lost",
+             objects are lost: ferrozone admin damage. Then run ferrozone recover DIR... \
+             --confirm, which deletes the data of the writes that were lost",
         ));
     }
 

@@ -65,6 +65,11 @@ impl AdminContext {
         let status = get(self, GetStatus {}).await;
         status.map(|status| status.summary).unwrap_or_default()
     }
+
+    /// Returns the problems of the store, the worst first.
+    pub async fn problems(&self) -> Result<Vec<Problem>, ApiError> {
+        Ok(get(self, GetStatus {}).await?.problems)
+    }
 }
 
 pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
@@ -97,6 +102,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         ("scm", datanodes.as_ref().err()),
         ("scm", processes.as_ref().err()),
         ("scm", repair.as_ref().err()),
+        ("scm", workers.as_ref().err()),
     ]);
 
     let services_answer = problems.is_empty();
@@ -144,6 +150,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
 
     let targets = targets.unwrap_or_default();
     problems.extend(target::problems(&targets));
+    problems.extend(target::alert_problem(&workers));
 
     let paused = paused.unwrap_or_default();
     problems.extend(paused.iter().map(|name| paused_worker(name)));
@@ -171,11 +178,30 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         tolerance: None,
         disks: Default::default(),
         racks: racks.collect(),
+        drives: processes.iter().flat_map(|process| process.hardware.drives.clone()).collect(),
         disk_set: context.all_disk_sets(processes),
         coding: coding.ok(),
         targets,
     };
-    Ok(diagnose(status, &paused, clock::now_ms(), context.disk_full_percent))
+    let mut status = diagnose(status, &paused, clock::now_ms(), context.disk_full_percent);
+    if context.token_issuer.get().is_some() {
+        status.problems.iter_mut().for_each(advise_joining);
+    }
+    Ok(status)
+}
+
+/// Replaces advice about voters by that for a cluster in which they follow the nodes.
+fn advise_joining(problem: &mut Problem) {
+    problem.action = String::from(match problem.code {
+        ProblemCode::VoterSilent | ProblemCode::LearnerSilent => {
+            "start that node. If it is lost, run ferrozone admin datanode forget NODE, and then \
+             let another machine join: ferrozone cluster token"
+        }
+        ProblemCode::TwoVoters | ProblemCode::VotersShareNode => {
+            "voters spread by themselves once three nodes run: ferrozone cluster token"
+        }
+        _ => return,
+    });
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
@@ -205,7 +231,7 @@ fn silent(service: &str, error: &str) -> Problem {
     let what = format!("{service} does not answer: {error}");
     let action = "start the meta nodes and look at their logs: a majority of them must run and \
                   reach one another. If that majority is lost: ferrozone recover (docs/recovery.md)";
-    critical(ProblemCode::ServiceSilent, what, action)
+    critical(ProblemCode::ServiceSilent, what, action).about(service)
 }
 
 fn paused_worker(name: &str) -> Problem {
@@ -214,6 +240,7 @@ fn paused_worker(name: &str) -> Problem {
         format!("the worker {name} is paused"),
         format!("its work waits until you resume it: ferrozone admin workers resume {name}"),
     )
+    .about(name)
 }
 
 fn unreadable_pause(effect: &str, error: &str) -> Problem {
@@ -262,10 +289,12 @@ pub(crate) fn diagnose(
     problems.extend(tolerance::disk_problems(&status));
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
     for group in status.om_group.iter().chain(&status.scm_group) {
-        check_group(group, tolerance::is_lone_server(&status), &mut problems);
-        problems.extend(tolerance::voter_problem(&status, group));
-        problems.extend(restore::group_problems(group));
-        problems.extend(full_voters(group, &space_advice));
+        let mut found = Vec::new();
+        check_group(group, tolerance::is_lone_server(&status), &mut found);
+        found.extend(tolerance::voter_problem(&status, group));
+        found.extend(restore::group_problems(group));
+        found.extend(full_voters(group, &space_advice));
+        problems.extend(found.into_iter().map(|problem| problem.about(&group.group)));
     }
 
     // An unused disk is one problem, and not another as a datanode.
@@ -276,10 +305,12 @@ pub(crate) fn diagnose(
         !works && unused.clone().any(|disk| disk.path == datanode.node)
     };
     for datanode in status.datanodes.iter().filter(|datanode| !is_unused(datanode)) {
-        let repair = status.repair.as_ref();
-        check_datanode(datanode, paused, repair, &mut problems);
-        check_disks(datanode, paused, repair, disk_full_percent, &space_advice, &mut problems);
+        let (repair, mut found) = (status.repair.as_ref(), Vec::new());
+        check_datanode(datanode, paused, repair, &mut found);
+        check_disks(datanode, paused, repair, disk_full_percent, &space_advice, &mut found);
+        problems.extend(found.into_iter().map(|problem| problem.about(name_of(datanode))));
     }
+    problems.iter_mut().for_each(|problem| name_drive(problem, &status));
 
     if let Some(scm) = &status.scm {
         // Ignore replication that new keys do not use: a cluster of one datanode is healthy.
@@ -353,6 +384,16 @@ pub(crate) fn diagnose(
     status
 }
 
+/// Tells the operator which drive to pull.
+fn name_drive(problem: &mut Problem, status: &ClusterStatus) {
+    use ProblemCode::{DiskFailed, DiskFailing, DiskSlow, DiskUnused};
+    if matches!(problem.code, DiskFailed | DiskFailing | DiskSlow | DiskUnused)
+        && let Some(drive) = status.drives.get(&problem.subject).filter(|it| !it.device.is_empty())
+    {
+        problem.action = format!("the drive was last seen as {drive}; {}", problem.action);
+    }
+}
+
 fn late_lifecycle(om: &OmOverview) -> Option<Problem> {
     let hours = om.lifecycle_pass_ms.map(|ms| ms / 3_600_000).filter(|hours| *hours >= 24)?;
     Some(warning(
@@ -398,7 +439,7 @@ fn check_containers(
         problems.push(warning(
             ProblemCode::ContainersBeyondRepair,
             count(repair.beyond_repair, "with a damaged replica that repair cannot restore"),
-            "no key that is left is known to be affected. If this lasts, copy what must not be \
+            "no object that is left is known to be affected. If this lasts, copy what must not be \
              lost. Do that before a restart, which loses a removed file that was not written \
              back: ferrozone admin container list --health unhealthy, then ferrozone admin \
              container keys ID",
@@ -456,7 +497,7 @@ fn check_damage(
             format!(
                 "{more}{number} {} cannot be read, because data is damaged or missing and no \
                  datanode has a whole copy: {}",
-                plural(number, "key"),
+                plural(number, "object"),
                 named(keys)
             ),
             "put them again from a copy of yours. Without one, first download what can still be \
@@ -468,7 +509,7 @@ fn check_damage(
         problems.push(critical(
             ProblemCode::KeysUnreachable,
             format!(
-                "keys cannot be read now, because a replica that may have their data is not in \
+                "objects cannot be read now, because a replica that may have their data is not in \
                  service: {}",
                 damage.unreachable
             ),
@@ -482,7 +523,7 @@ fn check_damage(
         problems.push(warning(
             ProblemCode::KeysAtRisk,
             format!(
-                "keys are at risk, because a replica of their data is damaged or missing: {}",
+                "objects are at risk, because a replica of their data is damaged or missing: {}",
                 damage.at_risk
             ),
             format!(
@@ -502,7 +543,7 @@ fn check_damage(
             format!(
                 "the metadata of {number} {} is damaged: {}. They cannot be read or deleted, nor \
                  their buckets listed",
-                plural(number, "key"),
+                plural(number, "object"),
                 named(&of_keys)
             ),
             "delete each by ferrozone admin delete-damaged s3://BUCKET/KEY, then put it again \
@@ -515,9 +556,9 @@ fn check_damage(
         let (noun, verb) = if others == 1 { ("row", "is") } else { ("rows", "are") };
         problems.push(critical(
             ProblemCode::RowsDamaged,
-            format!("besides keys, {others} {noun} of OM's metadata {verb} damaged"),
-            "what needs them fails: see ferrozone admin damage. A key that cannot be deleted for \
-             that goes by ferrozone admin delete-damaged s3://BUCKET/KEY",
+            format!("besides objects, {others} {noun} of OM's metadata {verb} damaged"),
+            "what needs them fails: see ferrozone admin damage. An object that cannot be deleted \
+             for that goes by ferrozone admin delete-damaged s3://BUCKET/KEY",
         ));
     }
 }
@@ -632,7 +673,7 @@ fn full_voters(group: &GroupInfo, space_advice: &str) -> Option<Problem> {
 fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms: UnixMs) -> String {
     let advice = match om {
         Some(om) if om.keys == 0 => "add disks or datanodes",
-        _ => "add disks or datanodes, or delete keys",
+        _ => "add disks or datanodes, or delete objects",
     };
     let Some((om, newest_ms)) = om.and_then(|om| Some((om, om.deletion_newest_ms?))) else {
         return advice.to_owned();
@@ -766,8 +807,8 @@ fn check_disks(
                 ProblemCode::DiskFailed,
                 format!("{name} has failed"),
                 format!(
-                    "replace it and restart the datanode, but keep the old disk while keys cannot \
-                     be read; {}",
+                    "replace it and restart the datanode, but keep the old disk while objects \
+                     cannot be read; {}",
                     repair_outlook(paused, repair, promise)
                 ),
             ));
@@ -929,6 +970,7 @@ pub(crate) mod tests {
             disks: Default::default(),
             disk_set: None,
             racks: Default::default(),
+            drives: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
         }
@@ -983,7 +1025,7 @@ pub(crate) mod tests {
             (
                 1,
                 "1.5 GiB of deleted data come free by themselves within 21 min; or add disks or \
-                 datanodes, or delete keys",
+                 datanodes, or delete objects",
             ),
         ] {
             let om = overview(keys, Some(30 * 60_000));
@@ -1015,7 +1057,7 @@ pub(crate) mod tests {
 
         let status = diagnose(status, &BTreeSet::new(), 0, 90);
         assert!(
-            status.problems[0].what.starts_with("1000 keys cannot be read"),
+            status.problems[0].what.starts_with("1000 objects cannot be read"),
             "{:?}",
             status.problems
         );
@@ -1097,6 +1139,7 @@ pub(crate) mod tests {
 
     pub(crate) fn repair_of(redundancy: Redundancy) -> RepairInfo {
         RepairInfo {
+            rebuild: None,
             missing: 0,
             under_replicated: 0,
             over_replicated: 0,

@@ -12,6 +12,7 @@ use wire::om::{
     ListTargets, PutTarget, SubscriptionStatus, TargetAction, TargetInfo, TargetKind, account_id,
     sequence_text,
 };
+use wire::worker::{ALERT_WORKER, NodeWorkers, REPORT_STALE_MS};
 
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
@@ -155,6 +156,9 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
         for subscription in subscriptions {
             let SubscriptionStatus { bucket, pending, lag_ms, failures, dropped, .. } =
                 subscription;
+            let warning = |code, what: String, action: String| {
+                warning(code, what, action).about(format!("{bucket} to {name}"))
+            };
             let waiting = format!("{pending} changes wait since {} s{holds}", lag_ms / 1000);
             let deliveries = format!("deliveries of {bucket} to the target {name}");
             let is_late = *lag_ms > FAILING_LAG_MS || subscription.is_comparing;
@@ -168,13 +172,13 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
                 problems.push(warning(
                     ProblemCode::TargetBehind,
                     format!("{deliveries} are behind: {waiting}"),
-                    "look at the target's speed and its limit of bandwidth",
+                    "look at the target's speed and its limit of bandwidth".to_owned(),
                 ));
             }
 
             let command = |verb| format!("ferrozone admin target {verb} {name}");
             if *failures > 0 {
-                let what = if is_replication { "keys" } else { "events" };
+                let what = if is_replication { "objects" } else { "events" };
                 problems.push(warning(
                     ProblemCode::ChangesUndelivered,
                     format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
@@ -191,4 +195,16 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Returns a problem if a node cannot send an alert.
+pub(crate) fn alert_problem(reports: &[NodeWorkers]) -> Option<Problem> {
+    let fresh = reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS);
+    let mut workers = fresh.flat_map(|it| &it.workers).filter(|it| it.name == ALERT_WORKER);
+    let error = workers.find_map(|worker| worker.last_error.as_ref())?;
+    Some(warning(
+        ProblemCode::AlertsFailing,
+        format!("alerts are not delivered: {error}"),
+        "mend the target, and they go on by themselves: ferrozone admin target list",
+    ))
 }

@@ -341,6 +341,7 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
                  is elsewhere. On its node, run: ferrozone disk replace {dir}"
             ),
         )
+        .about(&disk.path)
     });
     let shared = set.on_one_device.iter().map(|paths| {
         warning(

@@ -8,7 +8,8 @@ pub(crate) fn warning(
     what: impl Into<String>,
     action: impl Into<String>,
 ) -> Problem {
-    Problem { code, severity: Severity::Warning, what: what.into(), action: action.into() }
+    let (what, action, subject) = (what.into(), action.into(), String::new());
+    Problem { code, severity: Severity::Warning, what, action, subject }
 }
 
 /// Returns a problem because of which data cannot be read or written now.

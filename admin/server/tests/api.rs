@@ -190,6 +190,10 @@ impl OmService for FakeServices {
         use OmRequest as Q;
 
         Ok(match request {
+            Q::ListRateLimits(_) => OmReply::ListRateLimits(Default::default()),
+            Q::PutRateLimits(_) => OmReply::PutRateLimits(()),
+            Q::ListJoinTokens(_) => OmReply::ListJoinTokens(Default::default()),
+            Q::PutJoinTokens(_) => OmReply::PutJoinTokens(()),
             Q::ListTargets(_) => {
                 let settings = serde_json::json!({"kind": "nats", "url": "nats://host/s"});
                 let target =
@@ -407,6 +411,7 @@ impl ScmService for FakeServices {
                 worker_report("m4", 0, "lifecycle", WorkerActivity::Paused),
             ]),
             Q::GetRepair(_) => ScmReply::GetRepair(RepairInfo {
+                rebuild: None,
                 missing: 1,
                 under_replicated: 2,
                 over_replicated: 0,
@@ -476,6 +481,8 @@ impl GatewayService for FakeServices {
             GatewayRequest::CheckAccess(check) => {
                 GatewayReply::CheckAccess(AccessDecision { is_allowed: true, why: check.action })
             }
+            GatewayRequest::GetCallers(_) => GatewayReply::GetCallers(Default::default()),
+            GatewayRequest::MeasureRequests(_) => GatewayReply::MeasureRequests(Default::default()),
             GatewayRequest::GetActivity(_) => GatewayReply::GetActivity(Activity {
                 since_ms: clock::now_ms(),
                 periods: Vec::new(),
@@ -544,6 +551,9 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     let owner = UserId("root".into());
     let context = AdminContext::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
     context.set_backups(fake.clone());
+    context.set_nodes(Box::new(|_| unreachable!("the fake has no processes")));
+    let (fingerprint, address) = (wire::join::Fingerprint([1; 32]), "a:9002".parse().unwrap());
+    context.set_token_issuer(admin::TokenIssuer { key: key.clone(), fingerprint, address });
     context.set_test_event_sender(|_| Box::pin(async { Ok(()) }));
     if let Some(gateways) = gateways(fake.clone()) {
         context.set_gateways(gateways);
@@ -579,6 +589,12 @@ impl TestApi {
 const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("GET", "/api/v1/openapi", "/api/v1/openapi", "", ""),
     ("GET", "/api/v1/status", "/api/v1/status", "", "om ListContainerKeys"),
+    ("GET", "/api/v1/callers", "/api/v1/callers", "", "gateway GetCallers"),
+    ("GET", "/api/v1/bottlenecks", "/api/v1/bottlenecks", "", "gateway MeasureRequests"),
+    ("GET", "/api/v1/rate-limits", "/api/v1/rate-limits", "", "om ListRateLimits"),
+    ("PUT", "/api/v1/rate-limits", "/api/v1/rate-limits", r#"{"requests":5}"#, "om PutRateLimits"),
+    ("POST", "/api/v1/join-tokens", "/api/v1/join-tokens", r#"{"valid_s":9}"#, "om PutJoinTokens"),
+    ("DELETE", "/api/v1/join-tokens", "/api/v1/join-tokens", "", "om PutJoinTokens"),
     ("GET", "/api/v1/damage", "/api/v1/damage", "", "om ListContainerKeys"),
     (
         "POST",
@@ -952,7 +968,7 @@ async fn backup_streams_to_whoever_proves_the_cluster_key() {
     let (status, json) = api.send(signed("/api/v1/groups/scm/backup")).await;
     assert!(
         status == StatusCode::CONFLICT
-            && json["message"].as_str().unwrap().contains("node.roles has scm")
+            && json["message"].as_str().unwrap().contains("admin scm members")
     );
     assert_eq!(api.send(signed("/api/v1/groups/gateway/backup")).await.0, StatusCode::NOT_FOUND);
 

@@ -43,7 +43,7 @@ pub(super) enum ContainerCommand {
         /// Id of the container.
         id: u64,
     },
-    /// List the keys in a container, according to OM's block table.
+    /// List the objects in a container, according to OM's block table.
     Keys {
         /// Id of the container.
         id: u64,

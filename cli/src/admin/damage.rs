@@ -24,7 +24,7 @@ pub(super) async fn delete(
         0 => String::new(),
         kept => format!(
             " {} of that name stay on the datanodes: with its metadata damaged, nobody can say \
-             whether another key needs them.",
+             whether another object needs them.",
             count(kept, "block")
         ),
     };
@@ -34,13 +34,13 @@ pub(super) async fn delete(
 pub(super) fn text(damage: &Damage) -> String {
     let keys = &damage.unreadable_keys;
     if !damage.names_keys() && damage.rows.count == 0 {
-        return "No key is known to be lost or at risk.\n".to_owned();
+        return "No object is known to be lost or at risk.\n".to_owned();
     }
 
     let mut parts = Vec::new();
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "There are more.\n" } else { "" };
-        let head = "Lost keys: no replica has all of their data intact. Put them again from a \
+        let head = "Lost objects: no replica has all of their data intact. Put them again from a \
                     copy.\nThe damage may be in an older version, so give one up only after its \
                     download has failed.";
         parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
@@ -48,15 +48,15 @@ pub(super) fn text(damage: &Damage) -> String {
 
     if !damage.unreachable.keys.is_empty() {
         let more = if damage.unreachable.has_more { "There are more.\n" } else { "" };
-        let head = "Unreachable keys: their data may be intact on a replica that is not in \
+        let head = "Unreachable objects: their data may be intact on a replica that is not in \
                     service.\nKeep them, and bring back the datanodes or disks that are away.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.unreachable.keys)));
     }
 
     if !damage.at_risk.keys.is_empty() {
         let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
-        let head = "Keys at risk: a replica of their data is damaged or missing.\nIf this lasts, \
-                    download them and put them again.";
+        let head = "Objects at risk: a replica of their data is damaged or missing.\nIf this \
+                    lasts, download them and put them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
 
@@ -99,15 +99,15 @@ mod tests {
 
         assert_eq!(
             text(&damage),
-            "Lost keys: no replica has all of their data intact. Put them again from a copy.\nThe \
-             damage may be in an older version, so give one up only after its download has \
-             failed.\n\nBUCKET  \
+            "Lost objects: no replica has all of their data intact. Put them again from a \
+             copy.\nThe damage may be in an older version, so give one up only after its download \
+             has failed.\n\nBUCKET  \
              KEY\nb       x\n\n1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\n\
              key    b       y\n"
         );
 
         (damage.unreadable_keys, damage.rows) =
             (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
-        assert_eq!(text(&damage), "No key is known to be lost or at risk.\n");
+        assert_eq!(text(&damage), "No object is known to be lost or at risk.\n");
     }
 }

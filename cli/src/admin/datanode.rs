@@ -285,7 +285,7 @@ async fn damage_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<St
     let damaged = context.api.call(GetDatanodeDamage { id }).await.ok()?;
     (!damaged.keys.is_empty()).then(|| {
         format!(
-            "{} must wait, because replicas of these keys are damaged or missing: {}. If repair \
+            "{} must wait, because replicas of these objects are damaged or missing: {}. If repair \
              does not end this, `ferrozone admin damage` says what to do",
             name(datanode),
             crate::show::printable(&damaged.to_string())
@@ -403,7 +403,7 @@ pub(super) fn loss_text(loss: &Loss) -> String {
         count(loss.containers, "container"),
         ids.join(", "),
         if loss.more_keys { "more than " } else { "" },
-        count(loss.keys.len() as u64, "key"),
+        count(loss.keys.len() as u64, "object"),
     );
 
     for key in &loss.keys {
@@ -587,6 +587,7 @@ mod tests {
         (other.operational, other.liveness) = (OperationalInfo::InService, LivenessInfo::Live);
 
         let mut repair = RepairInfo {
+            rebuild: None,
             missing: 0,
             under_replicated: 3,
             over_replicated: 0,
@@ -651,7 +652,7 @@ mod tests {
 
         assert_eq!(
             loss_text(&loss),
-            "Nowhere else: 7 containers (3, 9, ...), with more than 2 keys:\n  photos/a\n  \
+            "Nowhere else: 7 containers (3, 9, ...), with more than 2 objects:\n  photos/a\n  \
              logs/b\\n"
         );
     }

@@ -62,7 +62,7 @@ pub(super) enum OmCommand {
     /// Confirm that the clock of OM's leader is right, so that it dates objects and ends locks.
     /// `status` says when that is needed.
     ConfirmTime,
-    /// Set on how many datanodes new keys are stored, for the cluster or for one bucket.
+    /// Set on how many datanodes new objects are stored, for the cluster or for one bucket.
     SetReplication {
         /// Number of datanodes.
         #[arg(value_enum)]
@@ -110,7 +110,7 @@ pub(super) async fn run_om(context: &CliContext, command: OmCommand) -> anyhow::
         Some(requested) => format!("on {}", replicas(requested)),
         None => "where the cluster's default says".to_owned(),
     };
-    context.done(&(), &format!("New keys{of} lie {on}. Those that exist stay as they are."))
+    context.done(&(), &format!("New objects{of} lie {on}. Those that exist stay as they are."))
 }
 
 async fn confirm_time(context: &CliContext) -> anyhow::Result<()> {
@@ -226,7 +226,7 @@ fn om_text(om: &OmOverview, now_ms: UnixMs) -> String {
     fields(&[
         ("volumes", om.volumes.to_string()),
         ("buckets", om.buckets.to_string()),
-        ("keys", format!("{}, {}", om.keys, size(om.bytes))),
+        ("objects", format!("{}, {}", om.keys, size(om.bytes))),
         ("replication", replicas(om.default_replication)),
         ("sessions", format!("{} of gateways, {}", om.sessions, count(om.loans, "loan"))),
         ("uploads", om.uploads.to_string()),
@@ -338,7 +338,7 @@ mod tests {
         };
         assert_eq!(
             om_text(&om, 61_000),
-            "volumes      1\nbuckets      2\nkeys         3, 5.0 GiB\nreplication  3 datanodes\n\
+            "volumes      1\nbuckets      2\nobjects      3, 5.0 GiB\nreplication  3 datanodes\n\
              sessions     1 of gateways, 1 loan\nuploads      0\ndeletion     4 blocks, the \
              oldest freed 60 s ago\nwork         0 items\n"
         );

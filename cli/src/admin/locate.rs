@@ -29,7 +29,7 @@ pub(super) async fn run(
 fn text(key: &KeyLocation, now_ms: UnixMs) -> String {
     let is_coded = key.blocks.iter().any(|block| block.code.is_some());
     let head = fields(&[
-        ("key", format!("s3://{}/{}", key.bucket, key.key)),
+        ("object", format!("s3://{}/{}", key.bucket, key.key)),
         ("size", size(key.size)),
         ("etag", key.etag.clone()),
         ("written", ago(key.modified_ms, now_ms)),
@@ -139,7 +139,7 @@ mod tests {
 
         assert_eq!(
             text(&key, 5000),
-            "key          s3://b/a/k\nsize         2.0 MiB\netag         ab\nwritten      5 s \
+            "object       s3://b/a/k\nsize         2.0 MiB\netag         ab\nwritten      5 s \
              ago\nreplication  3 datanodes\n\nFROM BYTE   LENGTH  BLOCK  CONTAINER       \
              HEALTH   DATANODE  DISK   REPLICA\n\x20       0  1.0 MiB  3/7    open            \
              healthy  d1        disk1  \

@@ -33,6 +33,7 @@ mod failure_domain;
 mod group;
 pub(crate) mod iam;
 mod lifecycle;
+mod limit;
 mod locate;
 mod membership;
 pub(crate) mod reconcile;
@@ -65,7 +66,7 @@ pub(crate) struct AdminArgs {
     command: AdminCommand,
 }
 
-/// Arguments of `ferrozone status`, which is short for `ferrozone admin status`.
+/// Arguments of `ferrozone status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Exit with code 10 if there are warnings, and with 11 if something is critical.
@@ -75,20 +76,16 @@ pub(crate) struct StatusArgs {
     connection: ConnectionArgs,
 }
 
-impl From<StatusArgs> for AdminArgs {
-    fn from(StatusArgs { check, connection }: StatusArgs) -> Self {
-        Self { connection, command: AdminCommand::Status { check } }
-    }
+/// Runs `ferrozone status`.
+pub(crate) async fn run_status(
+    StatusArgs { check, connection }: StatusArgs,
+) -> anyhow::Result<ExitCode> {
+    let context = CliContext { api: connection.admin_client()?, is_json: connection.json };
+    status::run(&context, check).await
 }
 
 #[derive(Debug, Subcommand)]
 enum AdminCommand {
-    /// Show what is wrong with the cluster, and the cluster at a glance.
-    Status {
-        /// Exit with code 10 if there are warnings, and with 11 if something is critical.
-        #[arg(long)]
-        check: bool,
-    },
     /// Give an app an access key, and list, import, disable or delete access keys.
     Key(iam::InAccount<iam::key::KeyCommand>),
     /// Manage IAM users, and what they may do in buckets.
@@ -97,9 +94,11 @@ enum AdminCommand {
     Group(iam::InAccount<iam::user::GroupCommand>),
     /// Manage policies, and attach them to users, groups and roles.
     Policy(iam::InAccount<iam::policy::PolicyCommand>),
-    /// Create, limit, suspend and delete accounts.
+    /// Create, suspend and delete accounts, and set their quotas.
     #[command(subcommand)]
     Account(iam::account::AccountCommand),
+    /// Show or limit the requests and bytes per second of an account or a user, at each gateway.
+    Limit(limit::LimitArgs),
     /// List, block and take over the buckets of all accounts.
     #[command(subcommand)]
     Bucket(iam::bucket::BucketCommand),
@@ -109,7 +108,7 @@ enum AdminCommand {
     /// Show and change the Storage Container Manager: its state, its Raft group, its members.
     #[command(subcommand)]
     Scm(group::GroupCommand),
-    /// Add a node with OM and SCM to both groups. It votes once it has caught up.
+    /// In a cluster from `cluster init`, add a node with OM and SCM to both groups.
     AddNode {
         /// The new node's configuration, as `ferrozone cluster add-node` made it.
         #[arg(value_name = "NODE_TOML")]
@@ -117,7 +116,7 @@ enum AdminCommand {
         #[command(flatten)]
         catch_up: membership::CatchUpArgs,
     },
-    /// Remove a node from both groups. The data on its datanode is not touched.
+    /// In such a cluster, remove a node from both groups. Its datanode is not touched.
     RemoveNode {
         /// Name of the node, or its raft id.
         node: String,
@@ -126,7 +125,7 @@ enum AdminCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Replace a lost node by a new one in both groups.
+    /// In such a cluster, replace a lost node by a new one in both groups.
     ReplaceNode {
         /// Name of the lost node.
         old: String,
@@ -170,7 +169,7 @@ enum AdminCommand {
     /// Show what lifecycle rules removed, and try rules before they remove anything.
     #[command(subcommand)]
     Lifecycle(lifecycle::LifecycleCommand),
-    /// Define where events and replicas may be sent, and show how far they have come.
+    /// Define where alerts, events and replicas are sent, and show how far they have come.
     #[command(subcommand)]
     Target(target::TargetCommand),
     /// List, pause and resume background jobs, such as deletion and repair.
@@ -215,7 +214,6 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
     let context = CliContext { api: server.admin_client()?, is_json: args.connection.json };
 
     match args.command {
-        AdminCommand::Status { check } => return status::run(&context, check).await,
         AdminCommand::Key(command) => iam::key::run(&context, &server, command).await?,
         AdminCommand::User(command) => iam::user::run_user(&context, command).await?,
         AdminCommand::Group(command) => iam::user::run_group(&context, command).await?,
@@ -223,6 +221,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Account(command) => {
             iam::account::run(&context, &server, command).await?;
         }
+        AdminCommand::Limit(args) => limit::run(&context, args).await?,
         AdminCommand::Bucket(command) => iam::bucket::run(&context, command).await?,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
@@ -264,9 +263,9 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Describes the cluster: problems, the whole in a few lines, each datanode.
-pub(crate) fn overview_text(status: &ClusterStatus) -> String {
-    format!("{}\n{}", status::text(status), datanode::list_text(&status.datanodes))
+/// Describes the cluster: problems, then `news`, the whole in a few lines, and each datanode.
+pub(crate) fn overview_text(status: &ClusterStatus, news: &str) -> String {
+    format!("{}\n{}", status::text(status, news), datanode::list_text(&status.datanodes))
 }
 
 /// The API, and the format in which its answers are shown.

@@ -88,7 +88,7 @@ fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
         lines.push(("last pass", format!("{ended}: checked {containers}, freed {freed}")));
         if pass.held > 0 {
             let held = count(pass.held, "block");
-            lines.push(("kept", format!("up to {held} that no key seems to own")));
+            lines.push(("kept", format!("up to {held} that no object seems to own")));
         }
         if pass.unanswered > 0 {
             let lists = count(pass.unanswered, "list");
@@ -105,5 +105,5 @@ fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
         };
         lines.push(("on hold", format!("no orphan is freed until {why}")));
     }
-    fields(&lines) + "Keys whose blocks are missing: ferrozone admin damage\n"
+    fields(&lines) + "Objects whose blocks are missing: ferrozone admin damage\n"
 }

@@ -127,6 +127,7 @@ mod tests {
             total_bytes: 4 << 30,
         };
         let repair = RepairInfo {
+            rebuild: None,
             missing: 0,
             under_replicated: 1,
             over_replicated: 0,

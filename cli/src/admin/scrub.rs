@@ -45,7 +45,7 @@ pub(super) enum ScrubCommand {
         #[arg(long, value_name = "SECONDS")]
         wait_seconds: Option<u64>,
     },
-    /// Show when each disk was last verified, what was repaired, and the keys that are damaged.
+    /// Show when each disk was last verified, what was repaired, and the objects that are damaged.
     Status,
 }
 
@@ -233,12 +233,9 @@ fn verdict(outcome: &ScrubOutcome, request: u64) -> (u8, String) {
         || !damage.unreachable.keys.is_empty();
     let doubtful = repair.unhealthy + repair.under_replicated + repair.redundancy.unconfirmed;
     let (code, data) = if is_unreadable {
-        (Exit::Critical as u8, "Some data cannot be read: see ferrozone admin status.")
+        (Exit::Critical as u8, "Some data cannot be read: see ferrozone status.")
     } else if doubtful > 0 || damage.names_keys() {
-        (
-            Exit::Warning as u8,
-            "Not all replicas are known to be intact: see ferrozone admin status.",
-        )
+        (Exit::Warning as u8, "Not all replicas are known to be intact: see ferrozone status.")
     } else if unverified.is_empty() {
         (0, "No damage is left.")
     } else {
@@ -307,7 +304,7 @@ fn text(outcome: &ScrubOutcome, now_ms: UnixMs) -> String {
     format!("{paused}{}\n{}", table(&header, rows), damage::text(&outcome.damage))
 }
 
-/// Returns the line of `admin status` about the scrub, or None if no working disk is known.
+/// Returns the line of `ferrozone status` about the scrub, or None if no working disk is known.
 pub(super) fn summary(datanodes: &[DatanodeInfo]) -> Option<String> {
     let in_use =
         datanodes.iter().filter(|found| found.operational != OperationalInfo::Decommissioned);
@@ -379,7 +376,7 @@ mod tests {
             text(&outcome(), 9000),
             "DATANODE  DISK  STATE  VERIFIED  FOUND DAMAGED  REPAIRED\n\
              d1        /a    idle   9 s ago        2 blocks  2 blocks, 2.0 KiB, last 4 s ago\n\n\
-             No key is known to be lost or at risk.\n"
+             No object is known to be lost or at risk.\n"
         );
         assert_eq!(
             summary(&outcome().scrub.datanodes).unwrap(),

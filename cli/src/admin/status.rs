@@ -1,15 +1,18 @@
-//! `ferrozone admin status`: shows problems first, then the cluster in a few lines.
+//! `ferrozone status`: shows problems first, then the cluster in a few lines.
 
 use std::process::ExitCode;
 
 use admin_api::{ClusterStatus, GetStatus, Severity};
 use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
-use wire::operator::LivenessInfo;
+use wire::operator::{LivenessInfo, RebuildProgress};
 
 use super::CliContext;
 use crate::output::Exit;
-use crate::show::{count, fields, printable, replicas, size, time};
+use crate::show::{count, fields, printable, replicas, size, span, time};
+
+/// Maximum number of drives that are listed. `--json` has all.
+const DRIVES_SHOWN_MAX: usize = 24;
 
 pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<ExitCode> {
     let status = context.api.call(GetStatus {}).await?;
@@ -18,11 +21,11 @@ pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<Exi
         Some(Severity::Warning) if check => Exit::Warning.into(),
         _ => ExitCode::SUCCESS,
     };
-    context.print(&status, &text(&status))?;
+    context.print(&status, &text(&status, ""))?;
     Ok(code)
 }
 
-pub(super) fn text(status: &ClusterStatus) -> String {
+pub(super) fn text(status: &ClusterStatus, news: &str) -> String {
     let mut text = String::new();
     for problem in &status.problems {
         let word = match problem.severity {
@@ -41,8 +44,14 @@ pub(super) fn text(status: &ClusterStatus) -> String {
         text.push_str(&format!("{}\n", status.summary));
     }
 
+    // The news can fill a small terminal.
+    let (first, rest): (Vec<_>, Vec<_>) = overview(status)
+        .into_iter()
+        .partition(|(label, _)| !news.is_empty() && ["datanodes", "rebuild"].contains(label));
+    text.push_str(&fields(&first));
+    text.push_str(news);
     text.push('\n');
-    text.push_str(&fields(&overview(status)));
+    text.push_str(&fields(&rest));
     text
 }
 
@@ -74,10 +83,10 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
 
     if let Some(om) = &status.om {
         lines.push((
-            "keys",
+            "objects",
             format!(
                 "{} in {}, {}; new ones on {}{}",
-                count(om.keys, "key"),
+                count(om.keys, "object"),
                 count(om.buckets, "bucket"),
                 size(om.bytes),
                 replicas(om.default_replication),
@@ -121,6 +130,10 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             (repair.copies.len() as u64, "being copied"),
         ];
         lines.push(("repair", joined(&parts)));
+        if let Some(RebuildProgress { done, total, left_ms }) = repair.rebuild {
+            let left = left_ms.map(|ms| format!(", about {} left", span(ms))).unwrap_or_default();
+            lines.push(("rebuild", format!("{done} of {} done{left}", count(total, "container"))));
+        }
     }
 
     lines.extend(super::target::lines(&status.targets).map(|line| ("target", line)));
@@ -136,6 +149,12 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             );
             lines.push(("disk", text));
         }
+    }
+
+    // A long list would hide the rest. Problems name their drives in any case.
+    if status.drives.len() <= DRIVES_SHOWN_MAX {
+        let known = status.drives.iter().filter(|(_, drive)| !drive.device.is_empty());
+        lines.extend(known.map(|(name, drive)| ("drive", format!("{name}: {drive}"))));
     }
 
     if let Some(om) = &status.om {
@@ -254,6 +273,7 @@ pub(super) mod tests {
             severity: Severity::Critical,
             what: "scm does not answer: nobody leads".to_owned(),
             action: "start the meta nodes".to_owned(),
+            subject: String::new(),
         };
         let mut status = ClusterStatus {
             problems: vec![problem],
@@ -269,18 +289,19 @@ pub(super) mod tests {
             disks: Default::default(),
             disk_set: None,
             racks: Default::default(),
+            drives: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
         };
 
         assert_eq!(
-            text(&status),
+            text(&status, ""),
             "CRITICAL: scm does not answer: nobody leads\n  -> start the meta nodes\n\n\
              om         2 voters, 1 learner, m2 leads, term 4\nscm        no answer\n\
              datanodes  0 of 0 live; 0 B of 0 B free\n"
         );
 
         status.problems.clear();
-        assert!(text(&status).starts_with("All is well.\n\nom "));
+        assert!(text(&status, "").starts_with("All is well.\n\nom "));
     }
 }

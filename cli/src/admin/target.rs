@@ -24,6 +24,7 @@ use crate::show::{count, printable, span, table, time};
 
 const SET_EXAMPLES: &str = "\
 Examples:
+  ferrozone admin target set phone https://ntfy.sh/my-secret-topic --format ntfy
   ferrozone admin target set hook https://example.com/s3-events
   ferrozone admin target set hook https://example.com/s3-events --bearer-token-env TOKEN
   ferrozone admin target set jobs nats://nats:4222/s3.events
@@ -47,12 +48,12 @@ pub(crate) enum TargetCommand {
         #[command(flatten)]
         target: Box<TargetArgs>,
     },
-    /// Send a test event to a target, and say whether it was accepted.
+    /// Send a test event or alert to a target, and say whether it was accepted.
     Test {
         /// Its name.
         name: String,
     },
-    /// List the events or keys that have failed, and why.
+    /// List the events or objects that have failed, and why.
     Failures {
         /// Its name.
         name: String,
@@ -62,7 +63,7 @@ pub(crate) enum TargetCommand {
         /// Its name.
         name: String,
     },
-    /// Compare all keys with an S3 target again, and send what it lacks.
+    /// Compare all objects with an S3 target again, and send what it lacks.
     Resync {
         /// Its name.
         name: String,
@@ -110,7 +111,8 @@ pub(crate) struct TargetArgs {
     #[arg(long, group = "authorization")]
     #[serde(default)]
     no_authorization: bool,
-    /// Send MinIO's records: minio, minio-plain-nats, minio-redis-hash or minio-redis-list.
+    /// Send alerts about the store's problems: ntfy or slack. Or send events as MinIO does: minio,
+    /// minio-plain-nats, minio-redis-hash or minio-redis-list.
     #[arg(long, value_parser = parse_format)]
     format: Option<EventFormat>,
     /// The region of an S3 server [default: us-east-1].
@@ -262,6 +264,12 @@ async fn set(context: &CliContext, mut request: SetTarget) -> anyhow::Result<()>
     }
     context.api.call(request).await?;
 
+    if settings.gets_alerts() {
+        let text =
+            format!("{name} gets alerts from now on. Try it with `admin target test {name}`");
+        return context.done(&json!({ "name": name }), &text);
+    }
+
     let arn = arn_of(&name, settings.kind);
     let mut text = format!("The rules of buckets name the target as {arn}");
     if let Some(secret) = &drawn {
@@ -290,7 +298,7 @@ fn state_text(status: &SubscriptionStatus) -> String {
             span(status.lag_ms)
         ));
     }
-    parts.extend(status.is_comparing.then(|| "comparing all keys".to_owned()));
+    parts.extend(status.is_comparing.then(|| "comparing all objects".to_owned()));
     parts.extend((status.failures > 0).then(|| format!("{} failed", status.failures)));
     parts.extend((status.dropped > 0).then(|| format!("{} dropped", status.dropped)));
     match (parts.is_empty(), status.was_reached) {
@@ -325,7 +333,8 @@ fn list_text(targets: &[TargetInfo]) -> String {
             rows.push(row([status.bucket.to_string(), state_text(status), error]));
         }
         if subscriptions.is_empty() {
-            rows.push(row(["-", "not used", ""].map(str::to_owned)));
+            let state = if settings.gets_alerts() { "gets alerts" } else { "not used" };
+            rows.push(row(["-", state, ""].map(str::to_owned)));
         }
     }
     table(&["target", "kind", "url", "bucket", "state", "last error"], rows)

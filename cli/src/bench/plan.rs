@@ -34,7 +34,7 @@ pub(crate) enum OperationArg {
     Get,
     /// Read objects' metadata.
     Head,
-    /// List pages of up to 1,000 keys.
+    /// List pages of up to 1,000 objects.
     List,
     /// 45% get, 30% head, 15% put, 10% delete.
     Mixed,

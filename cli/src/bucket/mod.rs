@@ -6,13 +6,14 @@
 //! anything is sent.
 //!
 //! Code map: `document` reads files; `public` makes a bucket public or private; `replication`
-//! prepares a target.
+//! prepares a target, and `second_site` one for each bucket.
 //!
 //! Not here: the requests for each setting (`provision::setting`), buckets of other volumes (`sh`).
 
 mod document;
 mod public;
 mod replication;
+mod second_site;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -71,7 +72,7 @@ enum BucketCommand {
         /// "off" suspends it. The versions that exist stay.
         state: Option<Switch>,
     },
-    /// Let anyone read the objects of a bucket or folder, without keys.
+    /// Let anyone read the objects of a bucket or folder, without an access key.
     Public {
         /// s3://BUCKET or s3://BUCKET/FOLDER
         place: S3Address,
@@ -179,6 +180,8 @@ enum BucketCommand {
         #[command(flatten)]
         rule: replication::ReplicationArgs,
     },
+    /// Replicate all present buckets of your account to a second Ferrozone. They get versioning.
+    ReplicateAll(second_site::SecondSiteArgs),
     /// Say who may do what in the bucket.
     Policy(DocumentArgs),
     /// Show the bucket as a website.
@@ -312,6 +315,7 @@ pub(crate) async fn run(args: BucketArgs) -> anyhow::Result<ExitCode> {
             let given = Quota { bytes: bytes.map(|size| size.0), count: objects };
             quota(&args.server, bucket, given, clear).await?;
         }
+        BucketCommand::ReplicateAll(site) => return second_site::run(&args.server, site).await,
         command => run_in_s3(&args.server, command).await?,
     }
     Ok(ExitCode::SUCCESS)
@@ -320,7 +324,9 @@ pub(crate) async fn run(args: BucketArgs) -> anyhow::Result<ExitCode> {
 async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::Result<()> {
     let (s3, is_json) = (&server.s3_client()?, server.json);
     let (field, document, of_flags) = match command {
-        BucketCommand::Quota { .. } => unreachable!("a quota goes through the admin API"),
+        BucketCommand::Quota { .. } | BucketCommand::ReplicateAll(_) => {
+            unreachable!("a quota goes through the admin API")
+        }
         BucketCommand::Public { place, state } => {
             return public::run(s3, &place, state, is_json).await;
         }

@@ -68,15 +68,7 @@ impl ReplicationArgs {
             s3.set_versioning(bucket.as_str(), true).await.context("enable versioning")?;
         }
 
-        let prefix = self.prefix.unwrap_or_default();
-        let markers = if self.no_delete_markers { "Disabled" } else { "Enabled" };
-        Ok(Some(json!({
-            "ID": format!("{prefix}* to {name}"),
-            "Status": "Enabled",
-            "Filter": {"Prefix": prefix},
-            "DeleteMarkerReplication": {"Status": markers},
-            "Destination": {"Bucket": arn_of(&name, TargetKind::S3)},
-        })))
+        Ok(Some(rule(&name, &self.prefix.unwrap_or_default(), !self.no_delete_markers)))
     }
 
     /// Makes the remote bucket fit for replicas, and allows only `bucket` to use it.
@@ -140,9 +132,20 @@ impl ReplicationArgs {
     }
 }
 
+/// Returns the rule that sends the objects with a prefix to a target.
+pub(super) fn rule(target: &str, prefix: &str, sends_markers: bool) -> Value {
+    json!({
+        "ID": format!("{prefix}* to {target}"),
+        "Status": "Enabled",
+        "Filter": {"Prefix": prefix},
+        "DeleteMarkerReplication": {"Status": if sends_markers { "Enabled" } else { "Disabled" }},
+        "Destination": {"Bucket": arn_of(target, TargetKind::S3)},
+    })
+}
+
 /// Creates a bucket and enables its versioning, as far as that is needed. A source with an object
 /// lock needs one there too.
-async fn prepare_bucket(
+pub(super) async fn prepare_bucket(
     bucket: RemoteBucket<'_>,
     settings: &TargetSettings,
     has_lock: bool,

@@ -206,7 +206,7 @@ pub(super) fn endpoints_of_config(config: &Config, stored: Option<Endpoints>) ->
     });
     // The configurations of all nodes may name the same directory, so this address is what tells
     // them apart.
-    if admin.address.port() != 0 {
+    if admin.address.port() != 0 && endpoints.fingerprint.is_none() {
         endpoints.admin = url(admin.address, &admin.certificate);
         endpoints.admin_certificate = admin.certificate.clone();
     }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use node::files::{read_json, write_json};
 use serde::{Deserialize, Serialize};
+use wire::join::Fingerprint;
 use wire::om::Secret;
 
 use super::variables::{path_variable, user_directory};
@@ -28,6 +29,8 @@ pub(crate) struct Profile {
     pub(crate) region: Option<String>,
     /// A PEM file with the authorities of the server's certificates.
     pub(crate) ca: Option<PathBuf>,
+    /// The fingerprint of the cluster whose own certificate the admin port has.
+    pub(crate) fingerprint: Option<Fingerprint>,
     pub(crate) access_key: String,
     pub(crate) secret_key: Secret,
     pub(crate) session_token: Option<Secret>,
@@ -66,6 +69,7 @@ impl Profile {
         Ok(Self {
             endpoint: take("s3.endpoint_url").or_else(|| take("endpoint_url")),
             admin: None,
+            fingerprint: None,
             region: take("region"),
             ca: take("ca_bundle").map(PathBuf::from),
             access_key,

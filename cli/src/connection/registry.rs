@@ -64,7 +64,14 @@ impl RunningServer {
 
     /// Returns a disk from which the keys can be read, or else the first one.
     pub(super) fn intact_disk(&self) -> Option<PathBuf> {
-        self.disks.iter().find(|disk| has_endpoints(disk)).or(self.disks.first()).cloned()
+        // Any of them may hang, so the first that answers is taken.
+        let (found, first) = std::sync::mpsc::sync_channel(self.disks.len());
+        for disk in self.disks.clone() {
+            let found = found.clone();
+            std::thread::spawn(move || has_endpoints(&disk) && found.send(disk).is_ok());
+        }
+        drop(found);
+        first.recv().ok().or(self.disks.first().cloned())
     }
 }
 

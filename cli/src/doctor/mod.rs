@@ -7,7 +7,7 @@
 //! Code map: `machine` (disks, open files, ports, certificates), `network` (other nodes, their
 //! clocks, the public URL).
 //!
-//! Not here: finding out the state of the cluster and its data. `ferrozone admin status` does that,
+//! Not here: finding out the state of the cluster and its data. `ferrozone status` does that,
 //! and its problems are repeated here.
 
 mod machine;
@@ -15,17 +15,18 @@ mod network;
 
 use std::process::ExitCode;
 
-use admin_api::{ClusterStatus, GetStatus, Severity};
+use admin_api::{GetBottlenecks, GetStatus, Severity};
 use clap::Args;
 use serde::Serialize;
 
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, Server};
 use crate::output::{Exit, print_result};
 use crate::show::printable;
+use crate::top::{bottleneck_lines, look};
 
 const EXAMPLES: &str = "\
 Examples:
-  ferrozone doctor                                          # the server in ./ferrozone-data
+  ferrozone doctor                                          # best while the store is slow
   ferrozone doctor --config /etc/ferrozone/node.toml        # a node of a cluster
   ferrozone doctor --public-url https://s3.example.com      \
     # also what is between clients and the server
@@ -95,7 +96,11 @@ impl Finding {
 }
 
 /// Returns what a running server knows. It also knows the disks that only its command line names.
-fn running_server(status: ClusterStatus) -> Vec<Finding> {
+async fn running_server(server: &Server) -> anyhow::Result<Vec<Finding>> {
+    let api = server.admin_client()?;
+    let (status, bottlenecks) = tokio::join!(api.call(GetStatus {}), look(&api, GetBottlenecks {}));
+    let status = status?;
+
     let mut findings = vec![Finding::ok("server", "it runs and answers")];
     findings.extend(status.disks.failures().map(|failures| {
         Finding::problem("disks", failures, "mend or replace them, as the next lines say")
@@ -104,27 +109,32 @@ fn running_server(status: ClusterStatus) -> Vec<Finding> {
         Severity::Critical => Finding::problem("status", problem.what, problem.action),
         Severity::Warning => Finding::warning("status", problem.what, problem.action),
     }));
-    findings
+    findings.extend(bottleneck_lines(bottlenecks).into_iter().map(|(what, action)| match action {
+        Some(action) => Finding::warning("bottleneck", what, action),
+        None => Finding::ok("bottleneck", what),
+    }));
+    Ok(findings)
 }
 
 /// Makes all checks and prints what they found.
 pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
-    let server = args.connection.local_server()?;
-    let config = server.config()?;
-    let status = match server.admin_client() {
-        Ok(api) => api.call(GetStatus {}).await.ok(),
-        Err(_) => None,
+    // With a login, only the running server can be asked.
+    let login = args.connection.server().ok().filter(Server::has_profile);
+    let server = login.map_or_else(|| args.connection.local_server(), Ok)?;
+    let running = running_server(&server).await;
+    let findings = match server.has_profile() {
+        true => running?,
+        false => {
+            let config = server.config()?;
+            let mut findings = vec![machine::files(&config), machine::open_files(&config)];
+            findings.extend(machine::disks(&config));
+            findings.extend(machine::certificates(&config));
+            findings.extend(running.unwrap_or_else(|_| Vec::from_iter(machine::ports(&config))));
+            findings.extend(network::peers(&config).await);
+            findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);
+            findings
+        }
     };
-
-    let mut findings = vec![machine::files(&config), machine::open_files(&config)];
-    findings.extend(machine::disks(&config));
-    findings.extend(machine::certificates(&config));
-    match status {
-        Some(status) => findings.extend(running_server(status)),
-        None => findings.extend(machine::ports(&config)),
-    }
-    findings.extend(network::peers(&config).await);
-    findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);
 
     let text: String = findings.iter().map(Finding::text).collect();
     print_result(args.connection.json, &findings, &text)?;

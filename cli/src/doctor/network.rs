@@ -170,7 +170,7 @@ fn refused(about: &str, url: &str, error: &s3_client::Error) -> Finding {
             (format!("the clocks of this machine and of {url} differ by minutes"), CLOCK_REMEDY)
         }
         "InvalidAccessKeyId" => (
-            format!("{url} does not know the root user's key"),
+            format!("{url} does not know the root user's access key"),
             "look whether the URL leads to this server",
         ),
         _ => {

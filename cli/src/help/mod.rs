@@ -27,11 +27,11 @@ const GROUPS: Groups = &[
 ];
 
 const ADMIN_GROUPS: Groups = &[
-    ("Access", "key user group policy account access encryption-key"),
+    ("Access", "key user group policy account limit access encryption-key"),
     ("Bucket", "bucket lifecycle target"),
-    ("Health", "status damage repair scrub reconcile where delete-damaged backup"),
-    ("Cluster", "add-node remove-node replace-node datanode coding failure-domain upgrade"),
-    ("Low-level", "om scm container pipeline workers get"),
+    ("Health", "damage repair scrub reconcile where delete-damaged backup"),
+    ("Cluster", "datanode coding failure-domain upgrade"),
+    ("Low-level", "om scm add-node remove-node replace-node container pipeline workers get"),
 ];
 
 const EXAMPLES: &str = include_str!("examples.txt");

@@ -12,14 +12,14 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use http::{HeaderMap, Method};
-use http_client::{Endpoint, TrustStore, system_authorities};
+use http_client::{CertificatePin, Endpoint, TrustStore, system_authorities};
 use s3_client::{Credentials, Payload, S3Client};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Options;
 use crate::atomic_file::AtomicFile;
-use crate::connection::{is_this_machine, tls};
+use crate::connection::is_this_machine;
 use crate::ready;
 
 /// The alias that exists without being set, and its URL.
@@ -110,7 +110,7 @@ impl Alias {
         let endpoint = self.endpoint()?;
         let tls = match (endpoint.is_https(), options.insecure) {
             (false, _) => None,
-            (true, true) => Some(tls::unverified()?),
+            (true, true) => Some(CertificatePin::Any.into_tls(None, None)),
             (true, false) => Some(TrustStore::of_pem(&authorities(options), "certs/CAs")? as _),
         };
 

@@ -64,7 +64,7 @@ impl Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Give a server and its keys a name.
+    /// Give a server and its access key a name.
     #[command(subcommand)]
     Alias(alias::AliasCommand),
     /// The former name of `alias`.

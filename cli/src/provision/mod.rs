@@ -25,6 +25,7 @@ use std::process::ExitCode;
 use admin_api::{Client, ClientKey, Refusal};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
+use http_client::CertificatePin;
 use node::config::{Config, Role};
 use node::identity::ClusterIdentity;
 use node::{Node, SetupError};
@@ -71,8 +72,8 @@ enum ProvisionCommand {
 struct FileArgs {
     /// The TOML file (docs/provisioning.md).
     file: PathBuf,
-    /// Also delete the users, keys, policies, settings and empty buckets that the file does not
-    /// declare.
+    /// Also delete the users, access keys, policies, settings and empty buckets that the file does
+    /// not declare.
     #[arg(long)]
     prune: bool,
 }
@@ -279,13 +280,17 @@ async fn apply_part(
 fn own_clients(node: &Node) -> anyhow::Result<(Client, S3Client)> {
     let (config, endpoints) = (node.config(), node.endpoints());
     let tls = |certificate: &Option<PathBuf>| {
-        certificate.as_deref().map(|file| OwnCertificate::read(file)?.pinned(None, None))
+        certificate
+            .as_deref()
+            .map(|file| anyhow::Ok(OwnCertificate::read(file)?.pinned(None, None)))
     };
 
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
     let key = ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?));
-    let api =
-        Client::new(endpoints.admin.parse()?, tls(&config.admin.certificate).transpose()?, key);
+    let pinned = endpoints.fingerprint.filter(|_| endpoints.admin.starts_with("https:"));
+    let pinned = pinned.map(|it| CertificatePin::Authority(it).into_tls(None, None));
+    let admin_tls = tls(&config.admin.certificate).transpose()?.or(pinned);
+    let api = Client::new(endpoints.admin.parse()?, admin_tls, key);
 
     let (root, _) = node.root_credentials();
     let s3 = S3Client::new(s3_client::Config {

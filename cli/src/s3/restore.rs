@@ -120,7 +120,9 @@ impl KeySelector {
             text.parse().map_err(|why| usage(format!("{text:?} is no address: {why}")))?;
         let is_folder = is_recursive || text.ends_with('/');
         if place.key.is_empty() && !is_folder {
-            return Err(usage(format!("{place} is a bucket: write {place}/ to mean all its keys")));
+            return Err(usage(format!(
+                "{place} is a bucket: write {place}/ to mean all its objects"
+            )));
         }
 
         let key = if is_folder { place.folder() } else { place.key };
@@ -472,7 +474,7 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     let bucket = selector.bucket.as_str();
     if client.bucket_versioning(bucket).await? != Versioning::Enabled {
         return Err(Refusal::conflict(format!(
-            "versioning of bucket {bucket} is not enabled, so restoring a key could overwrite \
+            "versioning of bucket {bucket} is not enabled, so restoring an object could overwrite \
              its data for good; enable versioning first"
         ))
         .into());
@@ -500,7 +502,7 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     });
     let mut outcomes = std::pin::pin!(outcomes.buffer_unordered(KEYS_AT_ONCE));
 
-    let bar = counter("keys");
+    let bar = counter("objects");
     let at = match point {
         RestorePoint::At(time) | RestorePoint::ArrivedBy(time) => Some(time.to_string()),
         RestorePoint::Undelete => None,
@@ -534,15 +536,15 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
         eprintln!(
             "ferrozone: for {} the chosen version arrived here later, and its sender has set its \
              time. If you do not trust that sender, give --by-arrival",
-            count(late_keys.get(), "key")
+            count(late_keys.get(), "object")
         );
     }
 
     if let Some(error) = listing_error {
-        return Err(error.context("list the keys; those that were not listed are not restored"));
+        return Err(error.context("list the objects; those that were not listed are not restored"));
     }
     if report.failed > 0 {
-        bail!("{} could not be restored", count(report.failed, "key"));
+        bail!("{} could not be restored", count(report.failed, "object"));
     }
     Ok(ExitCode::SUCCESS)
 }

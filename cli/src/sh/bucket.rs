@@ -141,7 +141,7 @@ fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
         ]
     });
 
-    table(&["bucket", "owner", ">keys", ">quota", ">used", ">quota", "created", "link to"], rows)
+    table(&["bucket", "owner", ">objects", ">quota", ">used", ">quota", "created", "link to"], rows)
 }
 
 fn info_text(bucket: &NamespaceBucket) -> String {
@@ -205,8 +205,8 @@ mod tests {
 
         assert_eq!(
             list_text(std::slice::from_ref(&bucket), 5000),
-            "BUCKET  OWNER  KEYS  QUOTA     USED  QUOTA  CREATED  LINK TO\n\
-             photos  ann       3   1000  1.0 MiB      -  5 s ago  /sales/q1-2026\n"
+            "BUCKET  OWNER  OBJECTS  QUOTA     USED  QUOTA  CREATED  LINK TO\n\
+             photos  ann          3   1000  1.0 MiB      -  5 s ago  /sales/q1-2026\n"
         );
         assert!(
             info_text(&bucket)

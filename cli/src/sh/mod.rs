@@ -107,10 +107,10 @@ fn parse_bucket(address: &str) -> anyhow::Result<(BucketName, BucketName)> {
 /// Quotas on the command line, with Ozone's names.
 #[derive(Debug, Clone, Copy, Args)]
 struct QuotaArgs {
-    /// Quota of bytes in keys and parts of uploads, before replication: 10GiB, 5TiB.
+    /// Quota of bytes in objects and parts of uploads, before replication: 10GiB, 5TiB.
     #[arg(long, value_name = "SIZE", visible_alias = "quota")]
     space_quota: Option<Size>,
-    /// Quota of keys and unfinished uploads in a bucket, or of buckets in a volume.
+    /// Quota of objects and unfinished uploads in a bucket, or of buckets in a volume.
     #[arg(long, value_name = "COUNT")]
     namespace_quota: Option<u64>,
 }
@@ -135,7 +135,7 @@ struct ClearQuotaArgs {
     /// Remove the quota of bytes.
     #[arg(long)]
     space_quota: bool,
-    /// Remove the quota of keys or buckets.
+    /// Remove the quota of objects or buckets.
     #[arg(long)]
     namespace_quota: bool,
 }

@@ -179,14 +179,14 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     let url = format!("https://{node}:9001");
     let endpoints = std::fs::read_to_string(cluster.file(&node, "data/endpoints.json")).unwrap();
     assert!(endpoints.contains(&url), "{endpoints}");
-    assert!(cluster.run(&node, "admin status").good().contains("1 voter"));
+    assert!(cluster.run(&node, "status").good().contains("1 voter"));
 
     // The address alone is enough, because the authority lies beside the cluster's file. Another
     // authority is refused.
     let by_address = |ca: Option<&Path>| {
         let mut command = program().command();
         command
-            .args(["admin", "status", "--admin", &url, "--cluster-file"])
+            .args(["status", "--admin", &url, "--cluster-file"])
             .arg(cluster.file(&node, "cluster.json"));
         ca.map(|ca| command.arg("--ca").arg(ca));
         Output::of(&mut command)

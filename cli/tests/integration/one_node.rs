@@ -31,7 +31,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
     server.run("mb s3://photos").good();
     server.run("cp file s3://photos/a/b").good();
 
-    let status = stable(&server.run("admin status").good());
+    let status = stable(&server.run("status").good());
     // The disk belongs to the test machine, so it may be full without any fault of this program.
     let is_disk_full =
         status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
@@ -39,10 +39,10 @@ fn every_noun_answers_with_a_table_and_with_json() {
     let glance = "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\n\
                   om state ";
     assert!(status.contains(glance) && status.contains("\ndatanodes # of # live;"), "{status}");
-    assert_eq!(server.run("admin status --check").code, if is_disk_full { 10 } else { 0 });
+    assert_eq!(server.run("status --check").code, if is_disk_full { 10 } else { 0 });
 
     for (line, head) in [
-        ("admin om show", "volumes #\nbuckets #\nkeys # # MiB\nreplication # datanode\n"),
+        ("admin om show", "volumes #\nbuckets #\nobjects # # MiB\nreplication # datanode\n"),
         ("admin om members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n# replica #"),
         ("admin scm show", "containers # open, # closing, # closed, # deleting\n"),
         ("admin scm members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n"),
@@ -61,9 +61,9 @@ fn every_noun_answers_with_a_table_and_with_json() {
             "missing # containers: no whole replica can be reached\nunder-replicated # \
              containers\n",
         ),
-        ("admin where s3://photos/a/b", "key s3://photos/a/b\nsize # MiB\netag"),
+        ("admin where s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\netag"),
         ("sh volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
-        ("sh bucket list /s3v", "BUCKET OWNER KEYS QUOTA USED QUOTA CREATED LINK TO\nphotos"),
+        ("sh bucket list /s3v", "BUCKET OWNER OBJECTS QUOTA USED QUOTA CREATED LINK TO\nphotos"),
         ("ls -r s3://photos", "# # # MiB a/b\n"),
         ("stat s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\n"),
     ] {
@@ -74,7 +74,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
         assert!(json.is_object() || json.is_array(), "{line}");
     }
 
-    assert_eq!(server.run("admin status --json").json()["om"]["keys"], 1);
+    assert_eq!(server.run("status --json").json()["om"]["keys"], 1);
     let located = server.run("admin where s3://photos/a/b --json").json();
     assert_eq!(located["blocks"][0]["replicas"][0]["node"], "node1");
     assert_eq!(located["blocks"][0]["health"][0], "healthy");
@@ -166,7 +166,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
     let error = server.run("admin datanode forget node1").refused(3);
     assert!(error.contains("neither dead nor decommissioned"), "{error}");
     assert!(
-        error.contains("Nowhere else: 1 container (1), with 1 key:\n  photos/only-here"),
+        error.contains("Nowhere else: 1 container (1), with 1 object:\n  photos/only-here"),
         "{error}"
     );
 
@@ -243,7 +243,7 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
         .to_owned();
     let forged = format!("{{\"id\":\"{id}\",\"key\":\"{}\"}}", "00".repeat(32));
     std::fs::write(&other, forged).unwrap();
-    let error = server.run(&format!("admin status --cluster-file {}", other.display())).refused(5);
+    let error = server.run(&format!("status --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("is the cluster key the same?"), "{error}");
 
     std::fs::write(&other, identity.replace(&id, "11111111-1111-1111-1111-111111111111")).unwrap();
@@ -252,19 +252,18 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     assert!(error.contains("another cluster"), "{error}");
 
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = server.run(&format!("admin status --admin http://{nobody}")).refused(6);
+    let error = server.run(&format!("status --admin http://{nobody}")).refused(6);
     assert!(error.contains("is the node up"), "{error}");
 
     // The kernel accepts connections for a stopped process, but nothing answers.
     let stopped = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = stopped.local_addr().unwrap();
-    let error = server.run(&format!("admin status --admin http://{address}")).refused(6);
+    let error = server.run(&format!("status --admin http://{address}")).refused(6);
     assert!(error.contains(&format!("no answer from http://{address}")), "{error}");
 
     let error =
-        Output::of(program().command().current_dir(server.directory()).args(["admin", "status"]))
-            .refused(2);
+        Output::of(program().command().current_dir(server.directory()).args(["status"])).refused(2);
     assert!(error.contains("--config node.toml"), "{error}");
-    let error = server.run("admin status --admin ftp://x").refused(2);
+    let error = server.run("status --admin ftp://x").refused(2);
     assert!(error.contains("must begin with http://"), "{error}");
 }

@@ -161,7 +161,7 @@ impl AdminCli<'_> {
                 return Ok(None);
             }
 
-            let status = self.json(cluster, &["status"])?;
+            let status = self.json(cluster, &["get", "/api/v1/status"])?;
             if status["problems"].as_array().is_some_and(|problems| !problems.is_empty()) {
                 problem = status["problems"].to_string();
                 return Ok(None);

@@ -1,7 +1,7 @@
 //! Waits until a cluster under test is healthy: every datanode is live, and every voter of both
 //! groups answers its leader and has almost all entries.
 //!
-//! It asks like an operator (`ferrozone admin status --json`). It does not wait for copies and
+//! It asks like an operator (`ferrozone status --json`). It does not wait for copies and
 //! closed containers, because the cluster must survive the next loss without them.
 
 use std::process::Command;
@@ -30,8 +30,8 @@ pub(crate) fn wait_healthy(
     let mut missing = String::new();
     let waited = wait_until("a whole cluster", deadline, || {
         let mut command = Command::new(binary);
-        cluster.admin(&mut command, &gateway, &["status", "--json"]);
-        let output = command.output().context("run ferrozone admin status")?;
+        cluster.admin(&mut command, &gateway, &["get", "/api/v1/status", "--json"]);
+        let output = command.output().context("run ferrozone status")?;
         missing = match serde_json::from_slice(&output.stdout) {
             Ok(status) => problem(&status, counts).unwrap_or_default(),
             Err(_) => String::from_utf8_lossy(&output.stderr).into_owned(),

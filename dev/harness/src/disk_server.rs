@@ -103,14 +103,14 @@ impl DiskServer {
         stdout_of(self.program.command().args(["disk", "replace"]).arg(disk)).map(drop)
     }
 
-    /// Returns the output of `ferrozone admin status --json`.
+    /// Returns the output of `ferrozone status --json`.
     pub fn status(&self) -> Result<Value> {
         let mut command = self.program.command();
         command.args(["admin", "--admin", &format!("http://{}", self.admin), "--cluster-file"]);
-        command.arg(self.directory.join("cluster.json")).args(["status", "--json"]);
+        command.arg(self.directory.join("cluster.json")).args(["get", "/api/v1/status", "--json"]);
 
         // The exit code only tells whether there are problems.
-        let output = command.output().context("run ferrozone admin status")?;
+        let output = command.output().context("run ferrozone status")?;
         serde_json::from_slice(&output.stdout)
             .with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
     }

@@ -60,6 +60,12 @@ impl GatewayService for Gateway {
             GatewayRequest::GetActivity(get) => {
                 Ok(GatewayReply::GetActivity(self.activity_log.activity(get.span)))
             }
+            GatewayRequest::GetCallers(_) => Ok(GatewayReply::GetCallers(
+                self.activity_log.callers.lock().sum(wire::clock::now_ms()),
+            )),
+            GatewayRequest::MeasureRequests(_) => {
+                Ok(GatewayReply::MeasureRequests(self.measure_requests().await))
+            }
             GatewayRequest::ListRequests(filter) => {
                 Ok(GatewayReply::ListRequests(self.activity_log.list(&filter)))
             }

@@ -14,6 +14,7 @@ use delivery::minio::EventOrigin;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use wire::gateway::ClusterSpace;
+use wire::load::{RequestSamples, SAMPLE_INTERVAL, SAMPLES};
 
 use crate::access::authentication::SigningKeyCache;
 use crate::access::documents::DocumentCache;
@@ -23,6 +24,8 @@ use crate::access::signer::Signers;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
+use crate::limits::occupancy::Occupancy;
+use crate::limits::rate::RateLimiters;
 use crate::limits::shared_md5::SharedMd5;
 use crate::limits::upload_memory::UploadMemory;
 use crate::logs::activity::ActivityLog;
@@ -77,6 +80,11 @@ pub struct Gateway {
     /// The second of the steady clock in which SlowDown was last logged.
     pub(crate) slow_down_logged_s: AtomicU64,
     pub(crate) metrics: RequestMetrics,
+    pub(crate) rate_limits: Arc<RateLimiters>,
+    /// The requests that are being performed, and the downloads under way.
+    pub(crate) open_requests: Occupancy,
+    /// The requests that wait for their client to send or to read.
+    pub(crate) client_waits: Arc<Occupancy>,
     /// Wakes the delivery to targets when a client has changed a bucket's rules.
     pub(crate) rules_changed: Arc<Notify>,
     /// What MinIO's records say about the server, once its port is known.
@@ -136,6 +144,9 @@ impl Gateway {
             document_memory,
             slow_down_logged_s: AtomicU64::new(u64::MAX),
             metrics: RequestMetrics::default(),
+            rate_limits: Arc::default(),
+            open_requests: Occupancy::default(),
+            client_waits: Arc::default(),
             rules_changed: Arc::default(),
             event_origin: OnceLock::new(),
             has_named_unsent_events: AtomicBool::new(false),
@@ -148,6 +159,22 @@ impl Gateway {
     /// changed.
     pub fn remember_space(&self, space: ClusterSpace) {
         self.activity_log.add_space(space, wire::clock::now_ms());
+    }
+
+    /// Watches for a moment what requests wait for.
+    pub(super) async fn measure_requests(&self) -> RequestSamples {
+        let budgets = [&self.download_memory, &self.document_memory];
+        let mut sum = RequestSamples::default();
+        for _ in 0..SAMPLES {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            sum.open += self.open_requests.count();
+            sum.memory += self.upload_memory.waiting();
+            sum.memory += budgets.iter().map(|budget| budget.waiting.count()).sum::<u64>();
+            sum.client += self.client_waits.count();
+            sum.rate_limit += self.rate_limits.waiting.count();
+        }
+        // The end of a response waits without being open.
+        RequestSamples { open: sum.open.max(sum.memory + sum.client + sum.rate_limit), ..sum }
     }
 
     /// Returns a new request id.

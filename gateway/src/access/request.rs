@@ -28,7 +28,8 @@ use crate::access::gateway::Gateway;
 use crate::access::operation::{Operation, RequiredAction};
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::connection_slot::ConnectionSlot;
-use crate::limits::payer::Payer;
+use crate::limits::payer::{Payer, is_link};
+use crate::limits::rate::Pacer;
 use crate::logs::bucket_log::DeletedKey;
 use crate::protocol::acl::UnresolvedAcl;
 use crate::protocol::arguments::{Argument, Arguments};
@@ -68,6 +69,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) signer: Option<Arc<OnceLock<Holder>>>,
     /// Its place on the S3 port. None for the console, whose port has its own limits.
     pub(crate) slot: Option<Arc<ConnectionSlot>>,
+    /// Whether replication reads through it, inside this process. No rate limit applies.
+    pub(crate) is_replication: bool,
 }
 
 impl ConnectionInfo {
@@ -177,6 +180,19 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
+    /// Returns what paces this request, see [`crate::limits::rate::RateLimiters::pacer`].
+    pub(crate) fn pacer(&self, is_long: bool) -> Option<Box<Pacer>> {
+        let user = self.caller.identity().filter(|_| !self.connection.is_replication)?;
+        let is_link = self.caller.signature().is_some_and(|it| is_link(it.scheme));
+        self.gateway.rate_limits.pacer(user, is_link, is_long)
+    }
+
+    /// Waits until the caller's rate limits allow another request.
+    pub(crate) async fn wait_for_rate_limit(&self) -> Result<(), S3Error> {
+        let Some(pacer) = self.pacer(false) else { return Ok(()) };
+        pacer.admit().await
+    }
+
     /// Returns a request that arrives now and has neither a query nor arguments.
     pub(crate) fn new(
         gateway: Arc<Gateway>,

@@ -13,6 +13,7 @@
 //! Not here: digests (`body::digest`) and claimed checksums (`protocol::checksum`).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{ChunkDecoder, PayloadHash, PayloadMode, Trailer};
@@ -26,6 +27,8 @@ use tokio::time::{Instant, timeout};
 use crate::access::authentication::Caller;
 use crate::access::request::RequestContext;
 use crate::limits::budget::guarded;
+use crate::limits::occupancy::Occupancy;
+use crate::limits::rate::{LONG_BODY_BYTES, Pacer};
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
 
@@ -94,6 +97,8 @@ pub(crate) struct RequestBody {
     received: u64,
     is_done: bool,
     minimum_rate: MinimumBodyRate,
+    pacer: Option<Box<Pacer>>,
+    client_waits: Arc<Occupancy>,
 }
 
 impl RequestBody {
@@ -122,6 +127,8 @@ impl RequestBody {
             received: 0,
             is_done: false,
             minimum_rate,
+            pacer: context.pacer(length.is_none_or(|length| length > LONG_BODY_BYTES)),
+            client_waits: context.gateway.client_waits.clone(),
         })
     }
 
@@ -142,7 +149,16 @@ impl RequestBody {
                 return Ok(None);
             }
 
+            if let Some(pacer) = &mut self.pacer {
+                pacer.wait().await;
+            }
+            let waiting = self.client_waits.enter();
             let frame = self.minimum_rate.wait(self.source.frame()).await?;
+            drop(waiting);
+            if let (Some(pacer), Some(Ok(data))) = (&mut self.pacer, &frame) {
+                pacer.count(data.len());
+            }
+
             match (frame, &mut self.decoder) {
                 (Some(frame), None) => {
                     let data = frame?;

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::limits::occupancy::Occupancy;
 use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
@@ -52,6 +53,7 @@ pub(crate) struct Budget {
     state: Mutex<BudgetState>,
     /// Notified when something was given back.
     freed: Notify,
+    pub(crate) waiting: Occupancy,
 }
 
 struct BudgetState {
@@ -89,7 +91,12 @@ pub(crate) struct BudgetGrant {
 impl Budget {
     pub(crate) fn new(amount: usize) -> Arc<Self> {
         let state = BudgetState { free: amount, accounts: HashMap::new() };
-        Arc::new(Self { amount, state: Mutex::new(state), freed: Notify::new() })
+        Arc::new(Self {
+            amount,
+            state: Mutex::new(state),
+            freed: Notify::new(),
+            waiting: Occupancy::default(),
+        })
     }
 
     /// Reserves memory for a request: `preferred` bytes, or `minimum` if memory is scarce. Fails
@@ -119,6 +126,7 @@ impl Budget {
             return grant;
         }
 
+        let _waiting = self.waiting.enter();
         let _turn = turn.lock().await;
         loop {
             let mut freed = std::pin::pin!(self.freed.notified());

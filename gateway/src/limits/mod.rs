@@ -5,6 +5,8 @@
 
 pub(crate) mod budget;
 pub(crate) mod connection_slot;
+pub(crate) mod occupancy;
 pub(crate) mod payer;
+pub(crate) mod rate;
 pub(crate) mod shared_md5;
 pub(crate) mod upload_memory;

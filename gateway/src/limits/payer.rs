@@ -78,3 +78,9 @@ impl Payer {
         self.user.is_empty()
     }
 }
+
+/// Returns whether the signer may have handed a request to somebody else, as a link or a form.
+pub(crate) const fn is_link(scheme: SignatureScheme) -> bool {
+    use SignatureScheme::{FormV2, FormV4, QueryV2, QueryV4};
+    matches!(scheme, QueryV4 | QueryV2 | FormV4 | FormV2)
+}

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use wire::health::PROGRESS_TIMEOUT;
 
 use crate::limits::budget::{Budget, BudgetGrant};
+use crate::limits::occupancy::Occupancy;
 use crate::limits::payer::Payer;
 
 /// A block is short if it has at most this many bytes.
@@ -42,6 +43,8 @@ pub(crate) struct UploadMemory {
     /// For the bytes that slow clients have sent.
     pub(crate) slow: Arc<Budget>,
     long: Arc<LongBlocks>,
+    /// The long blocks that are not read yet because they have no memory.
+    unread: Occupancy,
 }
 
 /// The queues of an account, in the order in which a block passes them.
@@ -122,7 +125,13 @@ impl UploadMemory {
             short: Budget::new(long_bytes / 2),
             slow: Budget::new(slow_bytes),
             long: long.into(),
+            unread: Occupancy::default(),
         }
+    }
+
+    /// Returns the number of uploads that wait for memory.
+    pub(crate) fn waiting(&self) -> u64 {
+        self.unread.count() + self.short.waiting.count() + self.slow.waiting.count()
     }
 
     /// Waits for the memory of a block with its parity, before the block is read.
@@ -130,6 +139,7 @@ impl UploadMemory {
         if bytes <= SHORT_BYTES_MAX {
             return self.reserve_for_parked(payer, bytes).await;
         }
+        let _waiting = self.unread.enter();
         let unread = self.long.turn_of((payer.account(), Queue::Unread(payer.group)));
         let _turn = unread.lock().await;
         self.reserve_for_parked(payer, bytes).await
@@ -144,7 +154,7 @@ impl UploadMemory {
         if bytes <= SHORT_BYTES_MAX {
             return (self.reserve(payer, bytes).await, None);
         }
-        let blocks = &self.long;
+        let (blocks, _waiting) = (&self.long, self.unread.enter());
         let unread = blocks.turn_of((payer.account(), Queue::Unread(payer.group)));
         let (kib, kib_max) = (bytes.min(blocks.bytes_max) >> 10, blocks.bytes_max >> 10);
         let permits = shared(&blocks.admissions, payer.clone(), || Semaphore::new(2 * kib_max));

@@ -30,6 +30,7 @@ use wire::gateway::{
 };
 use wire::names::KeyName;
 
+use crate::logs::callers::CallerHistory;
 use crate::protocol::error::Denial;
 use crate::protocol::response::RequestId;
 
@@ -85,7 +86,7 @@ impl CompletedRequest {
             + self.denial.as_ref().map_or(0, |denial| denial.why.len())
     }
 
-    fn user(&self) -> Option<&Arc<UserIdentity>> {
+    pub(crate) fn user(&self) -> Option<&Arc<UserIdentity>> {
         self.denial.as_ref().and_then(|denial| denial.user.as_ref()).or(self.summary.user.as_ref())
     }
 
@@ -211,6 +212,7 @@ pub(crate) struct ActivityLog {
     of_anonymous: Mutex<RecentRequests>,
     refused_users: Mutex<RecentRequests>,
     refused_anonymous: Mutex<RecentRequests>,
+    pub(crate) callers: Mutex<CallerHistory>,
 }
 
 impl ActivityLog {
@@ -223,6 +225,7 @@ impl ActivityLog {
             hour,
             day,
             count: AtomicU64::new(0),
+            callers: Mutex::default(),
             of_users,
             of_anonymous,
             refused_users,

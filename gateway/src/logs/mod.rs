@@ -9,3 +9,4 @@
 pub(crate) mod access_log;
 pub(crate) mod activity;
 pub(crate) mod bucket_log;
+mod callers;

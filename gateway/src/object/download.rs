@@ -91,8 +91,9 @@ pub(super) async fn open(
     if download.left.is_empty() {
         return Ok(ResponseBody::Stream(Box::pin(stream::iter([Ok(first)])), length));
     }
-    let rest = stream::try_unfold(download, |mut download| async {
-        Ok(download.next().await?.map(|frame| (frame, download)))
+    let open = context.gateway.open_requests.enter();
+    let rest = stream::try_unfold((download, open), |(mut download, open)| async {
+        Ok(download.next().await?.map(|frame| (frame, (download, open))))
     });
     Ok(ResponseBody::Stream(Box::pin(stream::iter([Ok(first)]).chain(rest)), length))
 }

@@ -59,6 +59,7 @@ pub(crate) async fn post_object(
 
     let put = Arc::new(context.for_key(caller, key, fields.headers()?));
     let store = async {
+        put.wait_for_rate_limit().await?;
         put.authorize_early().await?;
         minio_extensions::refuse_in_form(|name| fields.get(name).is_some())?;
         headers::refuse_unimplemented(put.headers())?;

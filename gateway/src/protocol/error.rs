@@ -528,7 +528,7 @@ impl From<Rejection> for S3Error {
             | Rejection::EncryptionKeyExists(_) => Self::conflict(),
             Rejection::DamagedRow => Self::internal(
                 "Stored metadata of this object is damaged. Nothing was changed; `ferrozone \
-                 admin status` tells an operator what to do.",
+                 status` tells an operator what to do.",
             ),
         }
     }
@@ -553,11 +553,11 @@ impl From<Failure> for S3Error {
             Status::Invalid => Self::invalid_request(failure.message),
             Status::Corrupt => Self::internal(
                 "Stored bytes of this object are damaged and no whole replica is left. \
-                 `ferrozone admin status` tells an operator what to do.",
+                 `ferrozone status` tells an operator what to do.",
             ),
             // OM never answers this. It comes from datanodes that lack a block.
             Status::NotFound => Self::internal(
-                "Stored bytes of this object are missing on every datanode. `ferrozone admin \
+                "Stored bytes of this object are missing on every datanode. `ferrozone \
                  status` tells an operator what to do.",
             ),
             Status::Denied | Status::Internal => {

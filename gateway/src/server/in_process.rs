@@ -28,7 +28,11 @@ impl Dial for InProcessDial {
         let service = service::new(gateway);
         let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
             // Many policies refuse requests without TLS. This one does not leave the process.
-            let info = ConnectionInfo { is_secure: true, ..ConnectionInfo::default() };
+            let info = ConnectionInfo {
+                is_secure: true,
+                is_replication: true,
+                ..ConnectionInfo::default()
+            };
             request.extensions_mut().insert(info);
             service.handle(request.map(Body::new))
         });

@@ -15,6 +15,7 @@
 //! `request_body`).
 
 mod in_process;
+mod rate_limits;
 mod timeouts;
 
 use std::io;
@@ -105,6 +106,7 @@ impl Gateway {
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let key_use = self.config.workers.start(&self, KeyUse);
+            let limits = self.config.workers.start(&self, rate_limits::RateLimitRefresh);
             let targets = Arc::new(DeliveryContext {
                 session: self.session.clone(),
                 own_s3: Arc::new(InProcessDial(Arc::downgrade(&self))),
@@ -121,7 +123,7 @@ impl Gateway {
             }
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
 
-            platform::worker::stop(vec![key_use, delivery]).await;
+            platform::worker::stop(vec![key_use, limits, delivery]).await;
             stop.cancel();
             if tokio::time::timeout(LOG_FLUSH_TIMEOUT, logs).await.is_err() {
                 tracing::warn!(
@@ -221,6 +223,7 @@ async fn serve(
         let is_trusted = gateway.config.trusted_proxies.contains(address.ip());
         let pending_slot = (!is_trusted).then(|| pending.enter(address.ip()));
         let info = ConnectionInfo {
+            is_replication: false,
             address: Some(address.ip()),
             sender: ClientOrigin::default(),
             is_trusted,
@@ -300,7 +303,8 @@ async fn serve_connection(
 
     info.tls = stream.session();
     let phase = Arc::new(AtomicU8::new(IDLE));
-    let io = TokioIo::new(TimeoutStream::new(stream, phase.clone(), &gateway.config));
+    let waits = gateway.client_waits.clone();
+    let io = TokioIo::new(TimeoutStream::new(stream, phase.clone(), &gateway.config, waits));
     let mut builder = http1::Builder::new();
     builder
         .max_headers(SIGNED_HEADERS_MAX)

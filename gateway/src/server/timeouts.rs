@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use crate::config::GatewayConfig;
+use crate::limits::occupancy::{Occupancy, Occupant};
 
 /// Maximum number of bytes that wait in a socket to be sent. Bytes on their way do not count, so a
 /// long link stays full. Without it, each slow reader holds 4 MiB of the kernel's memory and seems
@@ -59,7 +60,8 @@ pub(super) struct TimeoutStream {
     header_timeout: Duration,
     write_timeout: Duration,
     /// Since when writing has been blocked.
-    stuck_since: Option<Instant>,
+    stuck_since: Option<(Instant, Occupant)>,
+    client_waits: Arc<Occupancy>,
     /// Whether other tasks get their turn before the next read.
     must_yield: bool,
     /// Number of bytes written since the last slow write.
@@ -71,6 +73,7 @@ impl TimeoutStream {
         stream: MaybeTlsStream,
         phase: Arc<AtomicU8>,
         config: &GatewayConfig,
+        client_waits: Arc<Occupancy>,
     ) -> Self {
         limit_unsent(&stream, UNSENT_BYTES_MAX);
         Self {
@@ -84,6 +87,7 @@ impl TimeoutStream {
             header_timeout: config.header_timeout,
             write_timeout: config.body_rate_window * WRITE_WINDOWS,
             stuck_since: None,
+            client_waits,
             must_yield: false,
             written_quickly: 0,
         }
@@ -116,7 +120,8 @@ impl TimeoutStream {
     /// Adapts the limit of unsent bytes to the client's speed.
     fn note_written(&mut self, bytes: usize) {
         let was_fast = self.written_quickly >= FAST_READER_BYTES;
-        let is_slow_write = self.stuck_since.is_some_and(|since| since.elapsed() >= SLOW_WRITE);
+        let is_slow_write =
+            self.stuck_since.as_ref().is_some_and(|(since, _)| since.elapsed() >= SLOW_WRITE);
         self.written_quickly =
             if is_slow_write { 0 } else { self.written_quickly.saturating_add(bytes) };
 
@@ -142,7 +147,8 @@ impl TimeoutStream {
             return outcome;
         }
 
-        let since = *self.stuck_since.get_or_insert_with(Instant::now);
+        let since =
+            self.stuck_since.get_or_insert_with(|| (Instant::now(), self.client_waits.enter())).0;
         if self.writing.is_past(since + self.write_timeout, context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

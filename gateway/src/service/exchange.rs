@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use auth::UserIdentity;
 use axum::extract::Request;
 use client::http::ClientOrigin;
 use http::{Extensions, Method, Uri};
 use parking_lot::{Mutex, MutexGuard};
+use wire::load::Traffic;
 
 use crate::access::gateway::Gateway;
 use crate::access::request::{ConnectionInfo, RequestContext};
@@ -52,6 +54,21 @@ pub(super) struct ExchangeState {
     pub(super) error: Option<&'static str>,
     /// Why the request, or a part of it, was refused.
     pub(super) denial: Option<Denial>,
+}
+
+/// Counts the bytes of a long body while they pass.
+pub(super) struct TrafficCounter {
+    exchange: Arc<Exchange>,
+    user: Option<Arc<UserIdentity>>,
+    bucket: Option<String>,
+}
+
+impl TrafficCounter {
+    pub(super) fn add(&self, traffic: Traffic) {
+        // Without a signature, the body may be a form that is not authorized yet.
+        let names = (self.user.as_deref(), self.bucket.as_deref());
+        self.exchange.count(names, self.user.is_some(), traffic);
+    }
 }
 
 impl ExchangeState {
@@ -115,6 +132,30 @@ impl Exchange {
 
     pub(super) fn state(&self) -> MutexGuard<'_, ExchangeState> {
         self.state.lock()
+    }
+
+    pub(super) fn traffic_counter(self: &Arc<Self>) -> TrafficCounter {
+        let RequestSummary { user, bucket, .. } = &self.state().summary;
+        TrafficCounter { exchange: self.clone(), user: user.clone(), bucket: bucket.clone() }
+    }
+
+    /// Adds traffic to the ranking of callers and to the metrics. `exists` tells that the bucket
+    /// does.
+    pub(super) fn count(
+        &self,
+        (user, bucket): (Option<&UserIdentity>, Option<&str>),
+        exists: bool,
+        traffic: Traffic,
+    ) {
+        let Self { gateway, connection, .. } = self;
+        if connection.is_replication {
+            return;
+        }
+        let names = (user, bucket, connection.address);
+        gateway.activity_log.callers.lock().add(wire::clock::now_ms(), names, traffic);
+        if let Some(bucket) = bucket.filter(|_| gateway.config.has_bucket_metrics) {
+            gateway.metrics.count_bucket(bucket, exists, traffic);
+        }
     }
 
     /// Returns the name of the operation for metrics and logs.

@@ -10,6 +10,7 @@ mod exchange;
 mod extract;
 pub(crate) mod layers;
 mod localhost;
+mod prefix_hints;
 mod reply;
 mod s3;
 mod website;
@@ -40,6 +41,7 @@ pub(crate) fn new(gateway: Arc<Gateway>) -> impl HttpService {
         .layer_fn(layers::request_body::layer)
         .layer(from_fn(layers::host::resolve))
         .layer(from_fn(layers::cors::add_headers))
+        .layer_fn(layers::response_body::layer)
         .layer_fn(layers::response_limit::layer)
         .layer_fn(layers::errors::layer)
         .service(route_by_host(s3, website::router()))

@@ -21,7 +21,7 @@ use crate::protocol::{headers, minio_extensions};
 use crate::routes::{Route, RouteScope};
 use crate::service::extract::AuthenticatedRequest;
 use crate::service::reply::OperationResponse;
-use crate::service::{bucket_records, console_redirect, localhost};
+use crate::service::{bucket_records, console_redirect, localhost, prefix_hints};
 
 pub(super) fn router() -> Router<Arc<Gateway>> {
     Router::new()
@@ -41,7 +41,13 @@ async fn operation(
     let AuthenticatedRequest { exchange, context, route, .. } = &request;
 
     exchange.state().running = Some((context.clone(), route));
-    let mut outcome = perform(route, context, body).await;
+    let is_browsing = context.connection.is_console && route.operation.name == "ListObjectsV2";
+    let mut outcome = match perform(route, context, body).await {
+        Err(refusal) if is_browsing && refusal.code == "AccessDenied" => {
+            Err(Box::pin(prefix_hints::add(refusal, context)).await)
+        }
+        outcome => outcome,
+    };
     let mut state = exchange.state();
     state.running = None;
 
@@ -100,6 +106,11 @@ async fn health_check(
 
 /// Checks permission and the headers, then runs the handler.
 async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
+    // A watch waits on purpose.
+    let gateway = &context.gateway;
+    let _open = (route.operation.name != "WatchChanges").then(|| gateway.open_requests.enter());
+    context.wait_for_rate_limit().await?;
+
     if !route.is_before_authentication {
         let refused = context.authorize_early().await;
         refused.or_else(|refusal| with_region(Err(refusal), context).map(drop))?;

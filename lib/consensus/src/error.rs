@@ -442,7 +442,7 @@ pub enum RestoreError {
 }
 
 const CONFLICT: &str =
-    "the metadata is older than a disk knows it was, so it has stopped: ferrozone admin status";
+    "the metadata is older than a disk knows it was, so it has stopped: ferrozone status";
 
 /// A command was not applied, or it is not known whether it was.
 #[derive(Debug, thiserror::Error)]

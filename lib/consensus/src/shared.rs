@@ -250,7 +250,7 @@ impl GroupShared {
                 group = %self.name,
                 known_to = text,
                 "the metadata lacks changes that were committed, so it serves and deletes nothing. \
-                 `ferrozone admin status` says what to do"
+                 `ferrozone status` says what to do"
             );
         }
         self.may_have_conflicts.store(true, Ordering::Release);

@@ -17,6 +17,7 @@ use wire::om::{
     TargetKind, UserId, account_id, sequence_text,
 };
 
+use crate::alert::{Alert, send_alert};
 use crate::broker::Broker;
 use crate::minio::{self, time_text};
 use crate::retry::AttemptError;
@@ -89,6 +90,12 @@ impl EventTarget {
 /// Why the target has not accepted it.
 pub async fn send_test_event(target: Target) -> Result<(), String> {
     const NAME: &str = "s3:TestEvent";
+    if target.settings.gets_alerts() {
+        let text = "This is a test. Problems of the store will arrive here.".to_owned();
+        let alert = Alert { title: "Ferrozone: test".to_owned(), text, is_urgent: false };
+        return send_alert(&target, &alert).await;
+    }
+
     let (id, time) = (sequence_text(wire::random::u64()), time_text(wire::clock::now_ms()));
     let body = match target.settings.format {
         None => json!({

@@ -6,6 +6,7 @@
 //!   retry        when to try again, and when to set a key aside
 //!   events       a change as AWS's record; `webhook` and `broker` send it
 //!   minio        a change as MinIO's record
+//!   alert        a message for operators, which `node` composes
 //!   replication  a change as "compare this key", which the crate `mirror` does
 //! ```
 //!
@@ -18,6 +19,7 @@
 //!
 //! Not here: the journal (meta), the rules as XML (gateway), the reasons (docs/design/0043).
 
+mod alert;
 mod broker;
 mod events;
 mod follower;
@@ -28,6 +30,7 @@ mod tls;
 mod webhook;
 mod worker;
 
+pub use alert::{Alert, send_alert};
 pub use events::send_test_event;
 pub use replication::is_unfit_for_replicas;
 pub use worker::{Delivery, DeliveryContext, DetailsFilter, ListingAccess, ListingQuestion};

@@ -237,6 +237,8 @@ pub(crate) fn message(format: EventFormat, path: &str, mut record: Value) -> Val
     let key = &mut record["s3"]["object"]["key"];
     *key = encode(key.as_str().unwrap_or_default()).into();
     match format {
+        // No bucket may use a target for alerts.
+        EventFormat::Ntfy | EventFormat::Slack => Value::Null,
         EventFormat::Minio | EventFormat::MinioPlainNats => {
             json!({"EventName": record["eventName"], "Key": path, "Records": [record]})
         }

@@ -1,5 +1,5 @@
 //! Sends an event as a POST that is signed as Standard Webhooks (standardwebhooks.com) specifies,
-//! unless the webhook has MinIO's format and no secret.
+//! unless the webhook has a format and no secret.
 //!
 //! Only a status of 2xx accepts an event. Redirects are never followed, because the operator has
 //! not allowed their address.
@@ -7,9 +7,11 @@
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderValue, Request, StatusCode};
+use http::request::Builder;
+use http::{HeaderValue, Method, Request, StatusCode};
 use http_client::{Client, Config};
 use sha2::Sha256;
 use wire::om::{Secret, Target};
@@ -58,22 +60,34 @@ impl Webhook {
     }
 
     pub(crate) async fn send(&self, message: Message) -> Result<(), AttemptError> {
+        let request = Request::builder().header(CONTENT_TYPE, "application/json");
+        self.post(request, &message.id, message.body).await
+    }
+
+    /// Sends a body with the headers of `request`.
+    pub(crate) async fn post(
+        &self,
+        request: Builder,
+        id: &str,
+        body: Bytes,
+    ) -> Result<(), AttemptError> {
         let time = wire::clock::now_ms() / 1000;
-        let mut request = Request::post(&self.path)
-            .header(CONTENT_TYPE, "application/json")
-            .header("webhook-id", &message.id)
+        let mut request = request
+            .method(Method::POST)
+            .uri(&self.path)
+            .header("webhook-id", id)
             .header("webhook-timestamp", time);
         if let Some(key) = &self.key {
             let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes any key");
-            mac.update(format!("{}.{time}.", message.id).as_bytes());
-            mac.update(&message.body);
+            mac.update(format!("{id}.{time}.").as_bytes());
+            mac.update(&body);
             let signature = STANDARD.encode(mac.finalize().into_bytes());
             request = request.header("webhook-signature", format!("v1,{signature}"));
         }
         if let Some(value) = &self.authorization {
             request = request.header(AUTHORIZATION, value);
         }
-        let request = request.body(http_client::full(message.body)).context("make the request")?;
+        let request = request.body(http_client::full(body)).context("make the request")?;
 
         let response = self.client.send(request).await.map_err(|error| match error {
             http_client::Error::Connect { .. } => {

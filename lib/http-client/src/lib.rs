@@ -15,6 +15,7 @@
 mod client;
 mod endpoint;
 mod error;
+mod pinned;
 mod pool;
 mod resolver;
 mod tls;
@@ -26,6 +27,7 @@ use http_body_util::{BodyExt, Full};
 pub use self::client::{Client, Config, Response};
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use error::{Error, TransportError};
+pub use pinned::CertificatePin;
 pub use pool::{Dial, Pool, PoolConfig};
 pub use tls::{ClientTls, TrustStore, TrustStoreError, handshake, system_authorities};
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Access, major, makedev, minor};
+use rustix::fs::Access;
 use rustix::io::Errno;
 
 use crate::disk::{self, BlockFile, Directory, DiskIo, FILE_MODE, LOST_AND_FOUND};
@@ -151,14 +151,7 @@ impl FileSystem for System {
     }
 
     fn drive(&self, path: &Path) -> io::Result<u64> {
-        let device = path.metadata()?.dev();
-        let entry = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
-        let drive = || {
-            let number = fs::read_to_string(entry.join("../dev")).ok()?;
-            let (major, minor) = number.trim().split_once(':')?;
-            Some(makedev(major.parse().ok()?, minor.parse().ok()?))
-        };
-        Ok(entry.join("partition").exists().then(drive).flatten().unwrap_or(device))
+        crate::drive::number(path)
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {

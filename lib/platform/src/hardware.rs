@@ -79,7 +79,8 @@ pub trait FileSystem: Send + Sync {
     /// Opens a directory as a disk. Creates it if it does not exist.
     fn open_dir(&self, dir: &Path) -> io::Result<Arc<dyn DiskIo>>;
 
-    /// Returns the number of the drive that holds a path. Its partitions have the same number.
+    /// Returns the number of the drive that holds a path. Its partitions and logical volumes have
+    /// the same number.
     fn drive(&self, path: &Path) -> io::Result<u64>;
 
     /// Returns the absolute path without links.

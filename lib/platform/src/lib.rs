@@ -21,6 +21,7 @@
 //! | `fence` | closes the files of such threads, so that their disk can be opened again |
 //! | `pages` | checks the pages of a redb file as they are read; reads all its rows in file order |
 //! | `scan` | the share of a disk's time that scrubs, backups and other scans have |
+//! | `drive`, `usage` | the hardware below a directory; how busy the machine is |
 //! | `read_ahead` | reads a redb file into the page cache after a start |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
@@ -32,6 +33,7 @@ pub mod actor;
 pub mod bulkhead;
 pub mod disk;
 pub mod disk_time;
+pub mod drive;
 pub mod fence;
 pub mod fs;
 pub mod hardware;
@@ -45,5 +47,6 @@ pub mod scan;
 mod scope;
 pub mod simulated;
 pub mod task;
+pub mod usage;
 pub mod watch;
 pub mod worker;

@@ -4,6 +4,7 @@
 //!
 //! Not here: how replicas are placed in domains (`scm`).
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -111,6 +112,8 @@ pub struct NodeHardware {
     pub disk_set: Option<DiskSetStatus>,
     /// What its replicas of OM and SCM need of its memory, if any lies on a hard disk.
     pub state_memory: Option<StateMemory>,
+    /// The hardware of its disks, by their names. A failed one is shown as it last worked.
+    pub drives: BTreeMap<String, Drive>,
 }
 
 /// The state files of a process that lie on hard disks, and the memory that can cache them.
@@ -120,4 +123,31 @@ pub struct StateMemory {
     pub rotating_bytes: u64,
     /// The memory of the machine in bytes, or the limit of the process if that is lower.
     pub memory_bytes: u64,
+}
+
+/// The hardware that holds a directory. What the system does not tell is empty. For an array, each
+/// field lists its members, with commas between them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Drive {
+    /// Where the file system is mounted.
+    pub mount_point: String,
+    /// The whole device, such as `/dev/sdb`. It can change when the machine starts.
+    pub device: String,
+    /// The model.
+    pub model: String,
+    /// The serial number.
+    pub serial: String,
+}
+
+impl fmt::Display for Drive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [
+            ("", &self.device),
+            ("model ", &self.model),
+            ("serial number ", &self.serial),
+            ("mounted at ", &self.mount_point),
+        ];
+        let known = parts.iter().filter(|(_, value)| !value.is_empty());
+        f.write_str(&Vec::from_iter(known.map(|(label, it)| format!("{label}{it}"))).join(", "))
+    }
 }

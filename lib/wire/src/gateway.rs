@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::call::service_calls;
 use crate::clock::UnixMs;
 use crate::latency::Latencies;
+use crate::load::{Callers, GetCallers, MeasureRequests, RequestSamples};
 use crate::names::{BucketName, KeyName};
 
 service_calls! {
@@ -23,6 +24,8 @@ service_calls! {
     read CheckAccess => AccessDecision,
     read GetActivity => Activity,
     read ListRequests => Vec<AnsweredRequest>,
+    read GetCallers => Callers,
+    read MeasureRequests => RequestSamples,
 }
 
 /// Asks why a request was refused. The answer is None if this gateway did not refuse it lately.

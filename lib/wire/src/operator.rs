@@ -338,6 +338,20 @@ pub struct RepairInfo {
     /// What the datanodes' reports confirm of the containers' replicas.
     #[serde(default)]
     pub redundancy: Redundancy,
+    /// How far missing replicas and shards are restored. `None` unless that is under way.
+    #[serde(default)]
+    pub rebuild: Option<RebuildProgress>,
+}
+
+/// How far a rebuild has come, since it began or since SCM's leader changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RebuildProgress {
+    /// The number of containers that are whole again.
+    pub done: u64,
+    /// That number, and the containers that wait.
+    pub total: u64,
+    /// The milliseconds that the rest takes at the speed so far. `None` while nothing is copied.
+    pub left_ms: Option<u64>,
 }
 
 /// Numbers of containers, by what the datanodes' reports confirm of their replicas.

@@ -12,6 +12,7 @@ use crate::clock::UnixMs;
 use crate::group::{GroupInfo, ProtectionState};
 use crate::host::HostPort;
 use crate::ids::ClusterId;
+use crate::load::{MeasureNode, NodeLoad};
 
 /// A part of a store's life. One begins with the founding, and another with each recovery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,6 +205,7 @@ service_calls! {
     once FenceNode => (),
     read ListBackupFiles => Vec<String>,
     read ReadBackupFile => ByteBuf,
+    read MeasureNode => NodeLoad,
 }
 
 /// Asks a node what it holds of the metadata.

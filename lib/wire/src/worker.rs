@@ -13,6 +13,8 @@ pub const LIFECYCLE_WORKER: &str = "lifecycle";
 pub const BACKUP_WORKER: &str = "backup";
 /// The name of the worker that checks the operators' access log. The status warns if it fails.
 pub const ACCESS_LOG_WORKER: &str = "access-log";
+/// The name of the worker that sends alerts.
+pub const ALERT_WORKER: &str = "alerts";
 /// The name of the worker that scrubs OM's state file.
 pub const OM_STATE_WORKER: &str = "om-state";
 /// The name of the worker that scrubs SCM's state file.

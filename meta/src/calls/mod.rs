@@ -17,6 +17,7 @@ mod journal;
 mod key;
 mod listing;
 mod loan;
+mod operations;
 mod operator;
 mod reconcile;
 mod user;

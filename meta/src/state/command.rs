@@ -26,9 +26,9 @@ use wire::om::{
     AbortUpload, AdvanceCursor, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings,
     ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket, CreateUpload,
     DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion, EncryptionKeyChange,
-    InterveneInBucket, KeyOrigin, NoteKeyUse, OmCall, PutBucketConfig, ReleaseBlocks,
-    SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks, StorageClass, TargetSettings,
-    UserInfo, VersionName, WriteCondition, WriteContext,
+    InterveneInBucket, KeyOrigin, NoteAlerts, NoteKeyUse, OmCall, PutBucketConfig, PutJoinTokens,
+    PutRateLimits, ReleaseBlocks, SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks,
+    StorageClass, TargetSettings, UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -488,6 +488,9 @@ commands! {
     60 => OpenStore,
     61 => HoldDeletion,
     62 => StageBlocks,
+    63 => PutRateLimits,
+    64 => NoteAlerts,
+    65 => PutJoinTokens,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written

@@ -44,6 +44,7 @@ pub(crate) mod lock;
 mod machine;
 pub(crate) mod multipart;
 pub(crate) mod namespace;
+mod operations;
 pub(crate) mod orphan;
 mod reply;
 pub(crate) mod restored;

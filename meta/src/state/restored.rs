@@ -20,8 +20,8 @@ use crate::state::command::{Apply, DirectCall, EndLeases, NoteReconciliation, No
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
     META_ACCESS_VERSION, META_DEFAULTS, META_DOUBT, META_HANDOVER, META_HANDOVER_BATCH,
-    META_RECONCILIATION, META_RESTORED, META_SALVAGED, SESSION, SessionRow, UserRow, WORK,
-    WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
+    META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_SALVAGED, SESSION, SessionRow,
+    UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session, subscription};
 
@@ -37,6 +37,8 @@ pub(super) fn begin(
     end_leases_and_sessions(batch, now_ms)?;
 
     // A batch that was on its way to SCM is chosen again, under a new number.
+    // They may have been revoked since.
+    batch.delete(META, META_JOIN_TOKENS)?;
     batch.delete(META, META_HANDOVER)?;
     batch.delete(META, META_RECONCILIATION)?;
     subscription::restart_all(batch, floor)?;

@@ -191,6 +191,12 @@ pub(crate) const META_DOUBT: &[u8] = b"doubt";
 pub(crate) const META_SALVAGED: &[u8] = b"salvaged";
 /// The number of orphans that were freed.
 pub(crate) const META_ORPHANS_FREED: &[u8] = b"orphans_freed";
+/// Row of `meta`: the [`RateLimits`](wire::om::RateLimits).
+pub(crate) const META_RATE_LIMITS: &[u8] = b"rate_limits";
+/// Row of `meta`: the problems that were announced.
+pub(crate) const META_ALERTS: &[u8] = b"alerts";
+/// Row of `meta`: the [`JoinTokens`](wire::om::JoinTokens).
+pub(crate) const META_JOIN_TOKENS: &[u8] = b"join_tokens";
 
 /// The queue of work that is done at once.
 pub(crate) const WORK_NOW: u8 = 0;

@@ -163,6 +163,13 @@ impl Apply for SetTarget {
             return Err(invalid(format!("there are {TARGETS_MAX} targets already")));
         }
 
+        if old.as_ref().is_some_and(|old| old.settings.gets_alerts() != settings.gets_alerts()) {
+            return Err(invalid(format!(
+                "the target {name} cannot change between alerts and events: give its format again, \
+                 or delete it first"
+            )));
+        }
+
         // A bucket at another place may lack everything.
         if let Some(old) =
             old.filter(|old| old.settings.url != settings.url || old.settings.kind != settings.kind)

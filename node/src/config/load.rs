@@ -76,11 +76,14 @@ impl Config {
             directories = variables.directories(&directories, &table)?;
         }
         let ignored_variables = variables.into_ignored(&environment, is_minio);
+        let has_chosen_addresses =
+            ["s3.address", "admin.address"].map(|key| get(&table, key).is_some());
         apply_listen(&mut table)?;
 
         let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
         config.ignored_variables = ignored_variables;
         config.minio_events = minio_events;
+        config.has_chosen_addresses = has_chosen_addresses;
         config.given_arguments = given_arguments;
         config.state_dir = state_dir(&environment);
         if let Some(dir) = file.and_then(Path::parent) {

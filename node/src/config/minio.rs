@@ -142,7 +142,7 @@ impl Variables {
         if let Some(url) = dirs.iter().find(|dir| dir.to_string_lossy().contains("://")) {
             bail!(
                 "{} names drives of several MinIO servers. A cluster of Ferrozone is set up \
-                 differently: see `ferrozone cluster init` and docs/docker.md. Nothing was changed",
+                 differently: see docs/cluster.md and docs/docker.md. Nothing was changed",
                 url.display()
             );
         }

@@ -11,6 +11,7 @@
 //! Not here: credentials and identities that the first start makes (`identity`).
 
 mod disks;
+pub(crate) mod joined;
 mod keys;
 mod load;
 mod minio;

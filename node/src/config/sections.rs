@@ -7,6 +7,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -23,6 +24,7 @@ use wire::ids::ClusterId;
 use wire::lifecycle::Day;
 use wire::om::StorageClass;
 
+use super::joined::JoinedNode;
 use super::topology::{Group, MetaNode, Role};
 use super::units::{Size, Span};
 use crate::files::credentials_file;
@@ -77,6 +79,12 @@ pub struct Config {
     /// Not a key: the file and the directories as the command line gave them.
     #[serde(skip)]
     pub given_arguments: Vec<String>,
+    /// Not a key: whether the operator has chosen the addresses of S3 and of the admin port.
+    #[serde(skip)]
+    pub has_chosen_addresses: [bool; 2],
+    /// Not a key. [`crate::join::prepare`] sets it.
+    #[serde(skip)]
+    pub joined: Option<Arc<JoinedNode>>,
     /// Not a key. Only the simulator sets it.
     #[serde(skip)]
     pub hooks: SharedHooks,
@@ -109,6 +117,8 @@ impl Default for Config {
             state_dir: None,
             allows_one_device: false,
             given_arguments: Vec::new(),
+            has_chosen_addresses: [false; 2],
+            joined: None,
             hooks: SharedHooks::default(),
         }
     }
@@ -262,6 +272,15 @@ pub struct Admin {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_token_file: Option<PathBuf>,
     pub public_bucket_metrics: bool,
+}
+
+impl Admin {
+    /// Returns whether metrics name buckets. Strangers must not learn these names by default.
+    pub(crate) fn has_bucket_metrics(&self) -> bool {
+        self.public_bucket_metrics
+            || self.metrics_token.is_some()
+            || self.metrics_token_file.is_some()
+    }
 }
 
 /// A value that debug output does not show.

@@ -124,16 +124,34 @@ pub struct GroupMembership {
 }
 
 impl Config {
-    /// Returns whether the configuration names meta nodes. Without them the process is a single
-    /// server.
+    /// Returns whether the configuration names meta nodes, or the node has joined some. Otherwise
+    /// the process is a single server.
     pub fn is_cluster(&self) -> bool {
-        !self.meta.is_empty()
+        !self.meta.is_empty() || self.joined.is_some()
     }
 
-    /// Returns whether this node ran without a cluster before `cluster init --from-server`. Only its
+    /// Returns whether this node ran without a cluster before it became its first node. Only its
     /// entry has no incarnation.
     pub fn was_made_from_server(&self) -> bool {
         self.meta.iter().any(|entry| entry.name == self.node.name && entry.incarnation.is_nil())
+    }
+
+    /// Returns the node's name, or that of its machine if nobody has named it.
+    pub(crate) fn name_for_people(&self) -> String {
+        let is_named = self.is_cluster() || self.node.name != super::sections::Node::default().name;
+        let host = fs::read_to_string("/proc/sys/kernel/hostname".as_ref()).ok();
+        host.filter(|_| !is_named).as_ref().unwrap_or(&self.node.name).trim().to_owned()
+    }
+
+    /// Returns whether no other node has a copy of anything.
+    pub(crate) fn is_alone(&self) -> bool {
+        !self.is_cluster() || self.joined.as_ref().is_some_and(|node| node.may_found())
+    }
+
+    /// Returns a file outside the disks that exists once the node at an address has had peers.
+    pub(crate) fn peers_marker(&self, address: &HostPort) -> Option<std::path::PathBuf> {
+        let dir = self.cluster.marker_dir.as_ref().or(self.state_dir.as_ref())?;
+        Some(dir.join(format!("{address}.has-peers")))
     }
 
     /// Returns the groups of which this process has replicas.
@@ -176,7 +194,8 @@ impl Config {
         };
         let node = &self.node.name;
 
-        if !self.is_cluster() {
+        // A node that has joined by a token draws its raft ids when it needs them.
+        if self.meta.is_empty() {
             if join {
                 bail!("{name}.join is set, but no [[meta]] entry says whom to join");
             }
@@ -270,7 +289,7 @@ impl Config {
                 bail!(
                     "om.replication is three, but a single server has one datanode and could \
                      store nothing; remove the setting, name three disks, or make a cluster with \
-                     `ferrozone cluster init`"
+                     --advertise"
                 );
             }
             for role in [Role::Om, Role::Scm] {

@@ -26,7 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
-use wire::domain::NodeHardware;
+use wire::domain::{Drive, NodeHardware};
 use wire::group::Member;
 use wire::health::ProbedDisks;
 use wire::host::HostPort;
@@ -36,7 +36,7 @@ use wire::status::{Failure, Status};
 use super::backups::{DiskBackup, RunningBackup};
 use super::list::{LIST_NAME, ListFile, member_on};
 use super::returns::RETURNS_MAX;
-use super::survey::AdoptedDisk;
+use super::survey::{AdoptedDisk, describe_drive};
 use super::{CLOSE_TIMEOUT, DiskSetLinks, POLL_INTERVAL, PROBE_INTERVAL};
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::hooks::{DatanodeLinks, Hooks};
@@ -55,6 +55,7 @@ pub(super) struct Disk {
     pub(super) is_for_metadata: bool,
     /// The device of its file system.
     pub(super) device: u64,
+    pub(super) drive: Drive,
     /// The workers of its datanode and its replicas.
     pub(super) workers: Arc<Workers>,
     /// Its stamp. Locked while a new one is written.
@@ -89,7 +90,7 @@ impl Disk {
         (stamp, may_be_old): (Option<Stamp>, bool),
         returns: u32,
     ) -> anyhow::Result<Arc<Self>> {
-        let AdoptedDisk { id, findings, io, device } = adopted;
+        let AdoptedDisk { id, findings, io, device, drive } = adopted;
         let name = name_of(config, &findings.path);
         let workers = Workers::supervised();
         let report = WorkerReport {
@@ -106,6 +107,7 @@ impl Disk {
             is_for_metadata: config.metadata_dirs.contains(&findings.path),
             path: findings.path,
             device,
+            drive,
             report: Mutex::new(Some(AbortOnDropHandle::new(workers.start(scm, report)))),
             workers,
             io: Some(fence.guard(io)),
@@ -134,6 +136,7 @@ impl Disk {
             is_for_metadata: config.data_disk_count() == 0,
             path: config.data_dir.clone(),
             device: 0,
+            drive: describe_drive(&config.data_dir),
             report: Mutex::new(None),
             workers: workers.clone(),
             io: None,

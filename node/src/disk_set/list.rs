@@ -29,6 +29,7 @@ use platform::disk::LOST_AND_FOUND;
 use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use wire::domain::Drive;
 use wire::group::Member;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
@@ -62,6 +63,9 @@ pub(super) struct DiskList {
     /// Whether what was stored with one replica, before there were several disks, has been raised
     /// to three.
     pub(super) is_raised: bool,
+    /// The hardware that was last seen at each path. A disk that is dead cannot tell.
+    #[serde(default)]
+    pub(super) drives: BTreeMap<PathBuf, Drive>,
 }
 
 impl DiskList {

@@ -8,7 +8,8 @@
 //! A server that has all voters wants three, or five if it has five disks for them. With one data
 //! disk and one directory for metadata it wants one. Once another
 //! node of a cluster has a voter, the server keeps only as many as the group needs to have three,
-//! but at least one. It changes only its own members, and operators add and remove nodes.
+//! but at least one. It changes only its own members, and operators add and remove nodes. If nodes
+//! join by a token, `growth` says which of them have members.
 //!
 //! In a cluster the same rule replaces the replica of a node that was wiped, on that node. A node with
 //! one directory uses it for nothing else. After a recovery, the meta nodes add themselves again.
@@ -35,20 +36,19 @@ use wire::status::{Failure, Status};
 
 use super::DiskSet;
 use super::disk::Disk;
+use super::growth::{ServingNodes, VOTERS, VOTERS_MAX};
 use super::holdings;
 use super::survey::on_disk;
 use super::voters::{RETIRED, Replica, Voters};
 use crate::config::{Config, Group};
 use crate::contacts::{self, leader_info};
 
-/// Number of voters with which a group survives the loss of one disk.
-pub(super) const VOTERS: usize = 3;
-/// Number of voters with which a group survives the loss of two disks at once.
-const VOTERS_MAX: usize = 5;
 /// Time between two looks at a group.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// The same in a cluster, where the leader may be on another node.
 const CLUSTER_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two looks at the nodes of a cluster that grows by joining.
+const GROWTH_LOOK_INTERVAL: Duration = Duration::from_secs(3);
 /// In a cluster, new replicas get raft ids above this. `cluster add-node` gives out the lower ones.
 const CLUSTER_RAFT_ID_BASE: u64 = 1_000_000;
 /// How long the leader may take for a call.
@@ -106,6 +106,15 @@ impl DiskCounts {
     }
 }
 
+/// Returns whether this is the view of a leader that is not about to lose its majority. Any other
+/// may be out of date.
+fn is_reliable(group: &GroupInfo) -> bool {
+    let voters = || group.members.iter().filter(|info| info.role == MemberRole::Voter);
+    group.leader == Some(group.raft_id)
+        && group.recovery.conflicts.is_empty()
+        && 2 * voters().filter(|info| info.is_active == Some(true)).count() > voters().count()
+}
+
 /// Returns the next step, given the leader's view, the replicas here by their raft id, the disks,
 /// and which other members belong to this server.
 fn next_step(
@@ -121,11 +130,9 @@ fn next_step(
     let remove =
         |info| Step::Change(MembershipChange::Remove { raft_id: raft_id(info), force: false });
 
-    // A leader that is about to lose its majority may be out of date.
     let all_voters = || group.members.iter().filter(|info| info.role == MemberRole::Voter);
     let active = all_voters().filter(is_active).count();
-    let is_sure = group.leader == Some(group.raft_id) && group.recovery.conflicts.is_empty();
-    if !is_sure || 2 * active <= all_voters().count() {
+    if !is_reliable(group) {
         return None;
     }
 
@@ -194,6 +201,8 @@ pub(super) struct VoterKeeper {
     outvoted: BTreeMap<u64, bool>,
     /// When a node without a replica warns that it still waits. `None` while it has one.
     warn_at: Option<Instant>,
+    /// When the datanodes are listed next, to see which nodes should have members.
+    growth_at: Instant,
 }
 
 impl VoterKeeper {
@@ -210,6 +219,7 @@ impl VoterKeeper {
             silent_looks: BTreeMap::new(),
             outvoted: BTreeMap::new(),
             warn_at: None,
+            growth_at: Instant::now(),
         }
     }
 
@@ -220,7 +230,10 @@ impl VoterKeeper {
             set.restart_without_majority(&self.voters).await;
         }
         let group = self.voters.group;
-        let is_empty = set.config.is_cluster() && replicas.values().all(|it| it.is_incomplete());
+        let joined = set.config.joined.as_ref();
+        let is_empty = set.config.is_cluster()
+            && joined.is_none_or(|node| node.may_found())
+            && replicas.values().all(|it| it.is_incomplete());
         self.warn_at = is_empty.then(|| self.warn_at.unwrap_or(Instant::now() + EMPTY_WARNING));
         if is_empty && let Some(outcome) = self.open_first_replica(set).await? {
             return Ok(outcome);
@@ -255,7 +268,15 @@ impl VoterKeeper {
         }
         let is_whole =
             |it: &&MemberInfo| here.get(&it.member.raft_id) == Some(&ReplicaState::Running);
+        let of_growth = match joined {
+            Some(node) if is_reliable(&info) => {
+                node.update(|record| record.voters.extend(contacts::voters_of(&info)));
+                self.growth_step(set, &info, &here, own.is_empty()).await
+            }
+            _ => None,
+        };
         let step = match &own[..] {
+            _ if of_growth.is_some() || (joined.is_some() && own.is_empty()) => of_growth,
             [] if rejoins(&set.config, &info, &replicas) => Some(Step::AddLearner),
             // Operators promote the learners that they have added.
             [only]
@@ -281,6 +302,35 @@ impl VoterKeeper {
             }
         }
         Ok(true)
+    }
+
+    /// Returns the step by which a node that has joined gets a member, or by which the leader takes
+    /// one away from a node.
+    async fn growth_step(
+        &mut self,
+        set: &DiskSet,
+        group: &GroupInfo,
+        here: &BTreeMap<u64, ReplicaState>,
+        has_no_member: bool,
+    ) -> Option<Step> {
+        if !(has_no_member || here.contains_key(&group.raft_id)) || Instant::now() < self.growth_at
+        {
+            return None;
+        }
+        let nodes = ServingNodes::of(&set.datanodes().await?);
+        let step = if !has_no_member {
+            let remove = |raft_id| Step::Change(MembershipChange::Remove { raft_id, force: false });
+            nodes.surplus(group).map(remove)
+        } else if nodes.needs(group, &set.config.node.name) && self.choose_disk(set).is_some() {
+            return Some(Step::AddLearner);
+        } else {
+            let is_member = |id: &u64| group.members.iter().any(|info| info.member.raft_id == *id);
+            here.keys().copied().find(|id| !is_member(id)).map(Step::Discard)
+        };
+
+        // A removal that keeps failing must leave time for other steps.
+        self.growth_at = Instant::now() + GROWTH_LOOK_INTERVAL;
+        step
     }
 
     /// Opens the replica that the configuration names, if this empty node has never voted under its
@@ -532,7 +582,7 @@ impl DiskSet {
     }
 
     /// Returns the group as its leader sees it. Without a leader it may be another replica's view.
-    async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
+    pub(super) async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
         let own = self.voters(group).info().await.ok();
         if !self.config.is_cluster()
             || own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id))

@@ -25,18 +25,21 @@
 //! * `note`, `only_copy`: refuse to start empty on disks that are not mounted.
 //! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
 //! * `membership`: adds and replaces voters. `nodes`: asks and answers the other nodes.
+//! * `growth`: which nodes have voters, if they join by a token.
 //! * `holdings`: what a disk holds of the metadata. `stamps`, `backups`: keep that current.
 //! * `recover`: continues from it when the metadata has lost its majority or gone back in time.
 //! * `ready`: waits until the node can serve. `watch`: takes failed disks out, and new ones in.
-//! * `returns`: takes a disk back that works again.
+//! * `returns`: takes a disk back that works again. `load`: measures how busy the machine is.
 //! * here: the start and the shutdown.
 //!
 //! Not here: the reasons (docs/design/0032 and 0048).
 
 mod backups;
 mod disk;
+mod growth;
 mod holdings;
 mod list;
+mod load;
 mod membership;
 mod nodes;
 mod note;
@@ -70,11 +73,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use uuid::Uuid;
-use wire::domain::{DiskSetStatus, UnusedDisk};
+use wire::domain::{DiskSetStatus, Drive, UnusedDisk};
 use wire::group::Member;
 use wire::host::HostPort;
 
 use self::disk::Disk;
+use self::growth::GrowthKeeper;
 use self::holdings::{FoundBackup, FoundReplica, Holdings};
 use self::list::{DiskList, LIST_NAME, ListFile, replica_dir};
 pub use self::list::{allow_replacement, directories_of};
@@ -88,7 +92,9 @@ pub(crate) use self::voters::Voters;
 use self::voters::{INCOMPLETE, RETIRED, Replica, Service};
 use crate::config::{Config, Group};
 use crate::endpoints::Endpoints;
-use crate::files::{check_private, read_json, write_json, write_unless_disk_full};
+use crate::files::{
+    ALERTS_NAME, NODE_NAME, check_private, read_json, write_json, write_unless_disk_full,
+};
 use crate::identity::ClusterIdentity;
 use crate::role_config;
 
@@ -125,6 +131,8 @@ pub(crate) struct DiskSet {
     disks: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
     /// Locked while it is written to the disks.
     list: tokio::sync::Mutex<DiskList>,
+    /// The hardware that the list knew at the start, for the disks that were left out.
+    known_drives: BTreeMap<PathBuf, Drive>,
     /// The files that every disk with a replica must have, by name.
     shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -167,6 +175,7 @@ impl DiskSet {
             links,
             clock: SharedClock::default(),
             disks: Mutex::new(left_out.into_iter().map(|(path, why)| (path, Err(why))).collect()),
+            known_drives: list.drives.clone(),
             list: list.into(),
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
@@ -214,6 +223,10 @@ impl DiskSet {
         for group in config.groups().filter(|_| config.is_cluster() || !config.has_one_directory())
         {
             let keeper = workers.start(&set, VoterKeeper::new(set.voters(group).clone(), config));
+            set.tasks.lock().push(keeper);
+        }
+        if let Some(node) = config.joined.clone() {
+            let keeper = workers.start(&set, GrowthKeeper { node, saved: Default::default() });
             set.tasks.lock().push(keeper);
         }
         if note::keeps_data(config) {
@@ -345,7 +358,26 @@ impl DiskSet {
         let credentials_file = self.config.cluster.credentials_file.clone();
         let credentials_file = credentials_file.and(endpoints.credentials_file.clone());
         let endpoints = Endpoints { credentials_file, ..endpoints.clone() };
-        self.shared_files.lock().await.insert("endpoints.json", serde_json::to_value(endpoints)?);
+        self.share("endpoints.json", serde_json::to_value(endpoints)?).await
+    }
+
+    /// Returns a shared file as it was at the start, or as it was last given.
+    pub(crate) async fn shared(&self, name: &str) -> Option<serde_json::Value> {
+        self.shared_files.lock().await.get(name).cloned()
+    }
+
+    /// Keeps a file on every disk that has the store's keys.
+    pub(crate) async fn share(
+        &self,
+        name: &'static str,
+        value: serde_json::Value,
+    ) -> anyhow::Result<()> {
+        self.shared_files.lock().await.insert(name, value.clone());
+        if self.config.has_one_directory() {
+            let file = self.config.data_dir.join(name);
+            return on_disk(move || write_unless_disk_full(&file, &value)).await;
+        }
+
         let replicas = self
             .links
             .om_voters
@@ -362,7 +394,9 @@ impl DiskSet {
         // A node of a cluster keeps its keys elsewhere, and may have no replica. An only data disk
         // needs the key, because its objects and a backup are of no use without it.
         let has_keys_elsewhere = self.config.is_cluster() && self.config.cluster.key_file.is_some();
-        if has_keys_elsewhere || self.config.data_disk_count() == 1 {
+        // One that has joined may have no replica either, and any of its disks may fail.
+        if has_keys_elsewhere || self.config.joined.is_some() || self.config.data_disk_count() == 1
+        {
             disks.extend(self.working_disks().into_iter().map(|disk| (disk.id, disk)));
         }
         for disk in disks.values().filter(|disk| disk.fault().is_none()) {
@@ -387,6 +421,19 @@ impl DiskSet {
             copy_shared_files(&files, &dir)
         })
         .await
+    }
+
+    /// Returns the hardware of each disk, by its name.
+    pub(crate) fn drives(&self) -> BTreeMap<String, Drive> {
+        let disks = self.disks.lock();
+        let drives = disks.iter().map(|(path, disk)| match disk {
+            Ok(disk) => (disk.name(), disk.drive.clone()),
+            Err(_) => {
+                let known = self.known_drives.get(path).cloned();
+                (disk::name_of(&self.config, path), known.unwrap_or_default())
+            }
+        });
+        drives.collect()
     }
 
     /// Returns what `status` must know beyond the reports of OM and SCM.
@@ -631,6 +678,12 @@ fn shared_files(config: &Config) -> anyhow::Result<BTreeMap<&'static str, serde_
             files.extend(read_json(&config.data_dir.join(name))?.map(|value| (name, value)));
         }
     }
+    if let Some(joined) = &config.joined {
+        files.insert(NODE_NAME, serde_json::to_value(&*joined.record.lock())?);
+    }
+    // This one is only a cache, so its damage stops nothing.
+    let alerts = read_json(&config.data_dir.join(ALERTS_NAME)).unwrap_or_default();
+    files.extend(alerts.map(|value| (ALERTS_NAME, value)));
     Ok(files)
 }
 

@@ -142,6 +142,9 @@ impl NodeService for NodeEndpoint {
                 }
                 NodeReply::FenceNode(())
             }
+            NodeRequest::MeasureNode(request) => {
+                NodeReply::MeasureNode(set.measure(&request.peers).await)
+            }
             NodeRequest::ListBackupFiles(backup) => {
                 let io = set.backup_at(&backup)?;
                 let names = on_disk(move || Ok(consensus::backup_files(&*io)?)).await;

@@ -160,7 +160,8 @@ pub(super) fn keeps_data(config: &Config) -> bool {
 /// Returns the directory of the note. `None` if the node has no place outside its disks.
 fn note_directory(config: &Config) -> Option<PathBuf> {
     // A cluster's node has a directory of its own, which also outlives a container.
-    let has_marker_dir = config.is_cluster() || config.cluster.marker_dir.is_some();
+    let has_marker_dir =
+        (config.is_cluster() && config.joined.is_none()) || config.cluster.marker_dir.is_some();
     let places = has_marker_dir.then(|| config.marker_dir()).into_iter();
     let places = places.chain(config.state_dir.clone());
 

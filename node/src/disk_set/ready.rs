@@ -2,6 +2,7 @@
 //!
 //! Not here: opening the replicas and the datanodes (`disk_set`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use wire::ids::ContainerId;
 use wire::operator::{PAGE_MAX, RaiseReplication, SetDefaultReplication};
 
 use super::disk::Disk;
-use super::membership::VOTERS;
+use super::growth::VOTERS;
 use super::voters::{Replica, Voters};
 use super::{DiskSet, POLL_INTERVAL, PROBE_INTERVAL, only_copy, recover_command};
 
@@ -42,6 +43,19 @@ impl DiskSet {
             return Err(refusal);
         }
 
+        // Whoever starts three nodes together expects that the first write is on all of them.
+        let peers = self.config.joined.as_ref().map_or(0, |node| node.new_peers.min(VOTERS));
+        let is_spread = |info: GroupInfo| {
+            let voters = info.members.iter().filter(|it| it.role == MemberRole::Voter);
+            BTreeSet::from_iter(voters.map(|it| &it.member.address)).len() >= peers
+        };
+        for group in self.config.groups().filter(|_| peers > 1) {
+            readiness.wait_for("copies of the metadata on the peers");
+            while !self.leader_info(group).await.is_some_and(is_spread) {
+                sleep(10 * POLL_INTERVAL).await;
+            }
+        }
+
         let is_alone =
             |replica: &Arc<Replica>| replica.info().is_some_and(|it| it.members.len() == 1);
         if !self.config.is_cluster() || self.links.om_voters.all().values().any(is_alone) {
@@ -49,7 +63,7 @@ impl DiskSet {
         }
 
         // Another disk has a copy of what a missing one lacks, unless there is only one.
-        if !self.config.is_cluster() && self.config.data_disk_count() <= 1 {
+        if self.config.is_alone() && self.config.data_disk_count() <= 1 {
             let dir = self.config.disks.first().unwrap_or(&self.config.data_dir).clone();
             task::spawn_blocking(move || only_copy::mark_first_start(&dir)).await??;
         }
@@ -257,7 +271,7 @@ impl DiskSet {
 
     /// Gives three replicas to all that a plain server has stored, and to all new objects. This
     /// happens once, so that an operator can choose otherwise later.
-    async fn raise_replication(&self) -> anyhow::Result<()> {
+    pub(super) async fn raise_replication(&self) -> anyhow::Result<()> {
         let mut list = self.list.lock().await;
         if list.is_raised {
             return Ok(());
@@ -272,7 +286,9 @@ impl DiskSet {
         }
 
         list.is_raised = true;
-        self.save_list(&mut list).await;
+        if !self.config.has_one_directory() {
+            self.save_list(&mut list).await;
+        }
         Ok(())
     }
 }

@@ -86,7 +86,8 @@ impl Recovery {
     ///
     /// # Errors
     /// [`StoreInUse`], or why the store cannot be recovered here, with what to do.
-    pub async fn survey(config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
+    pub async fn survey(mut config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
+        crate::join::prepare(&mut config, &Default::default()).await?;
         Self::survey_with(config, options, true).await
     }
 
@@ -216,6 +217,7 @@ impl Recovery {
         let Some(remote) = &self.remote else { return self.local.absent.clone() };
         let voters = self.groups.iter().flat_map(|it| &it.plan).flat_map(RecoveryPlan::voters);
         let voters = voters.filter(|voter| !voter.has_no_address());
+        let remembered = self.config.joined.as_ref().map(|it| it.record.lock().voters.clone());
         let mut nodes: BTreeSet<&str> =
             voters.filter_map(|voter| voter.node.split(":/").next()).collect();
         // The members in a snapshot may be out of date.
@@ -223,6 +225,8 @@ impl Recovery {
             || self.groups[0].plan.as_ref().is_none_or(|it| it.state_dir().is_none())
         {
             nodes.extend(self.config.meta.iter().map(|meta| meta.name.as_str()));
+            let names = remembered.iter().flatten().map(|(_, name)| name.as_str());
+            nodes.extend(names.filter(|name| !name.is_empty()));
         }
         let answers = |name: &str| remote.surveys.values().any(|it| it.node == name);
         nodes

@@ -25,6 +25,7 @@ use platform::bulkhead::run_detached;
 use platform::disk::DiskIo;
 use platform::fs;
 use uuid::Uuid;
+use wire::domain::Drive;
 use wire::ids::ClusterId;
 use wire::recovery::Stamp;
 
@@ -82,6 +83,7 @@ pub(super) struct AdoptedDisk {
     /// Holds the lock.
     pub(super) io: Arc<dyn DiskIo>,
     pub(super) device: u64,
+    pub(super) drive: Drive,
 }
 
 /// The outcome of the survey. A node with one directory has no list and no disks to choose.
@@ -188,7 +190,7 @@ pub(super) async fn survey(
             refuse_unmounted(config, &[]).await?;
         }
         data_dir::prepare(config)?;
-        if !config.is_cluster() {
+        if config.is_alone() {
             refuse_missing_part(config, &config.data_dir)?;
         }
         return Ok(Survey::default());
@@ -261,7 +263,7 @@ pub(super) async fn survey(
     if config.data_disk_count() == 1 && newest.as_ref().is_some_and(|file| file.list.is_raised) {
         bail!("this store has several data disks, but only one is named. Nothing was changed");
     }
-    if !config.is_cluster() {
+    if config.is_alone() {
         refuse_missing_objects(config, &found, &left_out).await?;
     }
 
@@ -402,6 +404,7 @@ impl DiskList {
             self.paths.retain(|_, path| *path != disk.findings.path);
         }
         self.paths.insert(disk.id, disk.findings.path.clone());
+        self.drives.insert(disk.findings.path.clone(), disk.drive.clone());
     }
 
     /// Records which disks are in `metadata_dirs`. One that is not named any more keeps its role.
@@ -426,7 +429,8 @@ impl AdoptedDisk {
 
         let drawn = || uuid::Builder::from_random_bytes(wire::random::array()).into_uuid();
         let id = findings.id().unwrap_or_else(drawn);
-        let disk = Self { id, findings, io, device: drive_of(&path)? };
+        let disk =
+            Self { id, findings, io, device: drive_of(&path)?, drive: describe_drive(&path) };
         if disk.findings.list.is_none() {
             let mut file = ListFile { disk: id, list: list.clone() };
             file.list.place(&disk);
@@ -441,6 +445,12 @@ impl AdoptedDisk {
 fn drive_of(path: &Path) -> anyhow::Result<u64> {
     let files = fs::current();
     Ok(files.drive(&path.join(DATANODE_NAME)).or_else(|_| files.drive(path))?)
+}
+
+/// Describes the same device. Blocking.
+pub(super) fn describe_drive(path: &Path) -> Drive {
+    let objects = path.join(DATANODE_NAME);
+    platform::drive::describe(if fs::exists(&objects) { &objects } else { path })
 }
 
 /// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.

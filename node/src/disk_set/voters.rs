@@ -239,7 +239,7 @@ impl Voters {
     }
 
     /// Returns whether a replica leads.
-    pub(super) fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.leader.borrow().is_some()
     }
 

@@ -333,6 +333,11 @@ impl DiskLoad {
         steady_ns().saturating_sub(self.progress_ns.load(Ordering::Relaxed)) / 1_000_000
     }
 
+    /// Returns whether anything waits for the disk.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.state.lock().waits.is_empty()
+    }
+
     /// Returns the figures of the disk's speed.
     pub(crate) fn figures(&self) -> DiskFigures {
         self.state.lock().figures(self.progress_ns.load(Ordering::Relaxed), steady_ns())

@@ -149,6 +149,11 @@ impl Datanode {
         self.node.disk.is_failed()
     }
 
+    /// Returns whether any work waits for its disk at this moment.
+    pub fn is_busy(&self) -> bool {
+        self.node.disk.load.is_busy()
+    }
+
     /// Returns whether its disk cannot even be read.
     pub fn is_gone(&self) -> bool {
         self.node.disk.is_gone()

@@ -17,8 +17,13 @@ pub(super) enum NavigationEntry {
     },
 }
 
-fn parse(text: &str) -> Parser<'_> {
-    Parser::new_ext(text, Options::ENABLE_TABLES)
+/// Leaves out the comments, in which pages keep what only their tests need.
+fn parse(text: &str) -> impl Iterator<Item = Event<'_>> {
+    let mut is_comment = false;
+    Parser::new_ext(text, Options::ENABLE_TABLES).filter(move |event| {
+        is_comment = matches!(event, Event::Html(line) if is_comment || line.starts_with("<!--"));
+        !is_comment
+    })
 }
 
 /// Returns a text for HTML, also inside of quotes.

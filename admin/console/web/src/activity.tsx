@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import type { Activity as History, GatewayRequest, Requests } from "./admin-api";
 import { isDenied } from "./api";
+import { Bottleneck, Callers } from "./callers";
 import { Charts, charts, duration, isYoung, useHistory } from "./charts";
 import { count, exact } from "./format";
 import { Name, Problem, Size } from "./components";
@@ -25,6 +26,7 @@ export function Activity({ place }: { place: Route }) {
     <div class="page">
       <h1>{summary(hour.value)}</h1>
       <Problem of={hour.problem} />
+      <Bottleneck />
       {hour.value.silent.map((gateway) => (
         <p class="problem" key={gateway}>
           No answer from gateway <Name of={gateway} />. Its requests are missing here.
@@ -43,6 +45,7 @@ export function Activity({ place }: { place: Route }) {
           request.
         </p>
       )}
+      <Callers />
       <Latest place={place} />
     </div>
   );

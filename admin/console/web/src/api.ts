@@ -19,6 +19,9 @@ export function sessionHeaders(): Record<string, string> {
 
 /** A refusal or failure, with what happened in words. */
 export class Failure extends Error {
+  /** If a listing was denied: the prefixes that the user's policies name. */
+  prefixes: string[] = [];
+
   constructor(
     readonly status: number,
     readonly code: string,
@@ -78,9 +81,15 @@ async function call(url: string, init: RequestInit = {}): Promise<Response> {
       `The server does not answer.${isChange ? " Nothing is known of the last change." : ""}`,
     );
   }
-  if (!answer.ok)
-    throw failure(answer.status, await answer.text(), answer.headers.get("x-amz-request-id"));
-  return answer;
+  if (answer.ok) return answer;
+  const problem = failure(
+    answer.status,
+    await answer.text(),
+    answer.headers.get("x-amz-request-id"),
+  );
+  const prefixes = answer.headers.get("x-ferrozone-prefixes");
+  if (prefixes) problem.prefixes = prefixes.split(",").map(decodeURIComponent);
+  throw problem;
 }
 
 /** Reads a refusal: the console and the admin API send JSON, S3 sends XML. */
@@ -276,6 +285,8 @@ export type Entry = {
   isLatest: boolean;
   size: number;
   modified?: Date;
+  etag?: string;
+  storageClass?: string;
   versionId?: string;
 };
 export type Page = { entries: Entry[]; next?: Record<string, string> };
@@ -289,6 +300,8 @@ function entry(element: Element): Entry {
     isLatest: field(element, "IsLatest") !== "false",
     size: Number(field(element, "Size")),
     modified: isFolder ? undefined : new Date(field(element, "LastModified")),
+    etag: field(element, "ETag"),
+    storageClass: field(element, "StorageClass"),
     versionId: field(element, "VersionId") || undefined,
   };
 }
@@ -369,12 +382,12 @@ export async function copy(
   key: string,
   toBucket: string,
   toKey: string,
-  { versionId, isNew }: { versionId?: string; isNew?: boolean },
+  { versionId, isNew, headers }: { versionId?: string; isNew?: boolean; headers?: object },
 ) {
   const source = target(bucket, key, { versionId });
   const answer = await s3(target(toBucket, toKey), {
     method: "PUT",
-    headers: { "x-amz-copy-source": source, ...(isNew && IF_NEW) },
+    headers: { "x-amz-copy-source": source, ...(isNew && IF_NEW), ...headers },
   });
   // S3 may find out that a copy fails after it has sent the status.
   const text = await answer.text();
@@ -394,6 +407,9 @@ export type ObjectDetails = {
   tags?: [string, string][];
   /** Why this version cannot be deleted now. */
   lock: string;
+  hasLegalHold: boolean;
+  /** Undefined if it has none, or if that has ended. */
+  retention?: { mode: string; until: Date };
 };
 
 /** Everything about one version of an object. */
@@ -426,6 +442,10 @@ export async function details(
     metadata: [...headers]
       .filter(([name]) => name.startsWith(prefix))
       .map(([name, value]) => [name.slice(prefix.length), value]),
+    hasLegalHold: headers.get("x-amz-object-lock-legal-hold") === "ON",
+    retention: isLocked
+      ? { mode: headers.get("x-amz-object-lock-mode") ?? "", until: new Date(until) }
+      : undefined,
     lock: locks.filter(Boolean).join(", and "),
     tags:
       tagging &&

@@ -5,6 +5,7 @@ import type { NamespaceBucket } from "./admin-api";
 import { AccessLog } from "./access-log";
 import { type Account, admin, listVersions, s3, target } from "./api";
 import { ClientSettings } from "./client-settings";
+import { Deliveries } from "./deliveries";
 import { count, joined } from "./format";
 import { Lifecycle } from "./lifecycle";
 import { Confirm, Problem, Size } from "./components";
@@ -73,6 +74,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
         <Encryption place={place} bucket={bucket} />
         {usage && <Limit place={place} usage={usage} loaded={loaded} />}
         {usage && <Copies place={place} bucket={bucket} usage={usage} loaded={loaded} />}
+        <Deliveries place={place} bucket={bucket} usage={usage} />
         <Website place={place} bucket={bucket} s3Url={user.s3_url} />
         <OtherSites place={place} bucket={bucket} />
         <AccessLog place={place} bucket={bucket} isOperator={user.is_operator} />

@@ -2,10 +2,17 @@
 // what would lose data.
 
 import { useEffect, useState } from "preact/hooks";
-import type { DatanodeInfo, DiskReport, GroupInfo, RepairInfo } from "./admin-api";
+import type {
+  DatanodeInfo,
+  DiskReport,
+  Drive,
+  RebuildProgress,
+  GroupInfo,
+  RepairInfo,
+} from "./admin-api";
 import { admin } from "./api";
 import { Coding } from "./coding";
-import { count, size } from "./format";
+import { count, duration, size } from "./format";
 import { Command, Confirm, Name, Problem, Size, Time } from "./components";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
@@ -182,6 +189,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
                   </td>
                   <td class="key">
                     <Name of={disk.path} />
+                    <DriveName of={status.drives?.[datanode.node]} />
                   </td>
                   <td class={disk.is_failed ? "bad" : ""}>
                     {disk.is_failed
@@ -223,6 +231,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
           {repair && <Repair {...repair} isDamaged={!status.damage || namesKeys(status.damage)} />}
         </p>
       )}
+      {repair?.rebuild && <Rebuild {...repair.rebuild} />}
       {repair?.copies.map((copy) => (
         <p key={copy.container} class="row">
           Copying container {copy.container}
@@ -259,6 +268,28 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
         </Confirm>
       )}
     </div>
+  );
+}
+
+function DriveName({ of: drive }: { of?: Drive }) {
+  if (!drive?.device) return null;
+  const { device, model, serial, mount_point } = drive;
+  const parts = [device, model, serial && `serial number ${serial}`, `mounted at ${mount_point}`];
+  return (
+    <div class="quiet">
+      <Name of={parts.filter(Boolean).join(", ")} />
+    </div>
+  );
+}
+
+function Rebuild({ done, total, left_ms }: RebuildProgress) {
+  return (
+    <p class="row">
+      Rebuild
+      <progress aria-label="Rebuild" max={total} value={done} />
+      {done} of {count(total, "container")}
+      {typeof left_ms === "number" && `, about ${duration(left_ms)} left`}
+    </p>
   );
 }
 

@@ -1,9 +1,10 @@
 // Stands in place of a folder that the user may not list. A key often has only one prefix of a
-// bucket, and S3 has no call that names it. So the page asks for it and remembers the answer.
+// bucket. The page goes there if the user's policies name it. Otherwise it asks, and remembers.
 
-import type { Failure } from "./api";
+import { useEffect, useState } from "preact/hooks";
+import { type Failure, list } from "./api";
 import { Name } from "./components";
-import { type Route, go } from "./route";
+import { type Route, address, go } from "./route";
 import { Field, text } from "./setting";
 
 export function DeniedFolder({ place, denial }: { place: Route; denial: Failure }) {
@@ -16,15 +17,45 @@ export function DeniedFolder({ place, denial }: { place: Route; denial: Failure 
     go({ page, bucket, prefix: wanted });
   };
 
+  const [allowed, setAllowed] = useState<string[]>([]);
+  useEffect(() => {
+    let isOpen = true;
+    const below = denial.prefixes.filter((other) => other !== prefix && other.startsWith(prefix));
+    const tried = below.map((other) =>
+      list(bucket!, other, { "max-keys": "1" }).then(
+        () => [other],
+        () => [],
+      ),
+    );
+    void Promise.all(tried).then((found) => {
+      if (!isOpen) return;
+      const all = found.flat();
+      // Back must not lead here again.
+      if (all.length === 1 && !place.key) location.replace(address({ ...place, prefix: all[0] }));
+      else setAllowed(all);
+    });
+    return () => (isOpen = false);
+  }, [denial]);
+
   return (
     <section aria-label="Access denied">
       <h2>
         You may not list {deleted && "the deleted objects of "}
         <Name of={`${bucket}/${prefix}`} />
       </h2>
+      {allowed.length > 0 && (
+        <p class="row">
+          You may list:
+          {allowed.map((other) => (
+            <a class="button plain" href={address({ page, bucket, prefix: other })}>
+              <Name of={other} />
+            </a>
+          ))}
+        </p>
+      )}
       <p>
-        If your key is for one prefix of this bucket, go there. Whoever gave you the key knows the
-        prefix. If you may only write here, you can still upload files.
+        If your access key is for one prefix of this bucket, go there. Whoever gave you the key
+        knows the prefix. If you may only write here, you can still upload files.
       </p>
       <form class="row end-aligned" onSubmit={open}>
         <Field name="Prefix, such as reports/">

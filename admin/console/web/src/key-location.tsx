@@ -118,7 +118,9 @@ export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolea
     const answers = (replica: ReplicaInfo) => !trouble({ ...replica, is_unhealthy: false });
     const silent = runs.find((run) => redundancy(run, answers).spare < 0);
     const text = !silent
-      ? `A container with a part of it has ${code ? "too few intact shards" : "no intact replica"}. The page Cluster names the keys that are affected.`
+      ? "A container with a part of it has " +
+        (code ? "too few intact shards" : "no intact replica") +
+        ". The page Cluster names the objects that are affected."
       : silent.code
         ? `Not readable now: a part of it needs ${silent.code.data} shards, and fewer answer.`
         : "Not readable now: no datanode with a part of it answers.";

@@ -30,6 +30,7 @@ import { Keys } from "./keys";
 import { Objects } from "./objects";
 import { Overview } from "./overview";
 import { Palette } from "./palette";
+import { Past } from "./past";
 import { type Route, address, useRoute } from "./route";
 import { SignIn } from "./sign-in";
 import { Space } from "./space";
@@ -42,7 +43,7 @@ const USERS = `${ENTITIES}?kind=user&max=1`;
 /** A page that `needs` a call of the admin API is shown only to those who may make that call. */
 const PAGES = [
   { path: "overview", name: "Overview", Icon: Gauge, inside: [], needs: STATUS },
-  { path: "objects", name: "Buckets", Icon: Database, inside: ["bucket", "where"] },
+  { path: "objects", name: "Buckets", Icon: Database, inside: ["bucket", "past", "where"] },
   { path: "space", name: "Space", Icon: LayoutDashboard, inside: [] },
   { path: "access", name: "Access", Icon: ShieldCheck, inside: [] },
   { path: "keys", name: "Access keys", Icon: KeyRound, inside: [], needs: `${ACCESS_KEYS}?max=1` },
@@ -147,6 +148,8 @@ function Page({ place, user }: { place: Route; user: Account }) {
   switch (place.page) {
     case "objects":
       return <Objects place={place} user={user} />;
+    case "past":
+      return <Past key={place.bucket} place={place} />;
     case "space":
       return <Space place={place} />;
     case "bucket":

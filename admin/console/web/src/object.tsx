@@ -19,6 +19,7 @@ import {
 } from "./api";
 import { exact, size, visible } from "./format";
 import { address } from "./route";
+import { ObjectLock } from "./object-lock";
 import { Preview } from "./preview";
 import { Confirm, Copy, Name, Problem, Size } from "./components";
 import { TagFields, tagging } from "./tags";
@@ -207,6 +208,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
           </dl>
           <Pairs title="Metadata" pairs={about.metadata} />
           {about.tags && <Tags bucket={bucket} name={name} tags={about.tags} onChange={load} />}
+          <ObjectLock bucket={bucket} name={name} about={about} onChange={load} />
           <h3>Share</h3>
           <form class="row" onSubmit={makeLink}>
             <label class="row">

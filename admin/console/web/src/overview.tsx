@@ -49,7 +49,7 @@ export function Overview({ user }: { user: Account }) {
         )}
       </h1>
       <p class="quiet">
-        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone admin status" />
+        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone status" />
       </p>
       <Problem of={problem} />
       <Problems of={status} />

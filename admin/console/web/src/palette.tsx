@@ -20,6 +20,8 @@ const SETTINGS: [string, string, string?, string?][] = [
   ["Encryption", "bucket", "encryption", "sse, kms"],
   ["Quota", "bucket", "quota", "limit"],
   ["Replicas", "bucket", "copies", "replication"],
+  ["Event notifications", "bucket", "notifications"],
+  ["Bucket replication", "bucket", "replication"],
   ["Website", "bucket", "website", "static hosting"],
   ["CORS", "bucket", "cors", "cross-origin"],
   ["Access log", "bucket", "log", "logging"],

@@ -10,16 +10,16 @@ import { address } from "./route";
  * For each kind of problem: the section of the page Cluster that shows what it affects, and the
  * part of the manual with its remedy.
  */
-const TOPICS: Partial<Record<ProblemCode, [string, string]>> = {
-  service_silent: ["metadata", "operations#replace-a-lost-meta-node"],
+const TOPICS: Record<ProblemCode, [string, string]> = {
+  service_silent: ["metadata", "cluster#when-no-node-leads"],
   check_failed: ["metadata", "operations#when-something-is-wrong"],
-  no_leader: ["metadata", "operations#replace-a-lost-meta-node"],
-  voter_silent: ["metadata", "operations#replace-a-lost-meta-node"],
-  voter_behind: ["metadata", "operations#replace-a-lost-meta-node"],
-  learner_silent: ["metadata", "operations#replace-a-lost-meta-node"],
+  no_leader: ["metadata", "cluster#when-no-node-leads"],
+  voter_silent: ["metadata", "cluster#replace-a-machine"],
+  voter_behind: ["metadata", "watching#why-is-it-slow"],
+  learner_silent: ["metadata", "cluster#replace-a-machine"],
   voter_full: ["disks", "disks#growing"],
-  two_voters: ["metadata", "operations#from-one-to-three"],
-  voters_share_node: ["metadata", "operations#from-one-to-three"],
+  two_voters: ["metadata", "cluster#start-three-machines"],
+  voters_share_node: ["metadata", "cluster#start-three-machines"],
   state_unprotected: ["metadata", "operations#a-damaged-state-file"],
   state_check_failed: ["metadata", "operations#a-damaged-state-file"],
   snapshot_failing: ["metadata", "sizing#snapshots-and-backups"],
@@ -28,7 +28,7 @@ const TOPICS: Partial<Record<ProblemCode, [string, string]>> = {
   clock_behind: ["metadata", "operations#a-clock-that-jumped"],
   datanode_silent: ["datanodes", "operations#restart-a-node"],
   datanode_stale: ["datanodes", "operations#restart-a-node"],
-  datanode_dead: ["datanodes", "operations#replace-a-lost-datanode"],
+  datanode_dead: ["datanodes", "cluster#replace-a-machine"],
   datanode_unknown: ["datanodes", "operations#restart-a-node"],
   too_few_datanodes: ["datanodes", "operations#restart-a-node"],
   disk_failed: ["disks", "operations#replace-a-disk"],
@@ -36,16 +36,16 @@ const TOPICS: Partial<Record<ProblemCode, [string, string]>> = {
   disk_slow: ["disks", "operations#slow-and-failing-disks-and-links"],
   link_down: ["datanodes", "operations#slow-and-failing-disks-and-links"],
   disk_unused: ["disks", "disks#replacing-a-disk"],
-  shared_device: ["disks", "disks#one-machine-with-several-disks"],
+  shared_device: ["disks", "disks#when-the-disks-are-not-mounted"],
   disk_nearly_full: ["disks", "disks#growing"],
   store_full: ["disks", "disks#growing"],
   scrub_overdue: ["disks", "operations#scrub"],
-  containers_missing: ["containers", "operations#when-something-is-wrong"],
-  containers_damaged: ["containers", "operations#when-something-is-wrong"],
+  containers_missing: ["containers", "operations#damage"],
+  containers_damaged: ["containers", "operations#damage"],
   containers_beyond_repair: ["containers", "operations#damage"],
-  containers_under_replicated: ["containers", "operations#when-something-is-wrong"],
+  containers_under_replicated: ["containers", "watching#which-disk-do-i-pull"],
   containers_misplaced: ["containers", "operations#failure-domains"],
-  containers_unconfirmed: ["containers", "operations#when-something-is-wrong"],
+  containers_unconfirmed: ["containers", "operations#restart-a-node"],
   keys_unreadable: ["damage", "operations#damage"],
   keys_unreachable: ["damage", "operations#damage"],
   keys_at_risk: ["damage", "operations#damage"],
@@ -66,8 +66,11 @@ const TOPICS: Partial<Record<ProblemCode, [string, string]>> = {
   target_behind: ["targets", "events#when-a-target-fails"],
   changes_undelivered: ["targets", "events#when-a-target-fails"],
   events_dropped: ["targets", "events#when-a-target-fails"],
+  upgrade_required: ["metadata", "operations#upgrade-the-program"],
+  access_log_failing: ["workers", "operations#requests-of-the-last-day"],
+  alerts_failing: ["targets", "watching#tell-me-when-something-breaks"],
+  unknown: ["datanodes", "admin-codes#problems"],
 };
-const OTHER_TOPIC = ["datanodes", "admin-codes#problems"];
 
 /** The problems for which the page Space shows what can be deleted. */
 const LACK_OF_SPACE: ProblemCode[] = ["voter_full", "disk_nearly_full", "store_full"];
@@ -75,12 +78,23 @@ const LACK_OF_SPACE: ProblemCode[] = ["voter_full", "disk_nearly_full", "store_f
 /** Splits advice into words and commands, which alternate. */
 const COMMAND = /(ferrozone [a-z][^,;]*?)(?=[,;]|\. |\.?$)/;
 
+export function Advice({ text }: { text: string }) {
+  return (
+    <span class="quiet">
+      What to do:{" "}
+      {visible(text)
+        .split(COMMAND)
+        .map((part, index) => (index % 2 ? <Command text={part} /> : part))}
+    </span>
+  );
+}
+
 export function Problems({ of: { problems } }: { of: ClusterStatus }) {
   if (problems.length === 0) return null;
   return (
     <ul class="problems">
       {problems.map(({ code, severity, what, action }) => {
-        const [section, manual] = TOPICS[code] ?? OTHER_TOPIC;
+        const [section, manual] = TOPICS[code] ?? TOPICS.unknown;
         const isCritical = severity === "critical";
         return (
           <li key={what}>
@@ -91,12 +105,7 @@ export function Problems({ of: { problems } }: { of: ClusterStatus }) {
               </strong>
               : <Name of={what} />
               <br />
-              <span class="quiet">
-                What to do:{" "}
-                {visible(action)
-                  .split(COMMAND)
-                  .map((part, index) => (index % 2 ? <Command text={part} /> : part))}
-              </span>
+              <Advice text={action} />
             </div>
             <span class="row">
               <a class="button plain" href={address({ page: "cluster", section })}>

@@ -96,8 +96,8 @@ export function PublicSwitch({ bucket, rules, loaded }: Props) {
           ) : (
             <>
               <p>
-                Anyone who knows an object’s name can download it without a key. Nobody gains the
-                right to list, upload or delete.
+                Anyone who knows an object’s name can download it without an access key. Nobody
+                gains the right to list, upload or delete.
               </p>
               <label>
                 Only this folder

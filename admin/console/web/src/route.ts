@@ -9,6 +9,8 @@ export type Route = {
   prefix?: string;
   key?: string;
   deleted?: string;
+  /** The time at which a folder is shown, in ISO 8601. */
+  at?: string;
   /** The account whose keys, users, groups or policies are shown. The default is the first one. */
   account?: string;
   /** The user, group or policy that is open. */

@@ -88,13 +88,13 @@ export function DamagedKeys({ status }: { status: ClusterStatus }) {
   const states = statesOf(value ?? status.damage);
   return (
     <>
-      <h2 id="damage">Damaged keys</h2>
+      <h2 id="damage">Damaged objects</h2>
       <p class="quiet">
         {states.length > KEYS_MAX && `These are the first ${KEYS_MAX}. `}
         In a terminal: <Command text="ferrozone admin damage" />
       </p>
       {!isDenied(problem) && <Problem of={problem} />}
-      <div class="wide" tabIndex={0} role="region" aria-label="Damaged keys">
+      <div class="wide" tabIndex={0} role="region" aria-label="Damaged objects">
         <table>
           <thead>
             <tr>

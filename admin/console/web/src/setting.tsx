@@ -1,7 +1,7 @@
 // What all settings of a bucket share: reading and writing S3's documents, and a line that says how
 // it is now and opens a form.
 
-import { Files, LayoutDashboard, Settings, ShieldCheck } from "lucide-preact";
+import { Files, History, LayoutDashboard, Settings, ShieldCheck } from "lucide-preact";
 import { type ComponentChildren, createContext } from "preact";
 import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, isDenied, s3, target, xml } from "./api";
@@ -61,17 +61,25 @@ export function useLoaded<T>(load: () => Promise<T>): LoadState<T> {
   return { ...state, reload, load };
 }
 
-type HeadProps = { bucket: string; page: string; prefix?: string; deleted?: string; name?: string };
+type HeadProps = {
+  bucket: string;
+  page: string;
+  prefix?: string;
+  deleted?: string;
+  at?: string;
+  name?: string;
+};
 
 const TABS = [
   { path: "objects", name: "Objects", Icon: Files, hasFolders: true },
+  { path: "past", name: "History", Icon: History, hasFolders: true },
   { path: "space", name: "Space", Icon: LayoutDashboard, hasFolders: true },
   { path: "bucket", name: "Settings", Icon: Settings },
   { path: "access", name: "Access", Icon: ShieldCheck },
 ];
 
 /** The path to a bucket, a folder in it or an object, and the tabs of the bucket. */
-export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadProps) {
+export function BucketHead({ bucket, page, prefix = "", deleted, at, name }: HeadProps) {
   const folders = prefix.split("/").slice(0, -1);
   const steps = folders.map((folder, index) => ({
     name: folder,
@@ -79,17 +87,17 @@ export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadPro
     key: "",
   }));
   if (name) steps.push({ name, prefix, key: prefix + name });
-  const browser = page === "space" ? page : "objects";
+  const browser = ["space", "past"].includes(page) ? page : "objects";
   return (
     <header class="head">
       <h1 class="path">
-        <a href={address({ page: browser })}>Buckets</a>
+        <a href={address({ page: page === "space" ? page : "objects" })}>Buckets</a>
         <span class="quiet">/</span>
-        <a href={address({ page: browser, bucket, deleted })}>{bucket}</a>
+        <a href={address({ page: browser, bucket, deleted, at })}>{bucket}</a>
         {steps.map(({ name, prefix, key }) => (
           <>
             <span class="quiet">/</span>
-            <a href={address({ page: browser, bucket, deleted, prefix, key })}>
+            <a href={address({ page: browser, bucket, deleted, at, prefix, key })}>
               <Name of={name} />
             </a>
           </>

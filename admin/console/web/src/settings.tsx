@@ -665,7 +665,7 @@ export function OtherSites({ place, bucket }: Props) {
                     value={method}
                     defaultChecked={rule.methods.includes(method)}
                   />
-                  {name}
+                  {method} <span class="quiet">{name}</span>
                 </label>
               ))}
             </div>

@@ -2,18 +2,17 @@
 
 import type { SubscriptionStatus, TargetInfo } from "./admin-api";
 import { Command, Name } from "./components";
+import { duration } from "./format";
 
-/** `45 s`, `3 min`, `5 h`. */
-function lag(ms: number): string {
-  const seconds = Math.floor(ms / 1000);
-  if (seconds < 100) return `${seconds} s`;
-  return seconds < 6000 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
+/** Returns whether a target gets the problems of the store, and no events. */
+export function getsAlerts({ format }: TargetInfo["settings"]): boolean {
+  return format === "ntfy" || format === "slack";
 }
 
-function state(status: SubscriptionStatus) {
+export function state(status: SubscriptionStatus) {
   const { last_error, is_comparing, pending, failures, dropped, was_reached } = status;
   if (last_error) return "Failing";
-  if (is_comparing) return "Comparing all keys";
+  if (is_comparing) return "Comparing all objects";
   if (pending > 0) return "Sending";
   if (failures + dropped > 0) return "Incomplete";
   return was_reached ? "Up to date" : "Not tried yet";
@@ -25,7 +24,7 @@ export function Targets({ of: targets }: { of: TargetInfo[] }) {
     <>
       <h2 id="targets">Targets</h2>
       <p class="quiet">
-        They get the events and the replicas of buckets. In a terminal:{" "}
+        They get alerts, or the events and the replicas of buckets. In a terminal:{" "}
         <Command text="ferrozone admin target list" />
       </p>
       <div class="wide" tabIndex={0} role="region" aria-label="Targets">
@@ -52,9 +51,11 @@ export function Targets({ of: targets }: { of: TargetInfo[] }) {
                   </td>
                   <td class="extra">{settings.kind}</td>
                   <td>{bucket?.bucket}</td>
-                  <td>{bucket ? state(bucket) : "Not used"}</td>
+                  <td>
+                    {bucket ? state(bucket) : getsAlerts(settings) ? "Gets alerts" : "Not used"}
+                  </td>
                   <td class="number extra">{bucket?.pending.toLocaleString("en")}</td>
-                  <td class="number">{bucket && lag(bucket.lag_ms)}</td>
+                  <td class="number">{bucket && duration(bucket.lag_ms)}</td>
                   <td class="number extra">{bucket?.failures.toLocaleString("en")}</td>
                   <td class="number extra">{bucket?.dropped.toLocaleString("en")}</td>
                   <td>{bucket?.last_error && <Name of={bucket.last_error} />}</td>

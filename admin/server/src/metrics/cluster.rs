@@ -1,4 +1,4 @@
-//! Turns the answer of `admin status` into metrics, so that the two cannot disagree.
+//! Turns the answer of `ferrozone status` into metrics, so that the two cannot disagree.
 //!
 //! The texts of problems stay out, because they may name buckets and keys.
 

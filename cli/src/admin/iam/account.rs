@@ -24,7 +24,7 @@ pub(crate) enum AccountCommand {
         /// Its name or id [default: the first account].
         account: Option<String>,
     },
-    /// Create an account and a key for its root. Prints client settings.
+    /// Create an account and an access key for its root. Prints client settings.
     Create {
         name: String,
         #[command(flatten)]
@@ -43,7 +43,7 @@ pub(crate) enum AccountCommand {
         #[arg(long)]
         clear: bool,
     },
-    /// Refuse all keys and sessions of an account. Its data stays, and so does what it has shared.
+    /// Refuse all access keys and sessions of an account. Its data and what it has shared stay.
     Suspend {
         /// Its name or id.
         account: String,
@@ -57,7 +57,7 @@ pub(crate) enum AccountCommand {
     Delete {
         /// Its name or id.
         account: String,
-        /// Also delete its users with their keys, and its groups, roles, policies and providers.
+        /// Also delete its users, their access keys, and its groups, roles, policies and providers.
         #[arg(long)]
         force: bool,
     },

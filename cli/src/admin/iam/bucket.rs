@@ -99,6 +99,6 @@ async fn list(context: &CliContext, account: Option<String>) -> anyhow::Result<(
             if bucket.is_blocked { "blocked" } else { "" }.to_owned(),
         ]
     };
-    let text = table(&["bucket", "account", ">keys", ">used", "state"], buckets.iter().map(row));
+    let text = table(&["bucket", "account", ">objects", ">used", "state"], buckets.iter().map(row));
     context.print(&buckets, &text)
 }

@@ -39,18 +39,18 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Create a key, and if needed its user, its policy and the bucket. Prints client settings.
+    /// Create an access key, and if needed its user, policy and bucket. Prints client settings.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArgs),
-    /// List keys with their last use. The keys of the configuration are not listed.
+    /// List access keys with their last use. The keys of the configuration are not listed.
     List {
-        /// Only the keys of this user.
+        /// Only the access keys of this user.
         #[arg(long)]
         user: Option<String>,
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Give a user a key from another store. An existing key is never replaced.
+    /// Give a user an access key from another store. An existing key is never replaced.
     Import {
         /// The access key id.
         access_key: String,
@@ -65,17 +65,17 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "SPAN")]
         expires: Option<Span>,
     },
-    /// Refuse a key and its sessions until it is enabled again.
+    /// Refuse an access key and its sessions until it is enabled again.
     Disable {
         /// The access key id.
         access_key: String,
     },
-    /// Accept a disabled key again.
+    /// Accept a disabled access key again.
     Enable {
         /// The access key id.
         access_key: String,
     },
-    /// Delete a key, which also ends its sessions. Its user stays.
+    /// Delete an access key, which also ends its sessions. Its user stays.
     Delete {
         /// The access key id.
         access_key: String,
@@ -313,5 +313,5 @@ pub(super) fn list_text(keys: &[AccessKeyInfo], now_ms: UnixMs) -> String {
             key.last_used_ms.map_or_else(|| "-".to_owned(), |ms| ago(ms, now_ms)),
         ]
     };
-    table(&["key", "user", "state", "created", "expires", "last used"], keys.iter().map(row))
+    table(&["access key", "user", "state", "created", "expires", "last used"], keys.iter().map(row))
 }

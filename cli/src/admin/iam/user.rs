@@ -23,7 +23,7 @@ use crate::show::{fields, printable, table, time};
 pub(crate) enum UserCommand {
     /// List them with their policies.
     List(PageArgs),
-    /// Show one with its permissions, and its keys or members.
+    /// Show one with its permissions, and its access keys or members.
     Show { name: String },
     /// Create one. It may do nothing until a policy allows it.
     Create {
@@ -49,10 +49,10 @@ pub(crate) enum UserCommand {
         #[arg(long)]
         prefix: Option<String>,
     },
-    /// Delete one that has no keys, policies, groups or members. Buckets and objects stay.
+    /// Delete one that has no access keys, policies, groups or members. Buckets and objects stay.
     Delete {
         name: String,
-        /// Also delete its keys and inline policies, and end its memberships.
+        /// Also delete its access keys and inline policies, and end its memberships.
         #[arg(long)]
         force: bool,
     },
@@ -201,7 +201,7 @@ async fn show(
         let members = entities.referring_to(entity).await?;
         section("Members", &members.into_iter().map(|user| user.name).collect::<Vec<_>>())
     } else if entity.access_keys.is_empty() {
-        section("Keys", &[])
+        section("Access keys", &[])
     } else {
         let (account, user) = (entities.account.clone(), Some(entity.name.clone()));
         let page = context.api.call(ListAccessKeys { account, user, after: None, max: None });
@@ -224,5 +224,5 @@ fn list_text(kind: EntityKind, entities: &[Entity]) -> String {
         let keys = user.access_keys.len().to_string();
         vec![user.name.clone(), keys, user.groups.join(", "), policy_names(user)]
     };
-    table(&["user", ">keys", "groups", "policies"], entities.iter().map(row))
+    table(&["user", ">access keys", "groups", "policies"], entities.iter().map(row))
 }

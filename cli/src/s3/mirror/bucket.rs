@@ -335,7 +335,7 @@ impl BucketMirror<'_> {
             "{} not copied, because the target has lifecycle rules that the source lacks. They \
              would count from the times in the source, and could delete the copies at once. Remove \
              these rules, or give --ignore times",
-            count(self.expiring_keys.get(), "key")
+            count(self.expiring_keys.get(), "object")
         );
 
         if self.args.delete {
@@ -618,7 +618,7 @@ impl BucketMirror<'_> {
         let is_locked =
             |stored: &&TargetVersion| VersionLock::of_headers(&stored.headers).is_locked();
         let why = match () {
-            () if is_foreign => ", because somebody else has written to the key",
+            () if is_foreign => ", because somebody else has written to the object",
             () if surplus.iter().any(|stored| is_clients_marker(stored, all)) => {
                 ", because a delete marker may be from somebody else"
             }

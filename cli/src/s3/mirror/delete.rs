@@ -24,7 +24,7 @@ impl BucketMirror<'_> {
     /// copied.
     pub(super) fn check_deletion(&self, failed: u64) -> anyhow::Result<()> {
         let (from, to) = (self.from, self.to);
-        ensure!(failed == 0, "some keys could not be copied");
+        ensure!(failed == 0, "some objects could not be copied");
         ensure!(
             self.has_source_keys.get() || !self.has_target_keys.get(),
             "the source is empty, so it may be the wrong one"

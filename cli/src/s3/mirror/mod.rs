@@ -49,7 +49,7 @@ Examples:
   ferrozone mirror --source-profile old --iam old-iam-info.zip           # MinIO's users
 
 s3:// means only the caller's own buckets, as the source lists them. Name the buckets of other
-users one by one, or run the command with their keys.
+users one by one, or run the command with their access keys.
 
 Versions and delete markers are copied in their order, with metadata, tags, encryption, object
 locks, storage classes and times. The settings of the bucket follow, such as its policy. What
@@ -73,7 +73,8 @@ pub(crate) struct MirrorArgs {
     /// made.
     #[arg(conflicts_with = "iam")]
     target: Option<MirrorScope>,
-    /// Import users, groups, policies and keys from the file of `mc admin cluster iam export`.
+    /// Import users, groups, policies and access keys from the file of
+    /// `mc admin cluster iam export`.
     #[arg(long, value_name = "ZIP")]
     iam: Option<PathBuf>,
     /// Change nothing, and only say what would be done.

@@ -154,13 +154,13 @@ impl Totals {
             count(self.buckets, "bucket"),
             count(self.copied, "version"),
             size(self.copied_bytes),
-            count(self.unchanged, "key"),
+            count(self.unchanged, "object"),
         );
 
         for (number, noun, what) in [
             (self.updated, "setting", updated),
             (self.deleted, "version", deleted),
-            (self.only_in_target, "key", "with versions only in the target"),
+            (self.only_in_target, "object", "with versions only in the target"),
         ] {
             if number > 0 {
                 text += &format!(", {} {what}", count(number, noun));

@@ -274,7 +274,7 @@ impl BucketMirror<'_> {
             ensure!(
                 !self.is_incomplete.get()
                     || !(protects(&wanted) || matches!(name, LIFECYCLE | ENCRYPTION)),
-                "it waits for a run in which every key is copied and its lock is compared"
+                "it waits for a run in which every object is copied and its lock is compared"
             );
 
             let mut written = self.write_setting(name, wanted).await;
@@ -355,7 +355,7 @@ impl BucketMirror<'_> {
     async fn check_minio_versioning(&self) -> anyhow::Result<()> {
         let root = self.source.xml(None, "versioning").await?;
         if root.children.iter().any(|child| child.name.starts_with("Exclude")) {
-            bail!("the source excludes some keys from it, and the target keeps versions of all");
+            bail!("the source excludes some objects from it, and the target keeps versions of all");
         }
         Ok(())
     }

@@ -70,6 +70,7 @@ impl SourceArgs {
 
 fn of_environment() -> Option<Profile> {
     Some(Profile {
+        fingerprint: None,
         endpoint: None,
         admin: None,
         region: variable("SOURCE_REGION"),

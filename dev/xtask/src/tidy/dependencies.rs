@@ -15,7 +15,7 @@ use super::Findings;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("platform", &["wire"]),
-    ("http-client", &["platform"]),
+    ("http-client", &["wire", "platform"]),
     ("consensus", &["wire", "platform"]),
     ("reed-solomon", &[]),
     ("client", &["wire", "platform", "http-client", "reed-solomon"]),
@@ -49,6 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "node",
         &[
             "wire",
+            "admin-api",
             "platform",
             "client",
             "consensus",

@@ -56,7 +56,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("replication", "ferrozone admin target"),
     ("kms", "ferrozone admin encryption-key"),
     ("usage", "ferrozone du"),
-    ("info", "ferrozone admin status"),
+    ("info", "ferrozone status"),
 ];
 
 /// Returns the name of the call, if the path is one of MinIO's admin API.

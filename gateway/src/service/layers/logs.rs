@@ -10,9 +10,11 @@ use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures_util::TryFutureExt;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use tower::service_fn;
+use wire::load::Traffic;
 
+use crate::limits::rate::LONG_BODY_BYTES;
 use crate::logs::activity::CompletedRequest;
 use crate::protocol::response;
 use crate::service::bucket_records;
@@ -81,6 +83,21 @@ impl LogGuard {
 
         if let Some(log) = &gateway.config.access_log {
             log.add(&completed.to_wire());
+        }
+        if !completed.is_for_page {
+            // The other bytes are counted while they pass. A preflight can succeed for any name.
+            let traffic = Traffic {
+                requests: 1,
+                errors: (status.as_u16() >= 400).into(),
+                bytes_in: completed.bytes_in % LONG_BODY_BYTES,
+                bytes_out: if completed.bytes_out > LONG_BODY_BYTES {
+                    0
+                } else {
+                    completed.bytes_out
+                },
+            };
+            let names = (completed.user().map(Arc::as_ref), completed.summary.bucket.as_deref());
+            exchange.count(names, status.is_success() && method != Method::OPTIONS, traffic);
         }
         gateway.activity_log.add(completed);
     }

@@ -10,6 +10,7 @@ pub(super) mod logs;
 pub(super) mod metrics;
 pub(super) mod request_body;
 pub(super) mod request_id;
+pub(super) mod response_body;
 pub(super) mod response_limit;
 
 use std::convert::Infallible;

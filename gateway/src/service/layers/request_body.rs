@@ -21,7 +21,9 @@ use http::header::{CONNECTION, EXPECT};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use tower::service_fn;
+use wire::load::Traffic;
 
+use crate::limits::rate::LONG_BODY_BYTES;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
@@ -81,7 +83,12 @@ impl HttpBody for DrainingBody {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            self.exchange.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
+            let before = self.exchange.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
+            let units = (before + bytes as u64) / LONG_BODY_BYTES - before / LONG_BODY_BYTES;
+            if units > 0 {
+                let traffic = Traffic { bytes_in: units * LONG_BODY_BYTES, ..Traffic::default() };
+                self.exchange.traffic_counter().add(traffic);
+            }
         } else {
             self.is_at_end = true;
         }

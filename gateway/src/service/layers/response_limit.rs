@@ -41,7 +41,7 @@ fn charge(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
         Some(grant) if grant.amount >= bytes.len() => guarded(bytes, grant),
         too_small => {
             drop(too_small);
-            let payer = exchange.state().payer.take();
+            let payer = exchange.state().payer.clone();
             let payer = payer.unwrap_or_else(|| Payer::anonymous(exchange.connection.address));
             let charged = exchange.gateway.document_memory.try_charge(&payer, bytes);
             charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?

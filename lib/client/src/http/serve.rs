@@ -240,10 +240,13 @@ async fn serve_connection(
     }
 
     let (router, stop) = (TowerToHyperService::new(router), ListenerStop(Arc::new(stop)));
-    let stopped = stop.clone().stopped();
+    let (stopped, session) = (stop.clone().stopped(), stream.session());
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         if let Some(user_slot) = &user_slot {
             request.extensions_mut().insert(user_slot.clone());
+            if let Some(session) = session {
+                request.extensions_mut().insert(session);
+            }
         } else {
             request.extensions_mut().insert(pending_slot.clone());
             request.extensions_mut().insert(stop.clone());

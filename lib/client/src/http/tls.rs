@@ -15,20 +15,23 @@
 //! Invariants:
 //! * A handshake ends within its deadline.
 //! * No certificate is accepted without a check.
+//! * On an internal port, a client without a certificate never reaches a call. It can only ask to
+//!   join.
 //!
-//! Not here: making certificates (cli), the signatures made with the cluster key (`auth`).
+//! Not here: making certificates (node), the signatures made with the cluster key (`auth`).
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use http_client::ClientTls;
 use parking_lot::{Mutex, RwLock};
-use platform::net::Connection;
+use platform::net::{Connection, socket_of};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -97,9 +100,16 @@ pub enum TlsError {
     },
 }
 
+/// Serves a connection of the internal port whose client has no certificate.
+pub type GuestHandler = Box<dyn Fn(GuestStream) -> BoxFuture<'static, ()> + Send + Sync>;
+/// The server's end of such a connection.
+pub type GuestStream = tokio_rustls::server::TlsStream<Connection>;
+
 /// The certificates of a listener, and of calls between hosts.
 pub struct Tls {
-    files: TlsFiles,
+    /// `None` for a certificate that the cluster has made itself.
+    files: Option<TlsFiles>,
+    guests: OnceLock<GuestHandler>,
     current: RwLock<TlsConfigs>,
     stamps: Mutex<FileStamps>,
     /// Why the present files are not in use.
@@ -124,20 +134,54 @@ impl Tls {
         // Taken before the files are read, so that the next check notices a change in between.
         let stamps = Mutex::new(stamps(&files));
         let current = RwLock::new(load(&files)?);
-        Ok(Arc::new(Self { files, current, stamps, reload_failure: Mutex::default() }))
+        let (guests, reload_failure) = Default::default();
+        Ok(Arc::new(Self { files: Some(files), guests, current, stamps, reload_failure }))
+    }
+
+    /// Takes a certificate, its key and its authority in PEM, which a cluster has made itself. The
+    /// authority is sent along, so that clients can pin it.
+    ///
+    /// An internal port passes clients without a certificate to [`Self::admit_guests`]. Any other
+    /// port also accepts plain HTTP from loopback.
+    pub fn of_cluster(
+        [certificate, key, authority]: [&str; 3],
+        is_internal: bool,
+    ) -> Result<Arc<Self>, TlsError> {
+        let path = PathBuf::from("the node's file");
+        let unreadable = |source| TlsError::Unreadable { path: path.clone(), source };
+        let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(unreadable);
+        let chain = vec![read(certificate)?, read(authority)?];
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unreadable)?;
+
+        let authorities = is_internal.then_some((&path, vec![read(authority)?]));
+        let current = RwLock::new(configure((&path, chain), key, authorities, true)?);
+        let (guests, stamps, reload_failure) = Default::default();
+        Ok(Arc::new(Self { files: None, guests, current, stamps, reload_failure }))
+    }
+
+    /// Sets who serves clients without a certificate. Until then they are dropped. Only the first
+    /// call counts.
+    pub fn admit_guests(&self, handler: GuestHandler) {
+        self.guests.get_or_init(|| handler);
+    }
+
+    /// Returns whether clients on loopback may do without TLS.
+    pub fn is_optional_on_loopback(&self) -> bool {
+        self.files.is_none() && self.current.read().client.is_none()
     }
 
     /// Checks the files, and reads them again if they have changed. Returns whether new ones are in
     /// use now.
     pub fn reload(&self) -> Result<bool, TlsError> {
+        let Some(files) = &self.files else { return Ok(false) };
         // The lock is held to the end, so that a slow reload cannot undo a later one.
         let mut known = self.stamps.lock();
-        let found = stamps(&self.files);
+        let found = stamps(files);
         if std::mem::replace(&mut *known, found.clone()) == found {
             return Ok(false);
         }
 
-        let loaded = load(&self.files);
+        let loaded = load(files);
         *self.reload_failure.lock() =
             loaded.as_ref().err().map(|error| Failure::new(Status::Invalid, error.to_string()));
         *self.current.write() = loaded?;
@@ -153,7 +197,9 @@ impl Tls {
 
     /// Starts a worker with this name, which checks the files until this `Tls` is dropped.
     pub fn watch(self: &Arc<Self>, workers: &Workers, name: &'static str) {
-        workers.start(self, CertificateReload { name });
+        if self.files.is_some() {
+            workers.start(self, CertificateReload { name });
+        }
     }
 
     /// Returns the certificates that are in use, including those of the authority. They differ from
@@ -164,9 +210,20 @@ impl Tls {
 
     /// Makes the TLS handshake with a client.
     pub async fn accept(&self, stream: Connection) -> io::Result<MaybeTlsStream> {
+        if self.is_optional_on_loopback() && is_plain_on_loopback(&stream).await? {
+            return Ok(MaybeTlsStream::Plain(stream));
+        }
         let acceptor = TlsAcceptor::from(self.current.read().server.clone());
         let stream =
             timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
+
+        let is_internal = self.current.read().client.is_some();
+        if is_internal && stream.get_ref().1.peer_certificates().is_none() {
+            if let Some(serve) = self.guests.get() {
+                serve(stream).await;
+            }
+            return Err(io::Error::other("the client has no certificate"));
+        }
         Ok(MaybeTlsStream::Secure(Box::new(TlsStream::Server(stream))))
     }
 }
@@ -208,7 +265,7 @@ impl Worker for CertificateReload {
 }
 
 async fn reload_and_log(tls: Arc<Tls>) {
-    let certificate = tls.files.certificate.clone();
+    let Some(certificate) = tls.files.as_ref().map(|it| it.certificate.clone()) else { return };
     let certificate = certificate.display();
     match task::spawn_blocking(move || tls.reload()).await {
         Ok(Ok(false)) | Err(_) => {}
@@ -219,6 +276,18 @@ async fn reload_and_log(tls: Arc<Tls>) {
             tracing::error!(%error, cause, "new certificates are of no use; the former stay");
         }
     }
+}
+
+async fn is_plain_on_loopback(stream: &Connection) -> io::Result<bool> {
+    /// The first byte of a TLS handshake (RFC 8446, 5.1).
+    const HANDSHAKE: u8 = 22;
+
+    let Some(socket) = socket_of(stream) else { return Ok(false) };
+    let mut first = [HANDSHAKE];
+    if socket.peer_addr()?.ip().to_canonical().is_loopback() {
+        timeout(HANDSHAKE_DEADLINE, socket.peek(&mut first)).await.map_err(|_| late())??;
+    }
+    Ok(first != [HANDSHAKE])
 }
 
 fn late() -> io::Error {
@@ -242,11 +311,24 @@ fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
     let certificates = certificates(&files.certificate)?;
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|source| TlsError::Unreadable { path: files.key.clone(), source })?;
-    let unusable = |source| TlsError::Unusable { path: files.certificate.clone(), source };
+    let authorities = files.authority.as_ref().map(|path| Ok((path, self::certificates(path)?)));
+    configure((&files.certificate, certificates), key, authorities.transpose()?, false)
+}
+
+/// Certificates, and where they are from.
+type NamedCertificates<'a> = (&'a PathBuf, Vec<CertificateDer<'static>>);
+
+fn configure(
+    (path, certificates): NamedCertificates<'_>,
+    key: PrivateKeyDer<'static>,
+    authorities: Option<NamedCertificates<'_>>,
+    has_guests: bool,
+) -> Result<TlsConfigs, TlsError> {
+    let unusable = |source| TlsError::Unusable { path: path.clone(), source };
     let provider = Arc::new(crypto::ring::default_provider());
 
     // Without an authority, clients need no certificate.
-    let Some(authority) = &files.authority else {
+    let Some((authority, authorities)) = authorities else {
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unusable)?.with_no_client_auth();
@@ -257,14 +339,13 @@ fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
 
     let no_authority = |reason: String| TlsError::NoAuthority { path: authority.clone(), reason };
     let mut roots = RootCertStore::empty();
-    let authorities = self::certificates(authority)?;
     for certificate in &authorities {
         roots.add(certificate.clone()).map_err(|error| no_authority(error.to_string()))?;
     }
     let roots = Arc::new(roots);
 
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let verifier = if has_guests { verifier.allow_unauthenticated() } else { verifier }.build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
     let builder =
         ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);

@@ -227,7 +227,7 @@ impl StateKeeper {
         let damage = format!("the state file in {} is damaged: {what}", self.config.disk.name());
         if jobs.damage.is_none() {
             let group = &self.config.name;
-            tracing::error!(group, "{damage}. `ferrozone admin status` says what to do");
+            tracing::error!(group, "{damage}. `ferrozone status` says what to do");
         }
         (jobs.damage, jobs.last_scrub_ms) = (Some(damage), Some(jobs.scrub_begun_ms));
         self.write_scrub_note([0, 0]);

@@ -18,6 +18,7 @@ mod journal;
 mod key;
 mod listing;
 mod multipart;
+mod operations;
 mod policy;
 mod rejection;
 mod session;
@@ -37,6 +38,7 @@ pub use journal::*;
 pub use key::*;
 pub use listing::*;
 pub use multipart::*;
+pub use operations::*;
 pub use policy::*;
 pub use rejection::*;
 pub use session::*;
@@ -178,6 +180,13 @@ service_calls! {
     once OpenStore => bool,
     once HoldDeletion => (),
     once ReconcileContainers => (),
+
+    read ListRateLimits => RateLimits,
+    change PutRateLimits => (),
+    read GetAlerts => AlertState,
+    once NoteAlerts => (),
+    read ListJoinTokens => JoinTokens,
+    change PutJoinTokens => (),
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -1,4 +1,4 @@
-//! Targets: the places outside the cluster to which events and replicas are sent.
+//! Targets: the places outside the cluster to which events, replicas and alerts are sent.
 //!
 //! Only operators define them, so users cannot make a server call an address of their choice. OM
 //! stores them and never calls them. One gateway at a time *claims* a target and delivers to it.
@@ -69,6 +69,10 @@ pub enum EventFormat {
     MinioRedisHash,
     /// A list of Redis with all records. MinIO calls it `access`.
     MinioRedisList,
+    /// Alerts instead of events, as ntfy takes them.
+    Ntfy,
+    /// Alerts instead of events, as the incoming webhooks of Slack and Mattermost take them.
+    Slack,
 }
 
 impl EventFormat {
@@ -78,6 +82,7 @@ impl EventFormat {
             (self, kind),
             (Self::Minio, TargetKind::Webhook | TargetKind::Kafka | TargetKind::Nats)
                 | (Self::MinioPlainNats, TargetKind::Nats)
+                | (Self::Ntfy | Self::Slack, TargetKind::Webhook)
                 | (Self::MinioRedisHash | Self::MinioRedisList, TargetKind::Redis)
         )
     }
@@ -159,10 +164,16 @@ impl TargetSettings {
         self.split_url().is_some_and(|url| url.path == HIDDEN_PATH)
     }
 
+    /// Returns whether it gets the problems of the store, and no events.
+    pub const fn gets_alerts(&self) -> bool {
+        matches!(self.format, Some(EventFormat::Ntfy | EventFormat::Slack))
+    }
+
     /// Returns whether a bucket may use it.
     pub fn allows(&self, owner: &UserId, bucket: &BucketName) -> bool {
         let id = account_id(&owner.0);
-        self.accounts.iter().any(|account| account == "*" || *account == id)
+        !self.gets_alerts()
+            && self.accounts.iter().any(|account| account == "*" || *account == id)
             && (self.buckets.is_empty() || self.buckets.contains(bucket))
     }
 

@@ -420,6 +420,8 @@ fn all_commands() -> Vec<Command> {
         is_requested: true,
         gone: [ContainerId(2)].into(),
     };
+    let (account, user) = ("root".to_owned(), Some("app".to_owned()));
+    let limit = wire::om::RateLimit { account, user, requests: Some(10), bytes: None };
     let last = vec![
         command::NoteReconciliation { progress }.into(),
         wire::reconcile::OpenStore {}.into(),
@@ -433,6 +435,9 @@ fn all_commands() -> Vec<Command> {
             blocks: vec![entry_of(block_id(7, 20), 1000)],
         }
         .into(),
+        wire::om::PutRateLimits([("AIDA".to_owned(), Some(limit))].into()).into(),
+        wire::om::NoteAlerts([("phone x".to_owned(), Some("it is full".to_owned()))].into()).into(),
+        wire::om::PutJoinTokens([("a".to_owned(), Some(7)), ("b".to_owned(), None)].into()).into(),
     ];
     let of_journal = super::journal::apply_samples(&mut core);
     [commands(), of_journal, last, of_replicas(&core)].concat()

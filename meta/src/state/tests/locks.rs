@@ -137,6 +137,9 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         command::NoteSalvage { leases: Vec::new() }.into(),
         wire::reconcile::OpenStore {}.into(),
         wire::reconcile::HoldDeletion { doubt: String::new() }.into(),
+        wire::om::PutRateLimits(Default::default()).into(),
+        wire::om::NoteAlerts(Default::default()).into(),
+        wire::om::PutJoinTokens(Default::default()).into(),
         wire::reconcile::ConfirmRestore {}.into(),
         wire::operator::ConfirmTime {}.into(),
         command::SetEncryptionKey {

@@ -210,7 +210,7 @@ impl Recovery {
             "If no disk or backup with newer metadata will turn up, confirm. That deletes the data \
              of lost writes, and cannot be undone:\n     {recover} --confirm"
         ));
-        steps.push(format!("Wait until all is well:\n     ferrozone admin status {admin}"));
+        steps.push(format!("Wait until all is well:\n     ferrozone status {admin}"));
         steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")).collect()
     }
 }

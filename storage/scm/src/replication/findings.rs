@@ -17,6 +17,7 @@ use super::copies::has_target;
 use super::health::{health, needs_datanode};
 use super::planner::awaits_read_back;
 use super::queue::{Task, TaskKind};
+use super::rebuild::RebuildMeter;
 use crate::containers::coding::{CodingGoal, Contents, bytes_on_disk};
 use crate::containers::spread::losses_survived;
 use crate::containers::{ContainerView, Replica};
@@ -120,6 +121,7 @@ pub(crate) struct ReplicationFindings {
     pub(crate) pending_deletions: u64,
     /// The bytes in containers that await their conversion.
     pub(crate) unconverted_bytes: u64,
+    pub(crate) rebuild: RebuildMeter,
 }
 
 impl Finding {
@@ -199,6 +201,7 @@ impl ReplicationFindings {
         if self.by_container.get(&id) == finding.as_ref() {
             return false;
         }
+        let waiting = self.count(Label::UnderReplicated);
         if let Some(old) = self.by_container.remove(&id) {
             self.tally(id, &old, false);
         }
@@ -206,6 +209,7 @@ impl ReplicationFindings {
             self.tally(id, &new, true);
             self.by_container.insert(id, new);
         }
+        self.rebuild.count(waiting, self.count(Label::UnderReplicated));
         true
     }
 

@@ -32,6 +32,7 @@ mod planner;
 mod queue;
 mod read_back;
 mod rebalance;
+mod rebuild;
 mod rotation;
 mod slots;
 #[cfg(test)]

@@ -223,6 +223,8 @@ impl Scm {
         let changed = self.changes.take_containers(leader.term, applied);
         let changed = changed.ok_or_else(|| self.not_leader(None))?;
         manager.refresh(&cluster, &view, changed).map_err(store_failure)?;
+        let is_copying = manager.activity.copying().next().is_some();
+        manager.findings.rebuild.tick(cluster.now_ns / 1_000_000, is_copying);
         call(&mut manager, &cluster, &view, wire::random::u64()).map_err(store_failure)
     }
 

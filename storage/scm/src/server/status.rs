@@ -136,13 +136,15 @@ impl Scm {
         self.update_findings(leader).await?;
         self.manage(leader, |manager, cluster, _, _| {
             let count = |label| manager.findings.count(label);
+            let copies = copies(cluster, &manager.activity);
             Ok(RepairInfo {
+                rebuild: manager.findings.rebuild.progress(count(Label::UnderReplicated), &copies),
                 missing: count(Label::Missing),
                 under_replicated: count(Label::UnderReplicated),
                 over_replicated: count(Label::OverReplicated),
                 unhealthy: count(Label::Unhealthy),
                 deleting: manager.findings.deleting_replicas,
-                copies: copies(cluster, &manager.activity),
+                copies,
                 bytes_per_second: self.config().repair_bandwidth,
                 redundancy: Redundancy {
                     unconfirmed: count(Label::Unconfirmed),

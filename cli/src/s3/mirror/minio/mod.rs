@@ -114,7 +114,7 @@ impl<'a> IamImport<'a> {
                 }
                 _ => {
                     self.disable(id).await?;
-                    self.report.updated(format!("the key {id} to disabled"))?;
+                    self.report.updated(format!("the access key {id} to disabled"))?;
                 }
             }
         }
@@ -233,7 +233,7 @@ impl<'a> IamImport<'a> {
                 self.disable(&key.id).await.context("disable it: it works until you do so")?;
             }
         }
-        self.report.updated(format!("the key {}", key.id))
+        self.report.updated(format!("the access key {}", key.id))
     }
 
     async fn disable(&self, id: &str) -> anyhow::Result<()> {

@@ -250,7 +250,8 @@ impl<'a> ImportPlanner<'a> {
             // MinIO refuses all requests of a disabled group's members.
             if !export.groups[group].status.is_enabled() {
                 is_active = false;
-                let note = format!("the keys of {name} are disabled, because its group {group} is");
+                let note =
+                    format!("the access keys of {name} are disabled, because its group {group} is");
                 self.plan.notes.push(note);
                 continue;
             }

@@ -2,14 +2,9 @@
 //!
 //! Every node proves itself by the cluster key with each call. Certificates make the connection
 //! private and tie it to the host. They are valid for ten years, because an expired one would stop
-//! the cluster. `ferrozone cluster renew-certificates` makes new ones.
+//! the cluster.
 //!
 //! Not here: using the certificates (TLS in the crate `client`).
-
-use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 
 use anyhow::Context;
 use jiff::Timestamp;
@@ -22,18 +17,16 @@ use wire::clock;
 
 /// How many years certificates are valid.
 const VALIDITY_YEARS: i16 = 10;
-const KEY_FILE: &str = "ca.key";
-const CERTIFICATE_FILE: &str = "ca.pem";
 
 /// A certificate authority with its key.
-pub(crate) struct CertificateAuthority {
+pub struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl CertificateAuthority {
     /// Generates the authority of a cluster.
-    pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
+    pub fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::generate().context("draw the authority's key")?;
         let params = authority_params(cluster)?;
         let certificate =
@@ -41,41 +34,32 @@ impl CertificateAuthority {
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Reads an authority that [`Self::write`] saved.
-    pub(crate) fn load(dir: &Path, cluster: &str) -> anyhow::Result<Self> {
-        let read = |name: &str| {
-            let file = dir.join(name);
-            fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))
-        };
-        let key = KeyPair::from_pem(&read(KEY_FILE)?).context("ca.key holds no key")?;
-        // An issuer needs only its name and key, which follow from the cluster's id and the key
-        // file.
-        Ok(Self {
-            certificate: read(CERTIFICATE_FILE)?,
-            issuer: Issuer::new(authority_params(cluster)?, key),
-        })
+    /// Takes the authority of a cluster from its certificate and its key in PEM.
+    pub fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
+        let key = KeyPair::from_pem(key).context("the authority's key is damaged")?;
+        // An issuer needs only its name and key, and the name follows from the cluster's id.
+        Ok(Self { certificate, issuer: Issuer::new(authority_params(cluster)?, key) })
     }
 
-    /// Writes the key and the certificate into a directory.
-    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
-        write_private(&dir.join(KEY_FILE), &self.issuer.key().serialize_pem())?;
-        fs::write(dir.join(CERTIFICATE_FILE), &self.certificate).context("write ca.pem")
+    /// Returns the authority's key in PEM.
+    pub fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
     }
 
     /// Returns the authority's own certificate in PEM.
-    pub(crate) fn certificate(&self) -> &str {
+    pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
     /// Returns a new certificate of the authority in PEM, with the same name and key.
-    pub(crate) fn renewed_certificate(&self, cluster: &str) -> anyhow::Result<String> {
+    pub fn renewed_certificate(&self, cluster: &str) -> anyhow::Result<String> {
         let signed = authority_params(cluster)?.self_signed(self.issuer.key());
         Ok(signed.context("sign the authority's certificate")?.pem())
     }
 
     /// Returns a certificate for the node `name` with these host names and addresses, and its key,
     /// both in PEM.
-    pub(crate) fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
+    pub fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
         let key = KeyPair::generate().context("draw the node's key")?;
         let mut params = CertificateParams::new(hosts).context("names of the certificate")?;
         set_validity(&mut params)?;
@@ -114,15 +98,4 @@ fn set_validity(params: &mut CertificateParams) -> anyhow::Result<()> {
     params.not_before = date_time_ymd(i32::from(day.year()), month, of_month);
     params.not_after = date_time_ymd(i32::from(day.year() + VALIDITY_YEARS), month, of_month);
     Ok(())
-}
-
-/// Writes a file that only its owner may read. Refuses to replace an existing one.
-pub(crate) fn write_private(file: &Path, text: &str) -> anyhow::Result<()> {
-    let write = || {
-        let mut options = fs::OpenOptions::new();
-        let mut handle = options.write(true).create_new(true).mode(0o600).open(file)?;
-        handle.write_all(text.as_bytes())?;
-        handle.sync_all()
-    };
-    write().with_context(|| format!("write {}", file.display()))
 }

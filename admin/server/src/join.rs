@@ -1,0 +1,83 @@
+//! Makes and revokes join tokens.
+//!
+//! Not here: joining (`node`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use admin_api::{CreateJoinToken, NewJoinToken, Reason, RevokeJoinTokens};
+use wire::clock::now_ms;
+use wire::erasure::{CodeChoice, GetCoding};
+use wire::join::{JoinToken, TokenClaim};
+use wire::om::{ListJoinTokens, PutJoinTokens, Secret};
+use wire::operator::{ListDatanodes, LivenessInfo};
+
+use crate::api::{AdminContext, TokenIssuer};
+use crate::caller::actor;
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
+
+/// The longest life of a token in seconds.
+const VALID_S_MAX: u64 = 30 * 86_400;
+/// The number of nodes that a token names.
+const ADDRESSES_MAX: usize = 3;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(create), Route::new(revoke)]
+}
+
+async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<NewJoinToken> {
+    let Some(TokenIssuer { key, fingerprint, address }) = context.token_issuer.get() else {
+        let message = "no machine can join this server. Start it again with --advertise HOST, the \
+                       name by which others reach it. A cluster from `cluster init` grows by \
+                       `cluster add-node`";
+        return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
+    };
+    if !(1..=VALID_S_MAX).contains(&request.valid_s) {
+        return Err(ApiError::BadRequest("a token is valid for 1 second to 30 days".to_owned()));
+    }
+
+    let (datanodes, coding) =
+        (context.scm(ListDatanodes {}).await?, context.scm(GetCoding {}).await?);
+    let live = datanodes.into_iter().filter(|info| info.liveness == LivenessInfo::Live);
+    let mut others = BTreeSet::from_iter(live.filter_map(|info| info.datanode.address));
+    others.remove(address);
+    let consequences = consequences(others.len() + 1, coding.choice);
+
+    let id = format!("{:016x}", wire::random::u64());
+    let claim = TokenClaim { id: id.clone(), expires_ms: now_ms() + 1000 * request.valid_s };
+    let known = context.om(ListJoinTokens {}).await?.into_iter();
+    let expired = known.filter(|(_, end_ms)| *end_ms <= now_ms()).map(|(id, _)| (id, None));
+    let changes = BTreeMap::from_iter(expired.chain([(id, Some(claim.expires_ms))]));
+    context.om(PutJoinTokens(changes)).await?;
+    tracing::info!(actor = actor(), token_id = claim.id, "a join token was made");
+
+    let addresses = [address.clone()].into_iter().chain(others).take(ADDRESSES_MAX).collect();
+    let (secret, expires_ms) = (claim.secret(key), claim.expires_ms);
+    let token = JoinToken { addresses, fingerprint: fingerprint.0, claim, secret };
+    Ok(NewJoinToken { token: Secret(token.encode()), expires_ms, consequences })
+}
+
+/// Says what an operator should know before a cluster of this many nodes grows.
+fn consequences(nodes: usize, coding: CodeChoice) -> Vec<String> {
+    let all = [
+        (nodes < 2, "From the second node on, objects with one replica get up to three."),
+        (
+            nodes < 3,
+            "With two nodes the store can stop when either does. From three on, any one may fail.",
+        ),
+        (
+            coding == CodeChoice::Auto,
+            "From four nodes on, or three with three disks each, large objects are erasure-coded \
+             over the nodes. That cannot be undone, and the cluster cannot shrink below the width \
+             of its code. To keep replicas, first run `ferrozone admin coding set off`.",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+async fn revoke(context: &AdminContext, _: RevokeJoinTokens) -> ApiResult<u64> {
+    let known = context.om(ListJoinTokens {}).await?;
+    let valid = known.values().filter(|end_ms| **end_ms > now_ms()).count();
+    context.om(PutJoinTokens(known.into_keys().map(|id| (id, None)).collect())).await?;
+    Ok(valid as u64)
+}

@@ -1,0 +1,23 @@
+//! Counts the requests that are in some state now. The counts are sampled only while an operator
+//! asks why the store is slow.
+
+use std::sync::Arc;
+
+/// The number of requests in one state.
+#[derive(Debug, Default)]
+pub(crate) struct Occupancy(Arc<()>);
+
+/// Counts as one request while it lives.
+pub(crate) struct Occupant {
+    _count: Arc<()>,
+}
+
+impl Occupancy {
+    pub(crate) fn enter(&self) -> Occupant {
+        Occupant { _count: self.0.clone() }
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        Arc::strong_count(&self.0) as u64 - 1
+    }
+}

@@ -1,0 +1,30 @@
+//! Fetches the rate limits from OM. While it does not answer, the last ones hold.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use platform::worker::{Progress, Spec, Worker};
+use wire::om::ListRateLimits;
+use wire::status::Failure;
+
+use crate::access::gateway::Gateway;
+
+/// The time after which a new limit holds.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct RateLimitRefresh;
+
+impl Worker for RateLimitRefresh {
+    type Owner = Gateway;
+
+    fn spec(&self, _: &Gateway) -> Spec {
+        let essential = Some("changes of rate limits would have no effect");
+        Spec { essential, is_quiet: true, ..Spec::new("rate-limits", "checks", REFRESH_INTERVAL) }
+    }
+
+    async fn turn(&mut self, gateway: &Arc<Gateway>) -> Result<Progress, Failure> {
+        // Status reports an OM that does not answer.
+        let limits = gateway.session.call(ListRateLimits {}).await;
+        Ok(Progress::done(limits.map(|limits| gateway.rate_limits.set(limits)).is_ok().into()))
+    }
+}

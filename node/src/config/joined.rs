@@ -1,0 +1,183 @@
+//! What a node that has founded or joined a cluster keeps on each of its disks, in place of a
+//! configuration file.
+//!
+//! Not here: joining (`join`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use client::http::tls::Tls;
+use parking_lot::Mutex;
+use platform::fs;
+use serde::{Deserialize, Serialize};
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+use wire::join::Fingerprint;
+
+use crate::certificates::CertificateAuthority;
+use crate::files::{NODE_NAME, credentials_file, read_json, write_json};
+
+/// A certificate and its key, both in PEM.
+pub(crate) type KeyedCertificate = (String, String);
+
+/// The contents of the node's file.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NodeRecord {
+    /// Rises with each change. The highest one on any disk counts.
+    pub(crate) revision: u64,
+    pub(crate) cluster: ClusterId,
+    pub(crate) name: String,
+    pub(crate) address: HostPort,
+    /// Whether the store began here. Its first replicas have the raft id 1.
+    pub(crate) is_founder: bool,
+    /// Whether objects get three replicas as soon as there is a second datanode.
+    pub(crate) must_raise: bool,
+    /// Every node has the authority's key, so that any of them can admit another.
+    pub(crate) authority: KeyedCertificate,
+    own: KeyedCertificate,
+    /// The names of the nodes with voters, and some nodes with datanodes, as they were last seen.
+    pub(crate) voters: BTreeMap<HostPort, String>,
+    pub(crate) datanodes: BTreeSet<HostPort>,
+}
+
+impl NodeRecord {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        authority: KeyedCertificate,
+        name: String,
+        address: HostPort,
+    ) -> anyhow::Result<Self> {
+        let mut record = Self {
+            revision: 0,
+            cluster,
+            name,
+            address: address.clone(),
+            is_founder: false,
+            must_raise: false,
+            authority,
+            own: KeyedCertificate::default(),
+            voters: BTreeMap::new(),
+            datanodes: BTreeSet::new(),
+        };
+        record.move_to(address)?;
+        Ok(record)
+    }
+
+    /// Makes a record with a new authority.
+    pub(crate) fn of_founder(
+        cluster: ClusterId,
+        name: String,
+        address: HostPort,
+    ) -> anyhow::Result<Self> {
+        let authority = CertificateAuthority::random(&cluster.to_string())?;
+        let authority = (authority.certificate().to_owned(), authority.key());
+        Ok(Self {
+            is_founder: true,
+            must_raise: true,
+            ..Self::new(cluster, authority, name, address)?
+        })
+    }
+
+    /// Sets the address, and makes a certificate for it. The name stays.
+    pub(crate) fn move_to(&mut self, address: HostPort) -> anyhow::Result<()> {
+        let (certificate, key) = self.authority.clone();
+        let authority = CertificateAuthority::load(certificate, &key, &self.cluster.to_string())?;
+        self.own = authority.sign(&self.name, vec![address.host().to_owned()])?;
+        (self.address, self.revision) = (address, self.revision + 1);
+        Ok(())
+    }
+
+    pub(crate) fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
+        let pem = x509_parser::pem::parse_x509_pem(self.authority.0.as_bytes()).ok();
+        Ok(Fingerprint::of(&pem.context("the authority's certificate is damaged")?.1.contents))
+    }
+
+    /// Returns the certificate for the internal port, or for those of operators.
+    pub(crate) fn tls(&self, is_internal: bool) -> anyhow::Result<Arc<Tls>> {
+        Ok(Tls::of_cluster([&self.own.0, &self.own.1, &self.authority.0], is_internal)?)
+    }
+}
+
+/// The contents of `cluster.json` and `credentials.json` for a node whose disks are still empty.
+pub(crate) struct NewKeys {
+    pub(crate) cluster: serde_json::Value,
+    pub(crate) root: Option<serde_json::Value>,
+}
+
+/// A node that needs no configuration file to find its cluster.
+pub struct JoinedNode {
+    pub(crate) record: Mutex<NodeRecord>,
+    /// The cluster's fingerprint.
+    pub fingerprint: Fingerprint,
+    /// The digest of the secret of `--peers`.
+    pub(crate) shared_secret: Option<[u8; 32]>,
+    /// The number of nodes that this one starts with for the first time, or 0.
+    pub(crate) new_peers: usize,
+    new_keys: Option<NewKeys>,
+}
+
+impl JoinedNode {
+    pub(crate) fn new(
+        record: NodeRecord,
+        new_keys: Option<NewKeys>,
+        shared_secret: Option<[u8; 32]>,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            fingerprint: record.fingerprint()?,
+            record: record.into(),
+            shared_secret,
+            new_keys,
+            new_peers: 0,
+        })
+    }
+
+    /// Changes the record in memory. A worker writes it to the disks.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut NodeRecord)) {
+        let mut record = self.record.lock();
+        let before = record.clone();
+        change(&mut record);
+        record.revision += u64::from(*record != before);
+    }
+
+    /// Returns whether the store may be founded here. No other node has had a voter then.
+    pub(crate) fn may_found(&self) -> bool {
+        let record = self.record.lock();
+        record.is_founder && record.voters.values().all(|name| *name == record.name)
+    }
+
+    /// Writes what a new node lacks into its first directory. The cluster key comes last, so that
+    /// the directory counts as empty until it has everything.
+    pub(crate) fn store(&self, dir: &Path, key_file: &Path) -> anyhow::Result<()> {
+        let (record, file) = (self.record.lock().clone(), dir.join(NODE_NAME));
+        let keys = self.new_keys.as_ref().filter(|_| !fs::exists(key_file));
+        let found = read_json::<serde_json::Value>(key_file)?;
+        anyhow::ensure!(
+            found.is_none_or(|it| it["id"] == serde_json::json!(record.cluster)),
+            "{} belongs to another store, and nothing was changed",
+            dir.display()
+        );
+
+        // A store that exists gets the record when its start has come far enough.
+        if let Some(NewKeys { cluster, root }) = keys {
+            write_json(&file, &record)?;
+            root.iter().try_for_each(|root| write_json(&credentials_file(dir), root))?;
+            write_json(key_file, cluster)?;
+        }
+        Ok(())
+    }
+}
+
+impl PartialEq for JoinedNode {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl fmt::Debug for JoinedNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "JoinedNode({})", self.fingerprint)
+    }
+}

@@ -1,0 +1,224 @@
+//! Makes a machine a node of a cluster without any file: it founds one, or joins with a secret.
+//!
+//! ```text
+//!   the disks have a node's file  ->  it is that node, and a token is ignored
+//!   --advertise                   ->  it founds a cluster, with the store that is there
+//!   --join TOKEN                  ->  it asks the nodes that the token names
+//!   --join SECRET --peers A,B,C   ->  it asks these; A founds if all others are empty
+//! ```
+//!
+//! A join only hands keys over. Afterwards the node registers its datanodes, and voters and
+//! replicas follow from those (docs/design/0051).
+//!
+//! Invariants:
+//! * A join changes nothing in the cluster, and nothing on the disks before it is granted. So it
+//!   can be repeated after a kill or a refusal.
+//! * No message has the token or the secret.
+//!
+//! Code map: `settings` (finds the node's file, and what follows from it), `protocol`
+//! (the messages), `applicant` and `sponsor` (their two ends).
+
+mod applicant;
+mod protocol;
+mod settings;
+mod sponsor;
+
+use std::net::Ipv6Addr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use platform::fs;
+use wire::host::HostPort;
+use wire::join::JoinToken;
+
+pub(crate) use self::settings::common_settings;
+use self::settings::{Found, INTERNAL_PORT, configure};
+pub(crate) use self::sponsor::Sponsor;
+use crate::config::joined::{JoinedNode, NewKeys, NodeRecord};
+use crate::config::{Config, Secret};
+use crate::endpoints::Endpoints;
+use crate::error::SetupError;
+use crate::files::read_json;
+use crate::identity::ClusterIdentity;
+
+/// Minimum number of characters in a shared secret. Who poses as a peer can try guesses offline.
+const SECRET_LENGTH_MIN: usize = 32;
+
+/// What the command line says about the node's cluster.
+#[derive(Debug, Clone, Default)]
+pub struct JoinOptions {
+    /// Where other nodes reach this one.
+    pub advertise: Option<HostPort>,
+    /// A join token, or with `peers` the secret that they share.
+    pub secret: Option<Secret>,
+    /// A file with the same.
+    pub secret_file: Option<PathBuf>,
+    /// The nodes that start together.
+    pub peers: Vec<HostPort>,
+}
+
+impl JoinOptions {
+    fn read_secret(&self) -> anyhow::Result<Option<String>> {
+        // The name is not shown, because it may be a token that was given to the wrong flag.
+        let read = |file| fs::read_to_string(file).context("read the file of --join-file");
+        let of_file = self.secret_file.as_deref().map(read).transpose()?;
+        Ok(of_file.or(self.secret.clone().map(|it| it.0)).map(|text| text.trim().to_owned()))
+    }
+
+    fn shared_secret(&self) -> anyhow::Result<Option<[u8; 32]>> {
+        if self.peers.is_empty() {
+            return Ok(None);
+        }
+        let text = self.read_secret()?.unwrap_or_default();
+        ensure!(
+            text.len() >= SECRET_LENGTH_MIN && self.advertise.is_some(),
+            "--peers needs --advertise, and in --join or --join-file a secret of at least \
+             {SECRET_LENGTH_MIN} characters that all nodes share. Make one with `openssl rand -hex \
+             32`"
+        );
+        ensure!(JoinToken::decode(&text).is_none(), "a token names its nodes: leave out --peers");
+        Ok(Some(wire::cluster_key::body_digest(text.as_bytes())))
+    }
+}
+
+/// Parses `HOST` or `HOST:PORT` as the address of a node's internal port.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn parse_address(text: &str) -> Result<HostPort, String> {
+    // An IPv6 address alone reads better without brackets.
+    let host = text.parse::<Ipv6Addr>().map_or(text.to_owned(), |ip| format!("[{ip}]"));
+    let address =
+        HostPort::new(&host).or_else(|_| HostPort::new(&format!("{host}:{INTERNAL_PORT}")));
+    let address = address.map_err(|_| format!("{text:?} is no host; write HOST or HOST:PORT"))?;
+
+    // The ports beside it are taken too, and ports under 1024 need privileges.
+    if !(1026..u16::MAX).contains(&address.port()) {
+        return Err(format!("{text:?}: the port must be 1026 or more, and below 65535"));
+    }
+    if address.host().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) {
+        return Err(format!("other nodes cannot connect to {text}: name this machine"));
+    }
+    Ok(address)
+}
+
+/// Completes the configuration of a node that has joined a cluster, or that founds or joins one
+/// now. Any other configuration stays as it is. It writes nothing, and with `peers` it waits for
+/// them.
+///
+/// # Errors
+/// Why the node cannot join, with what to do.
+pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Result<()> {
+    let wants_to_join = options.secret.is_some() || options.secret_file.is_some();
+    let shared_secret = options.shared_secret().context(SetupError)?;
+    let is_asked = wants_to_join || options.advertise.is_some();
+    if config.is_cluster() && !is_asked {
+        return Ok(());
+    }
+
+    let found = Found::on_disks(config).await;
+    if found.record.is_none() && !is_asked {
+        return Ok(());
+    }
+    let (record, new_keys) =
+        decide(config, options, found, shared_secret).await.context(SetupError)?;
+    let new_peers = if new_keys.is_some() { options.peers.len() } else { 0 };
+    let mut node = JoinedNode::new(record, new_keys, shared_secret).context(SetupError)?;
+    node.new_peers = new_peers;
+    configure(config, node);
+    Ok(())
+}
+
+async fn decide(
+    config: &Config,
+    options: &JoinOptions,
+    found: Found,
+    shared_secret: Option<[u8; 32]>,
+) -> anyhow::Result<(NodeRecord, Option<NewKeys>)> {
+    let files = [&config.cluster.key_file, &config.cluster.credentials_file];
+    ensure!(
+        config.meta.is_empty() && !config.internal.tls && files.iter().all(|it| it.is_none()),
+        "--advertise and --join cannot be combined with [[meta]], internal.tls, cluster.key_file \
+         or cluster.credentials_file. A cluster that was made from files keeps starting from them"
+    );
+    let foreign = |dir: &PathBuf| {
+        format!(
+            "{} belongs to another store, and nothing was changed. Only empty disks can join. To \
+             keep its objects, copy them first: ferrozone mirror",
+            dir.display()
+        )
+    };
+
+    if let Some((dir, mut record)) = found.record {
+        let token = options.read_secret().ok().flatten().and_then(|it| JoinToken::decode(&it));
+        let own = record.fingerprint()?;
+        ensure!(token.as_ref().is_none_or(|token| token.fingerprint == own.0), foreign(&dir));
+        // All nodes that it knows may have been replaced while it was away.
+        for address in token.into_iter().flat_map(|token| token.addresses) {
+            record.voters.entry(address).or_default();
+        }
+        if let Some(address) = options.advertise.clone().filter(|it| *it != record.address) {
+            applicant::check_own_address(config, &address).await?;
+            record.move_to(address)?;
+        }
+        return Ok((record, None));
+    }
+
+    // It must not become the founder of a second cluster with the same key.
+    found.damaged.map_or(Ok(()), Err)?;
+    let is_first = options.peers.first().is_some_and(|it| Some(it) == options.advertise.as_ref());
+    let text = options.read_secret()?;
+    if let Some(dir) = found.used_dir.as_ref().filter(|_| text.is_some() && !is_first) {
+        bail!(foreign(dir));
+    }
+    if let Some(text) = text
+        && let Some(joined) =
+            applicant::apply(config, options, &text, shared_secret, is_first).await?
+    {
+        return match &found.used_dir {
+            Some(dir) => bail!(foreign(dir)),
+            None => Ok((joined.0, Some(joined.1))),
+        };
+    }
+
+    let address = options.advertise.clone().context("the first node needs --advertise")?;
+    if options.peers.is_empty() {
+        applicant::check_own_address(config, &address).await?;
+    }
+    let (id, new_keys) = match (found.cluster, found.used_dir) {
+        (Some(_), Some(dir)) if has_run_from_files(&dir) => {
+            bail!(
+                "{} belongs to a cluster from `cluster init`: start it with --config",
+                dir.display()
+            )
+        }
+        (Some(id), _) => (id, None),
+        (None, Some(dir)) => {
+            bail!("{} has data, but no disk has its cluster.json: mount all disks", dir.display())
+        }
+        (None, None) => {
+            // A load balancer would send a share of the writes to the empty store.
+            let marker = config
+                .peers_marker(&address)
+                .filter(|it| options.peers.is_empty() && fs::exists(it));
+            if let Some(file) = marker {
+                bail!(
+                    "this machine was a node of a cluster, and its disks are empty. Let it join \
+                     again with `ferrozone cluster token` from another node. To found a new store \
+                     instead, delete {}",
+                    file.display()
+                );
+            }
+            let cluster = ClusterIdentity::random();
+            (cluster.id, Some(NewKeys { cluster: serde_json::to_value(&cluster)?, root: None }))
+        }
+    };
+    Ok((NodeRecord::of_founder(id, settings::name_of(config, &address), address)?, new_keys))
+}
+
+/// Returns whether the server in a directory last took its keys from a node's generated files.
+fn has_run_from_files(dir: &Path) -> bool {
+    let endpoints: Option<Endpoints> = read_json(&Endpoints::file(dir)).unwrap_or_default();
+    let credentials = endpoints.and_then(|endpoints| endpoints.credentials_file);
+    credentials.is_some_and(|file| fs::exists(&file.with_file_name("node.key")))
+}

@@ -1,0 +1,230 @@
+"""Machines join a cluster by a token or a shared secret, and bad joins leave nothing behind."""
+
+import base64
+import hashlib
+import itertools
+import json
+import os
+import re
+import shutil
+import ssl
+import time
+import urllib.request
+
+import pytest
+
+from harness.hosts import Host
+from harness.inbox import Inbox
+from harness.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(600)
+
+NUMBERS = itertools.count(1)
+SAFE = ("All is well", "Any one node may fail;")
+
+
+class Node(Host):
+    """A host with a loopback address of its own."""
+
+    def __init__(self, directory):
+        self.ip = f"127.{100 + os.getpid() % 100}.{os.getpid() // 100 % 250}.{next(NUMBERS)}"
+        super().__init__(directory / self.ip)
+        self.line = f"ferrozone server data --advertise {self.ip}"
+
+    def token(self, words=""):
+        return json.loads(self(f"ferrozone cluster token --json {words}"))["token"]
+
+    def start(self, words=""):
+        self.launch(f"{self.line} {words}").banner()
+        return self
+
+    def wipe(self):
+        self.kill()
+        shutil.rmtree(self.home / "data")
+
+    def wait_for_voters(self, count):
+        has = lambda: re.findall(r"(\d) voters?, \S+ leads", self.run("ferrozone status").stdout)
+        wait_until(f"{count} voters", lambda: has() == [str(count)] * 2, 120, 0.5)
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    made = [Node(tmp_path) for _ in range(5)]
+    yield made
+    for host in made:
+        host.kill()
+
+
+def store_hello(host):
+    host("ferrozone mb s3://box; echo hello | ferrozone cp - s3://box/a")
+
+
+def joined(first, *others):
+    token = first.start().token()
+    for other in [other.launch(f"{other.line} --join {token}") for other in others]:
+        other.banner()
+    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Any two nodes may fail"]))
+    return token
+
+
+@pytest.mark.parametrize("disks", ["data", pytest.param("data d2 d3", marks=pytest.mark.slow)])
+def test_a_server_becomes_a_cluster_and_is_not_needed_then(hosts, disks):
+    first, second, third, *_ = hosts
+    ports = f"--s3-addr {first.ip}:0 --admin-addr {first.ip}:0 --console-addr {first.ip}:0"
+    first.launch(f"ferrozone server {disks} {ports}").banner()
+    store_hello(first)
+    assert "--advertise" in first("ferrozone cluster token", 3)
+    first.line = first.line.replace("data", disks)
+    first(first.line, 78)
+    assert not (first.home / "data/cluster-node.json").exists(), "a failed start converts nothing"
+    first.kill()
+
+    token = first.start().token()
+    for other in (second, third):
+        other.start(f"--join {token}")
+    first.sees("ferrozone status", "Any one node may fail;")
+    for name in ("cluster-node.json", "cluster.json", "credentials.json"):
+        assert (second.home / "data" / name).stat().st_mode & 0o077 == 0
+
+    # The same line restarts a node, although its token and the node that made it are gone.
+    assert "Revoked 1 token" in third("ferrozone cluster token --revoke")
+    first.kill()
+    second.kill()
+    assert second.start(f"--join {token}")("ferrozone cat s3://box/a") == "hello\n"
+
+
+def forged(token):
+    content = bytearray(base64.urlsafe_b64decode(token[8:] + "==")[:-4])
+    content[-1] ^= 1
+    whole = content + hashlib.sha256(content).digest()[:4]
+    return token[:8] + base64.urlsafe_b64encode(whole).decode().rstrip("=")
+
+
+def test_each_bad_join_is_named_and_leaves_nothing(hosts):
+    first, new, foreign, *_ = hosts
+    revoked, expired = first.start().token(), first.token("--for 1s")
+    first("ferrozone cluster token --revoke")
+    token, ends = first.token(), time.time() + 1
+    wait_until("the token's end", lambda: time.time() > ends)
+
+    join = f"{new.line} --join {token}"
+    cases = [
+        (join[:-3], "wrong or incomplete"),
+        (f"{new.line} --join {forged(token)}", "token is wrong"),
+        (f"{new.line} --join {expired}", "has expired"),
+        (f"FERROZONE_JOIN={revoked} {new.line}", "was revoked"),
+        (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {join}", "cannot reach this node at"),
+        (f"FERROZONE_NODE__NAME={first.ip} {join}", "set another node.name"),
+        (f"FERROZONE_S3__REGION=mars {join}", "s3.region is us-east-1 in the cluster"),
+        (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {new.line}", "does not lead to this machine"),
+        (f"{new.line} --peers {first.ip} --join short", "at least 32 characters"),
+    ]
+    if shutil.which("faketime"):
+        cases += [
+            (f"faketime -m --exclude-monotonic -f {it} {join}", "clock") for it in ("+90s", "-400d")
+        ]
+    for line, words in cases:
+        message = new(line, 78)
+        assert words in message and "fzjoin1" not in message
+        assert not (new.home / "data").exists()
+
+    foreign.start().kill()
+    assert "belongs to another store" in foreign(f"{foreign.line} --join {token}", 78)
+    assert "1 of 1 live" in first("ferrozone status")
+    first.wait_for_voters(1)
+
+    # A client without a certificate reaches no call, and an administrator gets no token.
+    with pytest.raises(OSError) as refusal:
+        context = ssl._create_unverified_context()
+        urllib.request.urlopen(f"https://{first.ip}:9002/", context=context, timeout=30)
+    assert not isinstance(refusal.value, urllib.error.HTTPError)
+    keys = first("ferrozone admin key create --user boss --policy admin-full")
+    assert "only root" in new(f"{keys}\nferrozone cluster token --admin http://{first.ip}:9001", 5)
+
+
+@pytest.mark.slow
+def test_a_join_that_is_killed_at_any_step_is_repeated(hosts):
+    first, second, third, *_ = hosts
+    token = first.start().token()
+    store_hello(first)
+    steps = "data data/cluster-node.json data/cluster.json data/disk1 data/scm.* data/om.*"
+    for host in (second, third):
+        for step in steps.split():
+            host.launch(f"{host.line} --join {token}")
+            wait_until(step, lambda: any(host.home.glob(step)), 120, 0.001)  # noqa: B023
+            host.kill()
+        host.start(f"--join {token}")
+    first.sees("ferrozone status", *SAFE)
+    assert third("ferrozone cat s3://box/a") == "hello\n"
+
+
+@pytest.mark.slow
+def test_voters_follow_the_nodes(hosts):
+    first, second, *_ = hosts
+    joined(*hosts)
+    store_hello(first)
+    first.wait_for_voters(5)
+
+    second(f"ferrozone admin datanode decommission {first.ip} --wait")
+    second.wait_for_voters(3)
+    assert f"{first.ip}:" not in second("ferrozone admin om members")
+    first.wipe()
+    assert "was a node of a cluster" in first(first.line, 78)
+    first.start(f"--join {second.token()}").wait_for_voters(5)
+    assert first("ferrozone cat s3://box/a") == "hello\n"
+
+
+@pytest.mark.slow
+def test_peers_start_together_and_an_empty_first_one_founds_nothing(hosts):
+    *peers, stranger, _ = hosts
+    words = f"--peers {','.join(it.ip for it in peers)} --join {'s' * 32}"
+    for host in [host.launch(f"{host.line} {words}") for host in reversed(peers)]:
+        host.banner()
+    first = peers[0]
+    assert first("ferrozone status").count("3 voters") == 2, "no write is taken before that"
+    first.sees("ferrozone status", *SAFE)
+    store_hello(first)
+    stranger.launch(f"{stranger.line} {words}x").sees("cat log", "another secret")
+
+    for host in peers:
+        host.kill()
+    first.wipe()
+    first("rm log")
+    first.launch(f"{first.line} {words}").sees("cat log", "has not joined yet")
+    assert not (first.home / "data").exists()
+    for host in peers[1:]:
+        host.launch(f"{host.line} {words}")
+    first.banner()
+    assert first("ferrozone cat s3://box/a") == "hello\n"
+    first.sees("ferrozone status", "is dead")
+    first(f"ferrozone admin datanode forget {first.ip}")
+    first.sees("ferrozone status", *SAFE)
+
+
+@pytest.mark.slow
+def test_alerts_outlive_the_leader_and_the_last_node_recovers(hosts):
+    first, second, third, *_ = hosts
+    joined(first, second, third)
+    store_hello(first)
+    with Inbox() as inbox:
+        first(f"ferrozone admin target set chat {inbox.url} --format slack")
+        first.kill()
+        inbox.wait_for(f"datanode {first.ip}")
+
+        # Another leader does not repeat it. The next message shows that it has had the time.
+        second("ferrozone admin om transfer-leader; ferrozone admin workers pause scrub")
+        inbox.wait_for("scrub is paused")
+        assert inbox.text().count(f"Warning: datanode {first.ip}") == 1
+
+        second.kill()
+        third.kill()
+        third.launch("ferrozone server data")
+        inbox.wait_for("om does not answer")
+        assert "Ended: datanode" not in inbox.text()
+        assert all(json.loads(body)["text"] for _, body in inbox.messages)
+
+        third.kill()
+        third(f"ferrozone recover data --yes --lost {first.ip} --lost {second.ip}")
+        third.launch("ferrozone server data").banner()
+        third.run("ferrozone recover data --open")
+        assert third("ferrozone cat s3://box/a") == "hello\n"

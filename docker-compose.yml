@@ -1,103 +1,74 @@
-# A cluster on one machine: three meta nodes (OM and SCM), four datanodes, two gateways.
+# A cluster of four nodes on one machine.
 #
 #   docker compose up -d
-#   docker compose exec gateway1 cat /cluster/nodes/gateway1/credentials.json
+#   docker compose exec node1 cat /data/credentials.json
 #   aws --endpoint-url http://localhost:9000 s3 mb s3://demo
 #
-# The web console is at http://localhost:9003, and that of the second gateway at port 9013.
+# The web console is at https://localhost:9003, and that of the second node at port 9013.
 #
 # The ports are published on this machine alone. For others, set FERROZONE_BIND to 0.0.0.0 or to one
-# of the machine's addresses. S3 is then plain HTTP on that network until the gateways'
-# s3.certificate and s3.key are set.
+# of the machine's addresses. S3 is then plain HTTP on that network until s3.certificate and s3.key
+# are set on all nodes.
 #
-# The first start writes configuration, certificates, cluster key and root credentials into the
-# volume `cluster`. Read by docker-compose 1.29 and by docker compose v2.
+# If the service `init` fails, `docker compose logs init` says why.
+# Read by docker-compose 1.29 and by docker compose v2.
 
 x-node: &node
   image: ferrozone
   restart: unless-stopped
-  environment: &environment
-    # Inside a container the operators' port is reached from outside it.
-    FERROZONE_ADMIN__ADDRESS: 0.0.0.0:9001
+  environment:
+    FERROZONE_PEERS: node1,node2,node3,node4
+    FERROZONE_JOIN_FILE: /cluster/secret
   depends_on:
     init: { condition: service_completed_successfully }
 
 services:
+  # Generates the secret by which the nodes join.
   init:
     image: ferrozone
     build: .
-    entrypoint: ["sh", "-c"]
+    entrypoint: ["sh", "-ec"]
     command:
-      - >-
-        test -e /cluster/nodes ||
-        ferrozone cluster init --out /cluster/nodes --data-dir /data
-        --hosts meta1,meta2,meta3
-        --datanodes datanode1,datanode2,datanode3,datanode4
-        --gateways gateway1,gateway2
+      - |
+        if [ -e /cluster/nodes ]; then
+          echo "These volumes hold a cluster of an earlier compose file. Its data is unchanged."
+          echo "Start it with the docker-compose.yml of release 0.3.0."
+          echo "For a new and empty cluster, use another project: docker compose -p NAME up -d"
+          exit 1
+        fi
+        umask 077
+        [ -s /cluster/secret ] || head -c 32 /dev/urandom | base64 > /cluster/secret
     volumes: [ "cluster:/cluster" ]
 
-  meta1:
+  node1:
     <<: *node
-    command: ["server", "--config", "/cluster/nodes/meta1/node.toml"]
-    volumes: [ "cluster:/cluster", "meta1:/data" ]
-  meta2:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/meta2/node.toml"]
-    volumes: [ "cluster:/cluster", "meta2:/data" ]
-  meta3:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/meta3/node.toml"]
-    volumes: [ "cluster:/cluster", "meta3:/data" ]
-
-  datanode1:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/datanode1/node.toml"]
-    volumes: [ "cluster:/cluster", "datanode1:/data" ]
-  datanode2:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/datanode2/node.toml"]
-    volumes: [ "cluster:/cluster", "datanode2:/data" ]
-  datanode3:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/datanode3/node.toml"]
-    volumes: [ "cluster:/cluster", "datanode3:/data" ]
-  datanode4:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/datanode4/node.toml"]
-    volumes: [ "cluster:/cluster", "datanode4:/data" ]
-
-  gateway1:
-    <<: *node
-    command: ["server", "--config", "/cluster/nodes/gateway1/node.toml"]
-    environment:
-      <<: *environment
-      FERROZONE_CONSOLE__ADDRESS: 0.0.0.0:9003
+    command: server /data --advertise node1
     ports:
       - "${FERROZONE_BIND:-127.0.0.1}:9000:9000"
       - "${FERROZONE_BIND:-127.0.0.1}:9001:9001"
       - "${FERROZONE_BIND:-127.0.0.1}:9003:9003"
-    volumes: [ "cluster:/cluster", "gateway1:/data" ]
-  gateway2:
+    volumes: [ "cluster:/cluster:ro", "node1:/data" ]
+  node2:
     <<: *node
-    command: ["server", "--config", "/cluster/nodes/gateway2/node.toml"]
-    environment:
-      <<: *environment
-      # The same port inside and outside, so that S3 leads browsers to the right one.
-      FERROZONE_CONSOLE__ADDRESS: 0.0.0.0:9013
+    # The console has the same port inside and outside, so that S3 leads browsers to the right one.
+    command: server /data --advertise node2 --console-addr 0.0.0.0:9013
     ports:
       - "${FERROZONE_BIND:-127.0.0.1}:9010:9000"
       - "${FERROZONE_BIND:-127.0.0.1}:9011:9001"
       - "${FERROZONE_BIND:-127.0.0.1}:9013:9013"
-    volumes: [ "cluster:/cluster", "gateway2:/data" ]
+    volumes: [ "cluster:/cluster:ro", "node2:/data" ]
+  node3:
+    <<: *node
+    command: server /data --advertise node3
+    volumes: [ "cluster:/cluster:ro", "node3:/data" ]
+  node4:
+    <<: *node
+    command: server /data --advertise node4
+    volumes: [ "cluster:/cluster:ro", "node4:/data" ]
 
 volumes:
   cluster:
-  meta1:
-  meta2:
-  meta3:
-  datanode1:
-  datanode2:
-  datanode3:
-  datanode4:
-  gateway1:
-  gateway2:
+  node1:
+  node2:
+  node3:
+  node4:

@@ -14,6 +14,9 @@ scrape_configs:
     # The token of admin.metrics_token_file. Remove these two lines if you have set none.
     authorization:
       credentials_file: metrics.token
+    # Nodes that have joined a cluster need these two lines. Their certificate is the cluster's own.
+    # scheme: https
+    # tls_config: { insecure_skip_verify: true }
     # The admin port of every node.
     static_configs:
       - targets: ["127.0.0.1:9001"]

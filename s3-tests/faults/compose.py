@@ -10,13 +10,15 @@ outside, because compiling takes too long.
 
 `harness.docker` provides the engine and the image. Then:
 
-1. `docker-compose up`, until all containers are healthy and both gateways lead to their console.
+1. `docker-compose up` must refuse the volumes of 0.3.0. On new ones, all containers must become
+   healthy, and both gateways (the nodes with published ports) must lead to their console.
 2. `aws s3 sync TREE s3://compose/N` through the first gateway, repeatedly under new prefixes.
    Meanwhile each container except that gateway is killed and started again. The next one is killed
    once the cluster reports that it is whole. The same is done through the second gateway while the
    first is killed. No sync may fail.
 3. Every prefix is downloaded through the gateway that did not write it, and compared byte by byte.
 4. All containers are killed at once and started again. One prefix is read back.
+5. The first node loses its volume. It must join again, and serve that prefix.
 
 Prints `compose test: ok` at the end. It fails if it takes longer than `--deadline`.
 """
@@ -30,6 +32,7 @@ import random
 import re
 import shutil
 import signal
+import ssl
 import sys
 import tempfile
 import threading
@@ -47,24 +50,12 @@ BUCKET = "compose"
 # Not the usual address of loopback, where any other server may have taken port 9003.
 BIND = "127.0.0.2"
 GATEWAYS = {
-    "gateway1": (f"http://{BIND}:9000", f"http://{BIND}:9001"),
-    "gateway2": (f"http://{BIND}:9010", f"http://{BIND}:9011"),
+    "node1": (f"http://{BIND}:9000", f"https://{BIND}:9001"),
+    "node2": (f"http://{BIND}:9010", f"https://{BIND}:9011"),
 }
 # The containers that are killed while the tree is synced through a gateway.
-KILLED = {
-    "gateway1": [
-        "meta1",
-        "datanode1",
-        "meta2",
-        "datanode2",
-        "meta3",
-        "datanode3",
-        "datanode4",
-        "gateway2",
-    ],
-    "gateway2": ["gateway1"],
-}
-OTHER = {"gateway1": "gateway2", "gateway2": "gateway1"}
+KILLED = {"node1": ["node2", "node3", "node4"], "node2": ["node1"]}
+OTHER = {"node1": "node2", "node2": "node1"}
 UP_DEADLINE_S = 120
 HEALTHY_DEADLINE_S = 60
 # How long a killed container stays down: longer than a request may take, but too short for a
@@ -73,6 +64,11 @@ DOWNTIME_S = 2
 # Maximum number of log entries that a Raft member may be behind its leader and still count as up to
 # date.
 LAG_MAX = 2000
+# The admin port and the console have the cluster's own certificate.
+BROWSER = urllib.request.build_opener(
+    urllib.request.ProxyHandler({}),
+    urllib.request.HTTPSHandler(context=ssl._create_unverified_context()),
+)
 
 
 def say(text):
@@ -106,9 +102,7 @@ class Cluster:
 
     def is_ready(self, service):
         try:
-            with urllib.request.urlopen(
-                f"{GATEWAYS[service][1]}/healthz/ready", timeout=2
-            ) as answer:
+            with BROWSER.open(f"{GATEWAYS[service][1]}/healthz/ready", timeout=2) as answer:
                 return answer.status == 200
         except (urllib.error.URLError, OSError):
             return False
@@ -118,27 +112,31 @@ class Cluster:
             f"{service} ready", deadline_s, lambda: not self.is_ready(service) and "it is not"
         )
 
-    def wait_healthy(self):
+    def wait_healthy(self, is_new=False):
         """Waits until the cluster's own status shows every node in service."""
-        gateway = self.container("gateway1")
+        gateway = self.container("node1")
 
         def lacks():
-            words = ["status", "--config", "/cluster/nodes/gateway1/node.toml", "--json"]
+            words = ["status", "--data-dir", "/data", "--json"]
             told = run("docker", "exec", gateway, "ferrozone", *words, check=False)
             if told.returncode != 0:
                 return told.stderr.strip() or "no answer"
             for service in GATEWAYS:
                 if not self.is_ready(service):
                     return f"{service} is not ready"
-            return unhealthy_reason(json.loads(told.stdout))
+            status = json.loads(told.stdout)
+            if is_new and not (status.get("tolerance") or {}).get("nodes"):
+                return f"no node may fail yet: {status.get('summary')}"
+            return unhealthy_reason(status)
 
         wait_until("a whole cluster", HEALTHY_DEADLINE_S, lacks)
 
     def check_consoles_and_health_checks(self):
         for s3, _ in GATEWAYS.values():
             visit = urllib.request.Request(s3, headers={"Accept": "text/html"})
-            with urllib.request.urlopen(visit, timeout=30) as page:
-                assert page.url == f"{s3[:-1]}3/" and b"<html" in page.read(), page.url
+            with BROWSER.open(visit, timeout=30) as page:
+                console = f"{s3[:-1]}3/".replace("http:", "https:")
+                assert page.url == console and b"<html" in page.read(), page.url
 
         containers = [self.container(name) for names in KILLED.values() for name in names]
         words = ["docker", "inspect", "--format", "{{.State.Health.Status}}", *containers]
@@ -148,10 +146,22 @@ class Cluster:
             lambda: set(run(*words).stdout.split()) - {"healthy"},
         )
 
+    def check_former_volumes_are_refused(self):
+        self.compose("run", "--rm", "-T", "init", "mkdir /cluster/nodes")
+        assert self.compose("up", "-d", "--no-build", check=False).returncode != 0
+        assert "a cluster of an earlier compose file" in self.logs()
+        label = f"label=com.docker.compose.project={self.project}"
+        assert not run("docker", "ps", "--quiet", "--filter", label).stdout
+        self.compose("down", "-v")
+
+    def replace_volume(self, service):
+        run("docker", "rm", "--force", self.container(service))
+        run("docker", "volume", "rm", f"{self.project}_{service}")
+        self.compose("up", "-d", "--no-build")
+        self.wait_ready(service)
+
     def credentials(self):
-        text = self.compose(
-            "exec", "-T", "gateway1", "cat", "/cluster/nodes/gateway1/credentials.json"
-        ).stdout
+        text = self.compose("exec", "-T", "node1", "cat", "/data/credentials.json").stdout
         return json.loads(text)
 
     def logs(self):
@@ -166,6 +176,8 @@ def unhealthy_reason(status):
         group = status[name]
         if not group or not group["leader"]:
             return f"{name} has no leader"
+        if len(group["members"]) != 3:
+            return f"{name} has {len(group['members'])} members"
         for info in group["members"]:
             is_leader = info["member"]["raft_id"] == group["leader"]
             is_caught_up = (
@@ -173,6 +185,8 @@ def unhealthy_reason(status):
             )
             if not (is_leader or is_caught_up):
                 return f"{name}: {info['member']['node']} is away or behind"
+    if len(status["datanodes"]) != 4:
+        return f"there are {len(status['datanodes'])} datanodes"
     silent = [one["node"] for one in status["datanodes"] if one["liveness"] != "live"]
     return silent and f"{silent} are not live"
 
@@ -201,6 +215,13 @@ class Aws:
 
     def do(self, *words, check=True):
         return run("aws", "s3", *words, check=check, env=self.environment, cwd=self.directory)
+
+    def read_back(self, prefix, tree):
+        got = self.directory / "got"
+        self.do("sync", f"s3://{BUCKET}/{prefix}", got, "--only-show-errors")
+        told = compare(tree, got)
+        shutil.rmtree(got)
+        return told
 
 
 def gather(tree, files, total):
@@ -330,10 +351,11 @@ def test(arguments, directory):
         docker.build_images(arguments.binary)
         cluster = Cluster(directory)
         try:
+            cluster.check_former_volumes_are_refused()
             cluster.compose("up", "-d", "--no-build")
             for service in GATEWAYS:
                 cluster.wait_ready(service)
-            cluster.wait_healthy()
+            cluster.wait_healthy(is_new=True)
             cluster.check_consoles_and_health_checks()
             say("up")
 
@@ -341,7 +363,7 @@ def test(arguments, directory):
             aws = {
                 service: Aws(directory, s3, credentials) for service, (s3, _) in GATEWAYS.items()
             }
-            aws["gateway1"].do("mb", f"s3://{BUCKET}")
+            aws["node1"].do("mb", f"s3://{BUCKET}")
 
             for through, services in KILLED.items():
                 syncs = Syncs(aws[through], tree, through)
@@ -353,11 +375,7 @@ def test(arguments, directory):
                 )
 
                 for prefix in prefixes:
-                    aws[OTHER[through]].do(
-                        "sync", f"s3://{BUCKET}/{prefix}", directory / "got", "--only-show-errors"
-                    )
-                    told = compare(tree, directory / "got")
-                    shutil.rmtree(directory / "got")
+                    told = aws[OTHER[through]].read_back(prefix, tree)
                 say(
                     f"downloaded through {OTHER[through]}: "
                     f"{told} in each of {len(prefixes)} prefixes"
@@ -371,10 +389,10 @@ def test(arguments, directory):
             for service in GATEWAYS:
                 cluster.wait_ready(service)
             cluster.wait_healthy()
-            aws["gateway1"].do(
-                "sync", f"s3://{BUCKET}/{prefixes[0]}", directory / "got", "--only-show-errors"
-            )
-            say(f"after all were killed at once: {compare(tree, directory / 'got')}")
+            say(f"after all were killed at once: {aws['node1'].read_back(prefixes[0], tree)}")
+
+            cluster.replace_volume("node1")
+            say(f"after node1 lost its volume: {aws['node1'].read_back(prefixes[0], tree)}")
         except BaseException:
             say(cluster.logs())
             raise

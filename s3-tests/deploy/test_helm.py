@@ -17,7 +17,6 @@ import subprocess
 import types
 
 import pytest
-import urllib3
 import yaml
 
 from harness import console, kubelet
@@ -28,12 +27,17 @@ from harness.private_network import private_network
 from harness.programs import program
 from harness.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(1800),
+    pytest.mark.filterwarnings("ignore:Unverified HTTPS request"),
+]
 
 DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
 CHART = DEPLOY / "helm" / "ferrozone"
 UPGRADE = "helm upgrade ferrozone deploy/helm/ferrozone --reuse-values"
 INSTALL = "helm install ferrozone deploy/helm/ferrozone --set mode=cluster,image.tag=v1"
+FORMER_LAYOUT = "Keep the chart of release 0.3.0"
 DEADLINE_S = 300
 # Small files and short deadlines. The large number must not reach the TOML file as a float.
 SMALL = {
@@ -73,7 +77,7 @@ def helm(*words):
 @pytest.mark.parametrize("mode", ["server", "cluster"])
 def test_lint(mode):
     everything = "ingress.enabled=true,ingress.host=a.test,serviceMonitor.enabled=true,tlsSecret=a"
-    for values in (f"mode={mode}", f"mode={mode},{everything}"):
+    for values in (f"mode={mode}", f"mode={mode},{everything},ingress.consoleHost=b.test"):
         done = helm("lint", "--strict", CHART, "--set", f"image.tag=v1,{values}")
         assert done.returncode == 0, done.stdout + done.stderr
 
@@ -82,9 +86,10 @@ def test_lint(mode):
     "values, message",
     [
         ("mode=distributed", "/mode"),
-        ("cluster.meta.replicas=2", "/cluster/meta/replicas"),
-        ("cluster.datanode.replicas=2", "/cluster/datanode/replicas"),
-        ("cluster.datanode.decommissioned={2}", "take it off the list"),
+        ("mode=cluster,cluster.meta.replicas=3", FORMER_LAYOUT),
+        ("mode=cluster,existingSecrets.clusterKey=key", FORMER_LAYOUT),
+        ("cluster.replicas=2", "/cluster/replicas"),
+        ("cluster.decommissioned={2}", "take it off the list"),
         ("mode=cluster", "cannot use the tag latest"),
         ("server.storage.size=20", "/server/storage/size"),
         ("server.storge.size=20Gi", "storge"),
@@ -99,10 +104,27 @@ def test_bad_values_are_refused(values, message):
     assert done.returncode != 0 and message in done.stderr, done.stderr
 
 
-def test_the_longest_release_name_leaves_room_for_the_names_of_pods():
-    rendered = helm("template", "x" * 53, CHART, "--set", "mode=cluster,image.tag=v1").stdout
-    sets = [found for found in yaml.safe_load_all(rendered) if found["kind"] == "StatefulSet"]
-    assert max(len(found["metadata"]["name"]) for found in sets) == 52
+@pytest.mark.parametrize("mode", ["server", "cluster"])
+def test_the_longest_release_name_leaves_room_for_the_names_of_pods(mode):
+    rendered = helm("template", "x" * 53, CHART, "--set", f"mode={mode},image.tag=v1").stdout
+    (found,) = (it for it in yaml.safe_load_all(rendered) if it["kind"] == "StatefulSet")
+    # A prefix of another length would not find the claims of an earlier install.
+    assert re.fullmatch("x{43}-[a-z]{1,8}", found["metadata"]["name"])
+
+
+def test_former_default_values_suit_only_a_server(tmp_path):
+    """With --reuse-values, the defaults of the installed chart replace those of the new one."""
+    chart = shutil.copytree(CHART, tmp_path / "ferrozone")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    values["cluster"] = {kind: {"replicas": 3} for kind in ("meta", "datanode", "gateway")}
+    values["cluster"]["stopped"] = False
+    values["existingSecrets"] = {"root": "", "clusterKey": "", "nodeCertificate": ""}
+    del values["service"]["consoleAnnotations"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+
+    done = helm("template", chart)
+    assert done.returncode == 0, done.stderr
+    assert FORMER_LAYOUT in helm("template", chart, "--set", "mode=cluster").stderr
 
 
 @pytest.fixture(scope="module")
@@ -236,16 +258,16 @@ def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
     def report(down):
         for number in range(3):
             ready = {"type": "Ready", "status": str(number != down)}
-            path = f"{no_kubelet.kubelet.path}/pods/ferrozone-meta-{number}/status"
+            path = f"{no_kubelet.kubelet.path}/pods/ferrozone-node-{number}/status"
             no_kubelet.api.call("PATCH", path, {"status": {"conditions": [ready]}})
 
     run = no_kubelet.run
     run(INSTALL)
-    wait_for(no_kubelet, "pods", 8)
+    wait_for(no_kubelet, "pods", 3)
     report(down=0)
-    for change in ("config.om.cache=32MiB", "cluster.meta.resources.limits.memory=4Gi"):
+    for change in ("config.om.cache=32MiB", "cluster.resources.limits.memory=8Gi"):
         printed = run(f"{UPGRADE} --set {change}", fails=True)
-        assert "restart ferrozone-meta-1 while ferrozone-meta-0 is not ready" in printed
+        assert "restart ferrozone-node-1 while ferrozone-node-0 is not ready" in printed
 
     # The cluster can be mended if the highest pod is down, or by a stop.
     report(down=2)
@@ -257,15 +279,14 @@ def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
 
 def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
     run = no_kubelet.run
-    values = "cluster.datanode.replicas=5"
+    values = "cluster.replicas=5"
     run(f"{INSTALL} --set '{values}'")
-    wait_for(no_kubelet, "persistentvolumeclaims", 11)
+    wait_for(no_kubelet, "persistentvolumeclaims", 5)
 
     def check_refusals(command):
         for change, message in [
-            ("cluster.datanode.replicas=4", "leaves out ferrozone-datanode-4"),
-            ("cluster.datanode.replicas=3,cluster.datanode.decommissioned={4}", "datanode-3"),
-            ("cluster.meta.replicas=5", "must stay 3"),
+            ("cluster.replicas=4", "leaves out ferrozone-node-4"),
+            ("cluster.replicas=3,cluster.decommissioned={4}", "ferrozone-node-3"),
             ("mode=server", "mode cannot be changed"),
         ]:
             assert message in run(f"{command} --set '{change}'", fails=True)
@@ -276,10 +297,19 @@ def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
     run(f"{INSTALL} --set '{values}'")
 
     # The ways out that the messages name.
-    run(f"{UPGRADE} --set 'cluster.datanode.replicas=3,cluster.datanode.decommissioned={{3,4}}'")
-    run(f"{UPGRADE} --set-json 'cluster.datanode.replicas=5,cluster.datanode.decommissioned=[]'")
+    run(f"{UPGRADE} --set 'cluster.replicas=3,cluster.decommissioned={{3,4}}'")
+    run(f"{UPGRADE} --set-json 'cluster.replicas=5,cluster.decommissioned=[]'")
     run("helm uninstall ferrozone\nkubectl delete pvc --all --wait=false")
-    run(f"{INSTALL} --set cluster.meta.replicas=5")
+    run(INSTALL)
+
+
+@pytest.mark.parametrize("kind", ["meta", "datanode"])
+def test_claims_of_the_former_layout_are_refused(no_kubelet, kind):
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"metadata": {"name": f"data-ferrozone-{kind}-1"}, "spec": spec}
+    no_kubelet.api.call("POST", f"{no_kubelet.kubelet.path}/persistentvolumeclaims", claim)
+    for mode in ("cluster", "server"):
+        assert FORMER_LAYOUT in no_kubelet.run(f"{INSTALL} --set mode={mode}", fails=True)
 
 
 def test_volumes_grow(no_kubelet):
@@ -287,27 +317,27 @@ def test_volumes_grow(no_kubelet):
     growing = {"metadata": {"name": "growing"}, "provisioner": "test", "allowVolumeExpansion": True}
     no_kubelet.api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", growing)
     # The API server stores this size as 512Gi, which is no change.
-    storage = "cluster.datanode.storage"
+    storage = "cluster.storage"
     run(f"{INSTALL} --set {storage}.size=0.5Ti,{storage}.className=growing")
     run(UPGRADE)
     for change, message in [
-        ("datanode.storage.size=800Gi", "storage.size=512Gi"),
-        ("meta.storage.markerSize=2Gi", "storage.markerSize=1Gi"),
-        ("datanode.storage.className=other", 'storage.className="growing"'),
+        ("storage.size=800Gi", "storage.size=512Gi"),
+        ("storage.volumes=2", "storage.volumes=1"),
+        ("storage.className=other", 'storage.className="growing"'),
     ]:
         assert message in run(f"{UPGRADE} --set cluster.{change}", fails=True)
 
-    pods = wait_for(no_kubelet, "pods", 8)
+    pods = wait_for(no_kubelet, "pods", 3)
     no_kubelet.kubelet.provision_volumes()
     run("kubectl wait --for=jsonpath={.status.phase}=Bound pvc --all --timeout 5m")
     no_kubelet.follow("Grow the volumes")
-    claim = no_kubelet.get("persistentvolumeclaims/data-ferrozone-datanode-2")
+    claim = no_kubelet.get("persistentvolumeclaims/data-ferrozone-node-2")
     assert claim["spec"]["resources"]["requests"] == {"storage": "800Gi"}
 
     # The new StatefulSet adopts the pods, and sees no reason to restart them.
     adopted = "jsonpath={.status.updatedReplicas}=3"
-    run(f"kubectl wait --for={adopted} statefulset/ferrozone-datanode --timeout 5m")
-    for name, pod in wait_for(no_kubelet, "pods", 8).items():
+    run(f"kubectl wait --for={adopted} statefulset/ferrozone-node --timeout 5m")
+    for name, pod in wait_for(no_kubelet, "pods", 3).items():
         assert pod["metadata"]["uid"] == pods[name]["metadata"]["uid"]
 
 
@@ -381,46 +411,43 @@ def test_https_follows_its_secret(namespace, tmp_path):
 def test_a_cluster(namespace):
     objects = {}
     namespace.follow("A cluster")
-    assert len(namespace.addresses("ferrozone")) == 2
+    assert len(namespace.addresses("ferrozone")) == 3
     assert len(namespace.addresses("ferrozone-console")) == 1
     namespace.put(objects, "first")
     namespace.check(objects)
     assert "replication  3 datanodes" in namespace.run("ferrozone admin where s3://photos/first")
 
-    nodes = {
-        pod["metadata"]["name"]: pod["spec"]["nodeName"] for pod in namespace.get("pods")["items"]
-    }
-    for kind in ("meta", "datanode"):
-        assert len({nodes[f"ferrozone-{kind}-{number}"] for number in range(3)}) == 3
+    assert len({pod["spec"]["nodeName"] for pod in namespace.get("pods")["items"]}) == 3
 
-    # One pod of each kind may be away, but no second one. They return with new addresses.
+    # One pod may be away, but no second one. It returns with a new address.
     before = set(namespace.addresses("ferrozone-pods"))
     namespace.run(f"kubectl cordon {' '.join(kubelet.NODES)}")
-    for kind in ("meta", "datanode", "gateway"):
-        wait_until("the eviction", lambda pod=f"ferrozone-{kind}-0": namespace.evict(pod))
-        assert not namespace.evict(f"ferrozone-{kind}-1")
-    wait_until("the pods' end", lambda: len(namespace.kubelet.stopped) == 3, DEADLINE_S)
-    namespace.put(objects, "while three pods were away")
+    wait_until("the eviction", lambda: namespace.evict("ferrozone-node-0"))
+    assert not namespace.evict("ferrozone-node-1")
+    wait_until("the pod's end", lambda: namespace.kubelet.stopped, DEADLINE_S)
+    namespace.put(objects, "while a pod was away")
     namespace.check(objects)
 
     namespace.run(f"kubectl uncordon {' '.join(kubelet.NODES)}\nready")
     namespace.run("until ferrozone status --check; do sleep 1; done")
-    assert len(set(namespace.addresses("ferrozone-pods")) - before) == 3
+    assert len(set(namespace.addresses("ferrozone-pods")) - before) == 1
     namespace.check(objects)
 
-    namespace.follow("Add or remove a datanode")
-    namespace.follow("Replace a datanode's volume")
+    def pods_stopped_by(heading):
+        namespace.kubelet.stopped.clear()
+        namespace.follow(heading)
+        namespace.run("ready")
+        namespace.check(objects)
+        return {pod for pod, _ in namespace.kubelet.stopped}
 
-    # The replacement of a meta pod's volumes restarts no other pod.
-    namespace.kubelet.stopped.clear()
-    namespace.follow("Replace a meta pod's volumes")
-    assert {pod for pod, _ in namespace.kubelet.stopped} == {"ferrozone-meta-1"}
+    assert pods_stopped_by("Add or remove a pod") == {"ferrozone-node-3"}
+    assert pods_stopped_by("Replace a volume") == {"ferrozone-node-1"}
     namespace.put(objects, "after the replacement")
 
     # Writes go on while a change of settings restarts every pod.
     def is_rolled_out():
         namespace.put(objects, "during the restarts")
-        return len({pod for pod, _ in namespace.kubelet.stopped}) == 8
+        return len({pod for pod, _ in namespace.kubelet.stopped}) == 3
 
     namespace.kubelet.stopped.clear()
     namespace.run(f"{UPGRADE} --set config.om.cache=32MiB")
@@ -429,57 +456,57 @@ def test_a_cluster(namespace):
     namespace.check(objects)
 
     assert "cannot change the image" in namespace.run(f"{UPGRADE} --set image.tag=v2", fails=True)
-    assert "must stay 3" in namespace.run(f"{UPGRADE} --set cluster.meta.replicas=5", fails=True)
     namespace.follow("Upgrade the program")
     namespace.check(objects)
 
-    # The certificate is renewed while the cluster is stopped.
-    certificate = namespace.secret("ferrozone-node-certificate")
+    # The secret is changed while the cluster is stopped.
+    secret = namespace.secret("ferrozone-join")
     namespace.run(
         f"{UPGRADE} --set cluster.stopped=true\n"
         "kubectl wait --for=delete pod --all --timeout 5m\n"
-        "kubectl delete secret ferrozone-node-certificate\n"
+        "kubectl delete secret ferrozone-join\n"
         f"{UPGRADE} --set cluster.stopped=false\nready"
     )
-    assert namespace.secret("ferrozone-node-certificate") != certificate
+    assert namespace.secret("ferrozone-join") != secret
     namespace.check(objects)
 
-    # Without its key, the cluster gets no new one.
-    namespace.run("kubectl delete secret ferrozone-cluster-key")
-    assert "Restore the Secret" in namespace.run(UPGRADE, fails=True)
+    # An empty first pod joins by the new secret, and founds no second store.
+    namespace.manual.text = namespace.manual.text.replace("ferrozone-node-1", "ferrozone-node-0")
+    assert pods_stopped_by("Replace a volume") == {"ferrozone-node-0"}
 
 
 def test_a_cluster_from_helm_template(namespace):
     with namespace.default_values() as values:
         values["bindAddress"] = "[::]"
         values["cluster"]["topologyKey"] = ""
-        values["cluster"]["datanode"]["storage"]["volumes"] = 2
+        values["cluster"]["storage"]["volumes"] = 2
     namespace.follow("Secrets, and Argo CD or `helm template`")
-    namespace.run("kubectl rollout status statefulset/ferrozone-datanode")
+    namespace.run("kubectl rollout status statefulset/ferrozone-node")
     namespace.s3().create_bucket(Bucket="photos")
     objects = {}
     namespace.put(objects, "first")
     namespace.check(objects)
 
-    listed = namespace.run("kubectl exec ferrozone-datanode-0 -- ferrozone admin datanode list")
+    listed = namespace.run("kubectl exec ferrozone-node-0 -- ferrozone admin datanode list")
     assert listed.count(" live ") == 6, listed
 
-    # The API server refuses newly generated keys, and another number of first voters.
-    key = namespace.secret("ferrozone-cluster-key")
+    # The API server refuses newly generated keys.
+    key = namespace.secret("ferrozone-join")
     printed = namespace.run(
         "helm template ferrozone deploy/helm/ferrozone "
-        "--set mode=cluster,image.tag=v1,cluster.meta.replicas=5 "
+        "--set mode=cluster,image.tag=v1 "
         "| kubectl apply --server-side --force-conflicts --filename -",
         fails=True,
     )
-    assert 'StatefulSet "ferrozone-meta" is invalid' in printed.replace(".apps", ""), printed
-    assert namespace.secret("ferrozone-cluster-key") == key
+    assert 'Secret "ferrozone-join" is invalid' in printed, printed
+    assert namespace.secret("ferrozone-join") == key
 
 
-def test_ingress_and_service_monitor(namespace):
-    namespace.follow("One server")
+@pytest.mark.parametrize("section, pods", [("One server", "server"), ("A cluster", "node")])
+def test_ingress_and_service_monitor(namespace, section, pods):
+    namespace.follow(section)
     namespace.follow("Ingress, TLS and monitoring")
-    namespace.run("kubectl rollout status statefulset/ferrozone-server")
+    namespace.run(f"kubectl rollout status statefulset/ferrozone-{pods}")
     objects = {}
     namespace.put(objects, "first")
 
@@ -488,35 +515,43 @@ def test_ingress_and_service_monitor(namespace):
         assert port["name"] == port_name
         return namespace.addresses(service)[0], port["port"]
 
-    # Each host leads to a port that knows it.
-    ingress = namespace.get("ingresses/ferrozone", "/apis/networking.k8s.io/v1")["spec"]
-    routes = {}
-    for rule in ingress["rules"]:
-        service = rule["http"]["paths"][0]["backend"]["service"]
-        routes[rule["host"]] = target(service["name"], service["port"]["name"])
-    assert sorted(routes) == ingress["tls"][0]["hosts"]
+    # Each host leads to a port that knows it, with the protocol that this port speaks.
+    ingresses = namespace.get("ingresses", "/apis/networking.k8s.io/v1")["items"]
+    routes, has_tls = {}, {}
+    for ingress in ingresses:
+        annotations = ingress["metadata"]["annotations"]
+        assert annotations["nginx.ingress.kubernetes.io/proxy-body-size"] == "0"
+        protocol = annotations.get("nginx.ingress.kubernetes.io/backend-protocol")
+        for rule in ingress["spec"]["rules"]:
+            service = rule["http"]["paths"][0]["backend"]["service"]
+            routes[rule["host"]] = target(service["name"], service["port"]["name"])
+            has_tls[rule["host"]] = protocol == "HTTPS"
+    assert all(sorted(routes) == ingress["spec"]["tls"][0]["hosts"] for ingress in ingresses)
 
-    keys = namespace.secret("ferrozone-root").values()
-    session = console.session_of(console.sign_in(routes["console.example.com"], *keys))
-    answer = console.send(routes["console.example.com"], "GET", "/api/session", session)
+    keys, host = namespace.secret("ferrozone-root").values(), "console.example.com"
+    session = console.session_of(console.sign_in(routes[host], *keys, tls=has_tls[host]))
+    answer = console.send(routes[host], "GET", "/api/session", session, tls=has_tls[host])
     assert b'"https://s3.example.com"' in answer.body
     for host, path in [("s3.example.com", "/absent"), ("*.s3.example.com", "/")]:
         answer = console.send(routes[host], "GET", path, {"Host": host.replace("*", "absent")})
-        assert b"NoSuchBucket" in answer.body
+        assert b"NoSuchBucket" in answer.body and not has_tls[host]
 
     # A scrape as the ServiceMonitor describes it sees the buckets.
     monitor = namespace.get("servicemonitors/ferrozone", "/apis/monitoring.coreos.com/v1")["spec"]
     selector = ",".join(f"{k}={v}" for k, v in monitor["selector"]["matchLabels"].items())
     (service,) = namespace.get(f"services?labelSelector={selector}")["items"]
     (endpoint,) = monitor["endpoints"]
-    address, port = target(service["metadata"]["name"], endpoint["port"])
+    _, port = target(service["metadata"]["name"], endpoint["port"])
     credentials = endpoint["authorization"]["credentials"]
     headers = {
         "Authorization": f"Bearer {namespace.secret(credentials['name'])[credentials['key']]}"
     }
-    url = f"http://{address}:{port}{endpoint['path']}"
-    wait_until(
-        "the bucket's metrics",
-        lambda: b'bucket="photos"' in urllib3.request("GET", url, headers=headers).data,
-        DEADLINE_S,
-    )
+    scheme = endpoint.get("scheme", "http")
+    assert scheme == "http" or endpoint["tlsConfig"]["insecureSkipVerify"]
+
+    def scrape():
+        addresses = namespace.addresses(service["metadata"]["name"])
+        urls = [f"{scheme}://{address}:{port}{endpoint['path']}" for address in addresses]
+        return b"".join(kubelet.HTTP.request("GET", url, headers=headers).data for url in urls)
+
+    wait_until("the bucket's metrics", lambda: b'bucket="photos"' in scrape(), DEADLINE_S)

@@ -1,6 +1,7 @@
 """The web console, as a person uses it in a browser, and as a program calls it."""
 
 import json
+import ssl
 import urllib.parse
 
 from harness.raw import Connection, head_bytes
@@ -25,12 +26,14 @@ def address_of(server, port):
     return url.hostname, url.port
 
 
-def send(address, method, target, headers=(), body=b"", source="", forwarded=None):
+def send(address, method, target, headers=(), body=b"", source="", forwarded=None, tls=False):
     """Sends a request from the address `source`, and returns the answer."""
     headers = {"Host": "localhost", "Content-Length": len(body), **dict(headers)}
     if forwarded:
         headers["X-Forwarded-For"] = forwarded
     with Connection(address, source) as connection:
+        if tls:
+            connection.socket = ssl._create_unverified_context().wrap_socket(connection.socket)
         connection.send(head_bytes(method, target, headers.items()) + body)
         return connection.read_response(method)
 

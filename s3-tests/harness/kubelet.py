@@ -39,6 +39,8 @@ POLL_INTERVAL_S = 0.5
 DNS_DELAY_S = 3
 RESTART_DELAY_S = 3
 UNITS = {"Mi": 1 << 20, "Gi": 1 << 30}
+# Like the kubelet's probes, this client checks no certificate.
+HTTP = urllib3.PoolManager(cert_reqs="CERT_NONE")
 
 
 def prepare(api):
@@ -224,7 +226,7 @@ class Pod:
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
         url = f"{request['scheme']}://{self.address}:{ports[request['port']]}{request['path']}"
         try:
-            return urllib3.request("GET", url, retries=False, timeout=10).status == 200
+            return HTTP.request("GET", url, retries=False, timeout=10).status == 200
         except urllib3.exceptions.HTTPError:
             return False
 

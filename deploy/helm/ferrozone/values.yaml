@@ -1,6 +1,6 @@
 # docs/kubernetes.md explains how to use these values.
 
-# "server" runs one pod. "cluster" runs pods for metadata, for data and for S3.
+# "server" runs one pod. "cluster" runs three or more, and goes on without any one of them.
 mode: server
 
 # No image is published. Build it, and push it to a registry that your cluster can reach.
@@ -22,10 +22,8 @@ config: {}
 existingSecrets:
   # The root user: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   root: ""
-  # In a cluster, its id and key: cluster.json.
-  clusterKey: ""
-  # In a cluster, the certificate for calls between pods: tls.crt, tls.key and ca.crt.
-  nodeCertificate: ""
+  # In a cluster, 32 or more random characters by which pods join: secret.
+  join: ""
   # With serviceMonitor.enabled, the bearer token for /metrics: token.
   metricsToken: ""
 
@@ -51,50 +49,29 @@ server:
 cluster:
   # Stops all pods and keeps their volumes. A change of the image needs this.
   stopped: false
-  # The node label whose values fail independently. Two meta pods never share a value, nor do two
-  # datanodes. Empty for trials on one machine.
+  # The node label whose values fail independently. Two pods never share a value. Empty for trials
+  # on one machine.
   topologyKey: kubernetes.io/hostname
-  # OM and SCM.
-  meta:
-    # 3 or 5. This cannot be changed after the install.
-    replicas: 3
-    storage:
-      size: 10Gi
-      className: ""
-      # A second volume records that the pod has voted, so that an emptied first one is noticed.
-      markerSize: 1Gi
-    resources:
-      requests: { cpu: 100m, memory: 512Mi }
-      limits: { memory: 2Gi }
-    nodeSelector: {}
-    tolerations: []
-  datanode:
-    # At least 3.
-    replicas: 3
-    # To lower replicas, decommission the pods with the highest numbers, and list these numbers.
-    decommissioned: []
-    storage:
-      volumes: 1
-      size: 100Gi
-      className: ""
-    resources:
-      requests: { cpu: 100m, memory: 256Mi }
-      limits: { memory: 2Gi }
-    nodeSelector: {}
-    tolerations: []
-  # S3 and the console. Gateways have no volumes.
-  gateway:
-    replicas: 2
-    resources:
-      requests: { cpu: 100m, memory: 256Mi }
-      limits: { memory: 1Gi }
-    nodeSelector: {}
-    tolerations: []
+  # At least 3. From 4 on, large objects are erasure-coded, which cannot be undone.
+  replicas: 3
+  # To lower replicas, decommission the pods with the highest numbers, and list these numbers.
+  decommissioned: []
+  storage:
+    volumes: 1
+    size: 100Gi
+    className: ""
+  resources:
+    requests: { cpu: 100m, memory: 1Gi }
+    limits: { memory: 4Gi }
+  nodeSelector: {}
+  tolerations: []
 
 # The Service of S3, on port 9000.
 service:
   type: ClusterIP
   annotations: {}
+  # For the console's Service, if an ingress controller must be told there that it speaks HTTPS.
+  consoleAnnotations: {}
 
 ingress:
   enabled: false

@@ -1,4 +1,4 @@
-{{/* The prefix of all names. A StatefulSet's name may have 52 characters, with "-datanode". */}}
+{{/* The prefix of all names. A StatefulSet's name may have 52 characters, with its suffix. */}}
 {{- define "ferrozone.name" -}}
 {{- $default := ternary .Release.Name (print .Release.Name "-ferrozone") (contains "ferrozone" .Release.Name) -}}
 {{- .Values.fullnameOverride | default $default | trunc 43 | trimSuffix "-" -}}
@@ -25,9 +25,13 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ include "ferrozone.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The component whose pods serve S3 and the console. */}}
-{{- define "ferrozone.s3Component" -}}
-{{ ternary "gateway" "server" (eq .Values.mode "cluster") }}
+{{- define "ferrozone.component" -}}
+{{ ternary "node" "server" (eq .Values.mode "cluster") }}
+{{- end }}
+
+{{/* The name of the StatefulSet. Its pods add their numbers to it. */}}
+{{- define "ferrozone.setName" -}}
+{{ include "ferrozone.name" . }}-{{ include "ferrozone.component" . }}
 {{- end }}
 
 {{/* The name of a Secret. Takes the root context and a key of existingSecrets. */}}
@@ -36,10 +40,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ get $root.Values.existingSecrets $key | default (print (include "ferrozone.name" $root) "-" (kebabcase $key)) }}
 {{- end }}
 
-{{/* The names of a number of volumes, as a list in JSON: "data", "data2", "data3" ... */}}
+{{/* The names of a pod's volumes, as a list in JSON: "data", "data2", "data3" ... */}}
 {{- define "ferrozone.volumeNames" -}}
 {{- $names := list "data" }}
-{{- range untilStep 2 (add1 . | int) 1 }}{{ $names = append $names (print "data" .) }}{{ end }}
+{{- $count := dig "storage" "volumes" 1 (get .Values .Values.mode) }}
+{{- range untilStep 2 (add1 $count | int) 1 }}{{ $names = append $names (print "data" .) }}{{ end }}
 {{- toJson $names }}
 {{- end }}
 
@@ -50,17 +55,14 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- mulf $number (get $units (trimPrefix $number .)) | printf "%.0f" }}
 {{- end }}
 
-{{/*
-A checksum of all values whose change restarts a component's pods. Takes the root context and the
-component.
-*/}}
+{{/* A checksum of all values whose change restarts the pods. */}}
 {{- define "ferrozone.checksum" -}}
-{{- $values := (first .).Values }}
-{{- $pod := get $values.cluster (last .) | default $values.server }}
-{{- $shared := pick $values "image" "existingSecrets" "podAnnotations" "podLabels" "priorityClassName" "podSecurityContext" "extraEnv" "extraVolumes" "extraVolumeMounts" }}
-{{- $own := pick $pod "resources" "nodeSelector" "tolerations" }}
-{{- $tlsSecret := ternary $values.tlsSecret "" (has (last .) (list "server" "gateway")) }}
-{{- list (include "ferrozone.settings" .) $shared $own $tlsSecret $values.cluster.topologyKey | toJson | sha256sum }}
+{{- $shared := pick .Values "image" "existingSecrets" "tlsSecret" "podAnnotations" "podLabels"
+  "priorityClassName" "podSecurityContext" "extraEnv" "extraVolumes" "extraVolumeMounts"
+  "clusterDomain" }}
+{{- $pod := get .Values .Values.mode }}
+{{- $own := pick $pod "resources" "nodeSelector" "tolerations" "topologyKey" }}
+{{- list (include "ferrozone.settings" .) $shared $own | toJson | sha256sum }}
 {{- end }}
 
 {{/* Writes TOML. Helm's toToml would write the numbers of a values file as floats. */}}

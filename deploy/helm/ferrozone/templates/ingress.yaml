@@ -4,31 +4,43 @@
 {{- $s3 := dict "name" $name "port" (dict "name" "s3") }}
 {{- $routes := dict .host $s3 }}
 {{- if .virtualHosts }}{{ $_ := set $routes (print "*." .host) $s3 }}{{ end }}
+{{- $hosts := append (keys $routes) .consoleHost | compact | sortAlpha }}
+{{- $ingresses := dict $name $routes }}
 {{- with .consoleHost }}
-{{- $_ := set $routes . (dict "name" (print $name "-console") "port" (dict "name" "console")) }}
-{{- end -}}
+{{- $console := dict "name" (print $name "-console") "port" (dict "name" "console") }}
+{{- /* A cluster's console speaks HTTPS, and controllers set the protocol for a whole Ingress. */}}
+{{- if eq $.Values.mode "cluster" }}{{ $_ := set $ingresses $console.name (dict . $console) }}
+{{- else }}{{ $_ := set $routes . $console }}{{ end }}
+{{- end }}
+
+{{- range $ingress, $rules := $ingresses }}
+{{- $annotations := dict }}
+{{- if ne $ingress $name }}
+{{- $_ := set $annotations "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS" }}
+{{- end }}
+---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: {{ $name }}
+  name: {{ $ingress }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "ferrozone.labels" $ | nindent 4 }}
-  {{- with .annotations }}
+  {{- with merge $annotations ($.Values.ingress.annotations | default dict) }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  {{- with .className }}
+  {{- with $.Values.ingress.className }}
   ingressClassName: {{ . | quote }}
   {{- end }}
-  {{- with .tlsSecret }}
+  {{- with $.Values.ingress.tlsSecret }}
   tls:
     - secretName: {{ . | quote }}
-      hosts: {{ keys $routes | sortAlpha | toJson }}
+      hosts: {{ toJson $hosts }}
   {{- end }}
   rules:
-    {{- range $host, $service := $routes }}
+    {{- range $host, $service := $rules }}
     - host: {{ $host | quote }}
       http:
         paths:
@@ -38,5 +50,6 @@ spec:
               service:
                 {{- toYaml $service | nindent 16 }}
     {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

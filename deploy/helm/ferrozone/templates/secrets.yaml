@@ -4,7 +4,7 @@ uninstall leaves them, like the volumes. `helm template` cannot read them and ge
 each time. They are immutable, so that the API server refuses such values.
 */}}
 {{- $keys := list "root" }}
-{{- if eq .Values.mode "cluster" }}{{ $keys = concat $keys (list "clusterKey" "nodeCertificate") }}{{ end }}
+{{- if eq .Values.mode "cluster" }}{{ $keys = append $keys "join" }}{{ end }}
 {{- if .Values.serviceMonitor.enabled }}{{ $keys = append $keys "metricsToken" }}{{ end }}
 
 {{- range $key := $keys }}
@@ -28,20 +28,8 @@ data:
   {{- else if eq $key "root" }}
   AWS_ACCESS_KEY_ID: {{ randAlphaNum 20 | upper | b64enc }}
   AWS_SECRET_ACCESS_KEY: {{ randAlphaNum 40 | b64enc }}
-  {{- else if eq $key "metricsToken" }}
-  token: {{ randAlphaNum 40 | b64enc }}
-  {{- else if eq $key "clusterKey" }}
-  {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-meta-0" (include "ferrozone.name" $)) }}
-  {{- fail (printf "the cluster's volumes exist, but the Secret %s with its key does not. A new key cannot open them. Restore the Secret, or delete the volumes to begin again" $name) }}
-  {{- end }}
-  cluster.json: {{ dict "id" uuidv4 "key" (randBytes 32 | sha256sum) | toJson | b64enc }}
   {{- else }}
-  {{- $authority := genCA (print "ferrozone cluster " $.Release.Name | trunc 64) 3650 }}
-  {{- $names := list (print "*." (include "ferrozone.podDomain" $)) }}
-  {{- $certificate := genSignedCert "ferrozone node" nil $names 3650 $authority }}
-  ca.crt: {{ $authority.Cert | b64enc }}
-  tls.crt: {{ $certificate.Cert | b64enc }}
-  tls.key: {{ $certificate.Key | b64enc }}
+  {{ ternary "secret" "token" (eq $key "join") }}: {{ randAlphaNum 40 | b64enc }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -15,6 +15,11 @@ spec:
   endpoints:
     - port: admin
       path: /metrics
+      {{- if eq .Values.mode "cluster" }}
+      # The pods make their own authority, so no Secret has it.
+      scheme: https
+      tlsConfig: { insecureSkipVerify: true }
+      {{- end }}
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
         credentials:

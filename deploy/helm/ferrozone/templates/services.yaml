@@ -1,5 +1,5 @@
 {{- $name := include "ferrozone.name" . }}
-{{- $component := include "ferrozone.s3Component" . }}
+{{- $component := include "ferrozone.component" . }}
 {{- $protocol := ternary "https" "http" (ne .Values.tlsSecret "") -}}
 apiVersion: v1
 kind: Service
@@ -31,12 +31,17 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "ferrozone.labels" . | nindent 4 }}
+  {{- with .Values.service.consoleAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   # Only one pod, because a session is known only to the process at which it began.
   selector:
     {{- include "ferrozone.selector" . | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $component }}-0
   ports:
+    {{- if eq .Values.mode "cluster" }}{{ $protocol = "https" }}{{ end }}
     - { name: console, port: 9003, targetPort: console, appProtocol: {{ $protocol }} }
 ---
 # Gives each pod its name in DNS.
@@ -50,7 +55,7 @@ metadata:
     app.kubernetes.io/component: pods
 spec:
   clusterIP: None
-  # Pods call one another before they are ready, and while they stop.
+  # Pods call one another to join, before they are ready, and while they stop.
   publishNotReadyAddresses: true
   selector:
     {{- include "ferrozone.selector" . | nindent 4 }}

@@ -1,51 +1,28 @@
-{{- /*
-One StatefulSet for a server, three for a cluster. Gateways have one too, because other pods call
-each of them by its name.
-*/}}
 {{- $name := include "ferrozone.name" . }}
+{{- $set := include "ferrozone.setName" . }}
 {{- $isCluster := eq .Values.mode "cluster" }}
-{{- $components := ternary (pick .Values.cluster "meta" "datanode" "gateway") (pick .Values "server") $isCluster }}
+{{- $pod := get .Values .Values.mode }}
+{{- /* The values of a cluster of 0.3.0 have no storage here, and must reach the checks. */}}
+{{- $storage := $pod.storage | default dict }}
+{{- $volumes := include "ferrozone.volumeNames" . | fromJsonArray | sortAlpha }}
+{{- $scheme := ternary "HTTPS" "HTTP" $isCluster }}
 
 {{- $secrets := dict "root" (include "ferrozone.secretName" (list . "root")) }}
 {{- if $isCluster }}
-{{- $_ := set $secrets "cluster-key" (include "ferrozone.secretName" (list . "clusterKey")) }}
-{{- $_ := set $secrets "node-certificate" (include "ferrozone.secretName" (list . "nodeCertificate")) }}
+{{- $_ := set $secrets "join" (include "ferrozone.secretName" (list . "join")) }}
 {{- end }}
 {{- if .Values.serviceMonitor.enabled }}
 {{- $_ := set $secrets "metrics-token" (include "ferrozone.secretName" (list . "metricsToken")) }}
 {{- end }}
+{{- with .Values.tlsSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
 
-{{- range $component, $pod := $components }}
-{{- $servesS3 := has $component (list "server" "gateway") }}
-{{- $file := printf "/etc/ferrozone/%s.toml" (ternary "$(POD_NAME)" $component (eq $component "meta")) }}
-
-{{- $ownSecrets := deepCopy $secrets }}
-{{- if and $servesS3 $.Values.tlsSecret }}{{ $_ := set $ownSecrets "tls" $.Values.tlsSecret }}{{ end }}
-
-{{- /* The sizes of the volumes, by name, and the directories that need not outlive the pod. */}}
-{{- $claims := dict }}
-{{- with $pod.storage }}
-{{- range include "ferrozone.volumeNames" (.volumes | default 1) | fromJsonArray }}
-{{- $_ := set $claims . $pod.storage.size }}
-{{- end }}
-{{- with .markerSize }}{{ $_ := set $claims "marker" . }}{{ end }}
-{{- end }}
-{{- $scratch := list "tmp" }}
-{{- range ternary (list "data" "marker") list $isCluster }}
-{{- if not (hasKey $claims .) }}{{ $scratch = append $scratch . }}{{ end }}
-{{- end }}
-
-{{- $selector := include "ferrozone.selector" $ | fromYaml }}
-{{- $_ := set $selector "app.kubernetes.io/component" $component }}
-{{- if eq $component "meta" }}
-{{- /* A selector cannot be changed, so the API server refuses another number of first voters. */}}
-{{- $_ := set $selector "ferrozone/first-voters" (toString $pod.replicas) }}
-{{- end }}
+{{- $selector := include "ferrozone.selector" . | fromYaml }}
+{{- $_ := set $selector "app.kubernetes.io/component" (include "ferrozone.component" .) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}-{{ $component }}
+  name: {{ $set }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "ferrozone.labels" $ | nindent 4 }}
@@ -66,7 +43,7 @@ spec:
       labels:
         {{- merge (deepCopy $selector) $.Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        checksum/values: {{ include "ferrozone.checksum" (list $ $component) }}
+        checksum/values: {{ include "ferrozone.checksum" . }}
         {{- with $.Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -94,29 +71,24 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- if and $isCluster $.Values.cluster.topologyKey }}
-      {{- $term := dict "topologyKey" $.Values.cluster.topologyKey "labelSelector" (dict "matchLabels" $selector) }}
+      {{- with $pod.topologyKey }}
       affinity:
         podAntiAffinity:
-          {{- if $pod.storage }}
           requiredDuringSchedulingIgnoredDuringExecution:
-            {{- list $term | toYaml | nindent 12 }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- list (dict "weight" 100 "podAffinityTerm" $term) | toYaml | nindent 12 }}
-          {{- end }}
+            - topologyKey: {{ . | quote }}
+              labelSelector: { matchLabels: {{ toJson $selector }} }
       {{- end }}
       containers:
         - name: ferrozone
           image: {{ include "ferrozone.image" $ | quote }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
-          args: [server, --config, {{ $file | quote }}]
+          args: [server, --config, /etc/ferrozone/server.toml]
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             # For `kubectl exec POD -- ferrozone admin ...`.
             - name: FERROZONE_CONFIG
-              value: {{ $file | quote }}
+              value: /etc/ferrozone/server.toml
             # A pod starts only when all its volumes are mounted, and they may share a device.
             - name: FERROZONE_ONE_DEVICE
               value: "true"
@@ -124,11 +96,17 @@ spec:
               value: /secrets/root/AWS_ACCESS_KEY_ID
             - name: FERROZONE_ROOT_PASSWORD_FILE
               value: /secrets/root/AWS_SECRET_ACCESS_KEY
-            {{- if has $component (list "datanode" "gateway") }}
+            {{- if $isCluster }}
+            {{- $domain := include "ferrozone.podDomain" . }}
             - name: FERROZONE_NODE__NAME
               value: $(POD_NAME)
-            - name: FERROZONE_INTERNAL__ADVERTISE
-              value: $(POD_NAME).{{ include "ferrozone.podDomain" $ }}:9002
+            - name: FERROZONE_ADVERTISE
+              value: $(POD_NAME).{{ $domain }}
+            # Always the first three, so that another number of pods restarts none.
+            - name: FERROZONE_PEERS
+              value: {{ printf "%[1]s-0.%[2]s,%[1]s-1.%[2]s,%[1]s-2.%[2]s" $set $domain }}
+            - name: FERROZONE_JOIN_FILE
+              value: /secrets/join/secret
             {{- end }}
             {{- with $.Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -138,33 +116,30 @@ spec:
             {{- if $isCluster }}
             - { name: internal, containerPort: 9002 }
             {{- end }}
-            {{- if $servesS3 }}
             - { name: s3, containerPort: 9000 }
             - { name: console, containerPort: 9003 }
-            {{- end }}
           # The port answers before recovery begins, so a long recovery restarts nothing.
           startupProbe:
-            httpGet: { path: /healthz/live, port: admin }
+            httpGet: { path: /healthz/live, port: admin, scheme: {{ $scheme }} }
             periodSeconds: 2
-            failureThreshold: 150
+            # A new pod of a cluster opens it only when it has joined, and may wait a day for that.
+            failureThreshold: {{ ternary 43200 150 $isCluster }}
           livenessProbe:
-            httpGet: { path: /healthz/live, port: admin }
+            httpGet: { path: /healthz/live, port: admin, scheme: {{ $scheme }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /healthz/ready, port: admin }
-            {{- if and $isCluster $pod.storage }}
+            httpGet: { path: /healthz/ready, port: admin, scheme: {{ $scheme }} }
+            {{- if $isCluster }}
             # Many versions of Kubernetes ignore minReadySeconds for Parallel (kubernetes#119234).
             initialDelaySeconds: 10
             {{- end }}
             periodSeconds: 3
             timeoutSeconds: 3
-          {{- if $servesS3 }}
           # Services and ingress controllers send new connections here for a moment longer.
           lifecycle:
             preStop: { sleep: { seconds: 5 } }
-          {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
@@ -174,10 +149,10 @@ spec:
             {{- toYaml $pod.resources | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/ferrozone, readOnly: true }
-            {{- range $volume, $_ := $ownSecrets }}
+            {{- range $volume, $_ := $secrets }}
             - { name: {{ $volume }}, mountPath: /secrets/{{ $volume }}, readOnly: true }
             {{- end }}
-            {{- range concat (keys $claims | sortAlpha) $scratch }}
+            {{- range append $volumes "tmp" }}
             - { name: {{ . }}, mountPath: /{{ . }} }
             {{- end }}
             {{- with $.Values.extraVolumeMounts }}
@@ -186,40 +161,35 @@ spec:
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
-        {{- range $volume, $secret := $ownSecrets }}
+        {{- range $volume, $secret := $secrets }}
         # 288 is the mode 0440. The server refuses keys that every user can read.
         - name: {{ $volume }}
           secret: { secretName: {{ $secret | quote }}, defaultMode: 288 }
         {{- end }}
-        {{- range $scratch }}
-        - name: {{ . }}
-          emptyDir: {}
-        {{- end }}
+        - { name: tmp, emptyDir: {} }
         {{- with $.Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- with $claims }}
   volumeClaimTemplates:
-    {{- range $volume, $size := . }}
+    {{- range $volume := $volumes }}
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
         name: {{ $volume }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with $pod.storage.className }}
+        {{- with $storage.className }}
         storageClassName: {{ . | quote }}
         {{- end }}
         resources:
-          requests: { storage: {{ $size | quote }} }
+          requests: { storage: {{ $storage.size | quote }} }
     {{- end }}
-  {{- end }}
 {{- if $isCluster }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}-{{ $component }}
+  name: {{ $set }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "ferrozone.labels" $ | nindent 4 }}
@@ -229,5 +199,4 @@ spec:
   selector:
     matchLabels:
       {{- toYaml $selector | nindent 6 }}
-{{- end }}
 {{- end }}

@@ -33,7 +33,7 @@ import time
 
 from coding import used_mib
 from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server
-from disks import DISKS, ENVIRONMENT, STARTERS, device_mib
+from disks import CLUSTER_FILES, DISKS, ENVIRONMENT, STARTERS, device_mib
 
 NETWORK = ROOT / "dev/bench/slow-network/network"
 KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
@@ -364,14 +364,7 @@ class Hosts:
 
         if kind == "server":
             voters, nodes = (",".join(map(address, part)) for part in (hosts[:3], hosts[3:]))
-            init = ["cluster", "init", "--out", base / "cluster", "--tls", "false"]
-            run(
-                arguments.binary,
-                *init,
-                "--hosts",
-                voters,
-                *(["--datanodes", nodes] if nodes else []),
-            )
+            run(CLUSTER_FILES, "init", base / "cluster", "--hosts", voters, "--datanodes", nodes)
         for host in hosts:
             if kind == "server":
                 node = base / "cluster" / address(host)

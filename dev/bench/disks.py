@@ -41,6 +41,7 @@ from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server, answers, free_por
 
 OBJECT_MIB = 8
 DISKS = ROOT / "dev/bench/slow-disks/disks"
+CLUSTER_FILES = ROOT / "dev/cluster_files.py"
 SECTOR_BYTES = 512
 # GETs are measured up to this many clients. More of them would read the same objects.
 GET_CLIENTS_MAX = 32
@@ -138,10 +139,10 @@ def start_cluster(arguments, base, disks, stack):
     meta, *others = ports
     gateways, datanodes = others[:2], others[2:]
 
-    words = ["cluster", "init", "--out", base / "cluster"]
+    words = ["init", base / "cluster"]
     for option, group in ("--hosts", [meta]), ("--datanodes", datanodes), ("--gateways", gateways):
         words += [option, ",".join(f"127.0.0.1:{port + 2}" for port in group)]
-    subprocess.run([arguments.binary, *words], check=True, capture_output=True)
+    subprocess.run([CLUSTER_FILES, *words], check=True)
 
     directories = {port: disk / "data" for port, disk in zip(datanodes, disks)}
     servers = {}

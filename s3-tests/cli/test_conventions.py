@@ -17,6 +17,7 @@ import threading
 import pytest
 
 from harness import server as servers
+from harness.cluster import cluster_files
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(servers.is_cluster(), reason="it uses no cluster")
@@ -149,9 +150,9 @@ def test_every_command_goes_to_the_named_server_and_ends_alike(refusing, tmp_pat
     other_url = f"http://127.0.0.1:{other.getsockname()[1]}"
     write_data_dir(tmp_path / "ferrozone-data", other_url)
     write_data_dir(tmp_path / "named", refusing)
-    for line in ("init --hosts a --out cluster", "add-node --from cluster --host b --roles om,scm"):
-        words = [servers.binary(), "cluster", *line.split()]
-        subprocess.run(words, cwd=tmp_path, check=True, capture_output=True)
+    out = tmp_path / "cluster"
+    cluster_files("init", out, "--hosts", "127.0.0.2")
+    cluster_files("add", out, "--name", "b", "--host", "127.0.0.3", "--roles", "om,scm")
     shutil.copy(tmp_path / "cluster/b/cluster.json", tmp_path / "named")
     (tmp_path / "policy").write_text("{}")
 

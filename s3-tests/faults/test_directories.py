@@ -15,6 +15,7 @@ import pytest
 from faults.test_disk_set import fill
 from harness.admin import admin, problems
 from harness.clients import client_of, pattern
+from harness.cluster import cluster_files
 from harness.disk_set import DEADLINE_S, QUICK_REPAIR, check, ferrozone, unmounted
 from harness.metrics import scrape, values
 from harness.ports import free_ports
@@ -50,12 +51,6 @@ def test_one_disk_keeps_its_metadata_on_another(make_disk_server, tmp_path):
             assert message in server.refusal()
             assert not list(missing.iterdir())
     assert str(ssd) in make_disk_server([disk], "alone").refusal()
-
-    # The list knows the roles, also of a disk that is away.
-    with unmounted([ssd]):
-        words = ["--from-server", disk, "--hosts", "127.0.0.1", "--out", tmp_path / "cluster"]
-        assert ferrozone("cluster", "init", *words).returncode == 0
-    assert f'metadata_dirs = ["{ssd}"]' in (tmp_path / "cluster/127.0.0.1/node.toml").read_text()
     check(server.start(), bodies)
 
 
@@ -135,9 +130,7 @@ def start_cluster(nodes, *words, settings=""):
     """Starts three nodes, and returns the first of each one's ports."""
     ports = free_ports(3)
     hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    assert (
-        ferrozone("cluster", "init", "--hosts", hosts, *words, "--out", nodes.out).returncode == 0
-    )
+    cluster_files("init", nodes.out, "--hosts", hosts, *words)
     names = [f"127.0.0.1-{port + 2}" for port in ports]
     for file in map(nodes.file, names):
         file.write_text(settings + file.read_text())

@@ -16,6 +16,7 @@ import pytest
 
 from harness.admin import admin, problems
 from harness.clients import client_of, pattern
+from harness.cluster import cluster_files
 from harness.disk_set import (
     DEADLINE_S,
     QUICK_REPAIR,
@@ -29,7 +30,7 @@ from harness.disk_set import (
 )
 from harness.disks import cut_power, mount, mounted_disks, remount, signal_disk
 from harness.ports import free_ports
-from harness.server import is_benchmark, merged
+from harness.server import is_benchmark, merged, to_toml
 from harness.waiting import wait_until
 
 
@@ -163,32 +164,30 @@ def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, node
         versions = versions_of(server)
         server.stop()
 
-    # The new nodes have as many disks as the first.
-    out, ports = nodes.out, free_ports(3)
-    hosts = [f"127.0.0.1:{port + 2}" for port in ports]
-    words = ["--from-server", first, "--hosts", hosts[0], "--tls", "true", "--out", out]
-    words += ["--data-dir", f"d{{1...{disks}}}"]
-    assert ferrozone("cluster", "init", *words).returncode == 0
-    for name, host in zip("bc", hosts[1:]):
-        words = ["--from", out, "--host", host, "--roles", "om,scm,datanode,gateway,admin"]
-        assert ferrozone("cluster", "add-node", *words, "--name", name).returncode == 0
+    def start(name, port, directories, *words):
+        s3, admin_address, internal = (f"127.0.0.1:{port + offset}" for offset in range(3))
+        config = {
+            "disks": list(map(str, directories)),
+            "node": {"name": name},
+            "s3": {"address": s3},
+            "admin": {"address": admin_address},
+            "console": {"address": "127.0.0.1:0"},
+        }
+        nodes.file(name).parent.mkdir(parents=True)
+        nodes.file(name).write_text(to_toml(config))
+        nodes.start(name, words=["--advertise", internal, *words])
 
-    # One node gets new certificates, so the others meet both kinds.
-    old = (out / "b/node.pem").read_text()
-    assert ferrozone("cluster", "renew-certificates", "--from", out, "b").returncode == 0
-    assert (out / "b/node.pem").read_text() != old
-
-    nodes.start("127.0.0.1", "b", "c")
+    ports = free_ports(3)
+    start("a", ports[0], server.disks)
     assert max(nodes.member_counts()) == {1: 1, 4: 3, 5: 5}[disks]
-    for name in "bc":
-        admin(nodes, "add-node", str(nodes.file(name)))
-        wait_until("the surplus voters' end", lambda: max(nodes.member_counts()) <= 3, DEADLINE_S)
-    if disks == 1:
-        admin(nodes, "om", "set-replication", "three")
-        admin(nodes, "container", "raise")
+
+    # The new nodes have as many disks as the first.
+    token = json.loads(ferrozone("cluster", "token", "--json", *nodes.operated_by()).stdout)
+    for name, port in zip("bc", ports[1:]):
+        start(name, port, [disk.name for disk in server.disks], "--join", token["token"])
     nodes.wait_for_one_voter_each()
 
-    nodes.kill("127.0.0.1")
+    nodes.kill("a")
     for disk in server.disks:
         shutil.rmtree(disk)
     server.endpoint = f"http://127.0.0.1:{ports[1]}"
@@ -200,8 +199,7 @@ def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, node
 def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
     ports = free_ports(3)
     hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    words = ["--hosts", hosts, "--data-dir", "d{1...3}", "--out", nodes.out]
-    assert ferrozone("cluster", "init", *words).returncode == 0
+    cluster_files("init", nodes.out, "--hosts", hosts, "--data-dir", "d{1...3}", "--tls")
     a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
     gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
 

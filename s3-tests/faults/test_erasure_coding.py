@@ -21,6 +21,7 @@ import pytest
 
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of
+from harness.cluster import cluster_files
 from harness.damage import flip, read_outcome
 from harness.disk_set import (
     CLIENT_ERRORS,
@@ -419,8 +420,7 @@ def test_a_restore_without_a_disk_discards_only_the_empty_origin(make_disk_serve
 def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(nodes):
     ports = free_ports(3)
     hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    words = ["--hosts", hosts, "--data-dir", "d{1...4}", "--out", nodes.out]
-    assert ferrozone("cluster", "init", *words).returncode == 0
+    cluster_files("init", nodes.out, "--hosts", hosts, "--data-dir", "d{1...4}")
     a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
     gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
     nodes.start(a, b, c)

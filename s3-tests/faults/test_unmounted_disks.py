@@ -9,6 +9,7 @@ import subprocess
 import pytest
 
 from harness.clients import client_of
+from harness.cluster import cluster_files
 from harness.disk_set import check, ferrozone
 from harness.disks import small_disk
 from harness.ports import free_ports
@@ -92,7 +93,7 @@ def test_a_node_of_a_cluster_keeps_its_note_beside_its_key(nodes, volumes, tmp_p
     (port,) = free_ports(1)
     places = [tmp_path / f"mnt{number}" for number in range(3)]
     words = ["--hosts", f"127.0.0.1:{port + 2}", "--data-dir", f"{tmp_path}/mnt{{0...2}}/data"]
-    assert ferrozone("cluster", "init", *words, "--out", nodes.out).returncode == 0
+    cluster_files("init", nodes.out, *words)
     (file,) = nodes.out.glob("*/node.toml")
     with mounted(volumes, places):
         nodes.start(file.parent.name)

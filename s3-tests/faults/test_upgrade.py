@@ -353,7 +353,8 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
     wait_until("a log without its beginning", has_forgotten, DEADLINE_S, pause_s=0.5)
     mixed.add("d", "om,scm,admin")
     mixed.launch("d", PREVIOUS)
-    admin(mixed, "add-node", str(mixed.file("d")))
+    for group in ("scm", "om"):
+        admin(mixed, group, "add-peer", str(mixed.file("d")))
     assert "a snapshot is installed" in mixed.log("d")
     wait_until("a refusal", lambda: refusal_to_finalize(f"{mixed.name('d')} runs an older"))
 

@@ -1,7 +1,7 @@
 """A cluster of three meta nodes, three datanodes and two gateways on loopback, used like a single
 server.
 
-    OUT = ferrozone cluster init --hosts ... --datanodes ... --gateways ...   one directory per node
+    dev/cluster_files.py init OUT --hosts ... --datanodes ... --gateways ...  one directory per node
     every process:  ferrozone server DIRECTORY/data/NODE --config OUT/NODE/node.toml
 
 `start` starts all processes, `kill` kills all of them at once, and `stop` stops gateways first and
@@ -15,6 +15,7 @@ import os
 import pathlib
 import signal
 import subprocess
+import sys
 
 from harness import server as servers
 from harness.ports import free_ports, worker_number
@@ -34,6 +35,12 @@ EXPECTED_WARNINGS = [
         "the last meta node to stop stands alone",
     ),
 ]
+
+
+def cluster_files(*words):
+    """Runs dev/cluster_files.py, which writes the files of nodes with fixed voters and roles."""
+    script = pathlib.Path(__file__).resolve().parents[2] / "dev/cluster_files.py"
+    subprocess.run([sys.executable, script, *words], check=True)
 
 
 class Node:
@@ -103,12 +110,7 @@ class Cluster(Server):
             "--gateways",
             listed("gateway"),
         ]
-        made = subprocess.run(
-            [binary(), "cluster", "init", *words, "--out", str(self.directory / "cluster")],
-            capture_output=True,
-            text=True,
-        )
-        assert made.returncode == 0, f"cluster init: {made.stderr}"
+        cluster_files("init", self.directory / "cluster", *words)
 
     def config_file(self, node):
         return self.directory / "cluster" / node.name / "node.toml"

@@ -185,15 +185,15 @@ class Writers:
 
 
 class Nodes:
-    """The nodes of a cluster whose files `cluster init` has made, started by hand."""
+    """The nodes of a cluster, each started by hand from its `out/NAME/node.toml`."""
 
     def __init__(self, out, log_path):
         self.out, self.log_path, self.running = out, log_path, {}
 
-    def start(self, *names):
+    def start(self, *names, words=()):
         for name in names:
             with open(self.log_path, "ab") as log:
-                command = [binary(), "server", "--config", self.file(name)]
+                command = [binary(), "server", "--config", self.file(name), *words]
                 self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
         self.asked = names[0]
         is_up = lambda: ferrozone("admin", *self.operated_by(), "om", "show").returncode == 0

@@ -49,7 +49,7 @@ class Host:
 
     def launch(self, line):
         with open(self.home / "out", "w") as out, open(self.home / "log", "a") as log:
-            words = [*self.enter, "bash", "-c", f"exec {line}"]
+            words = [*self.enter, "bash", "-c", f"exec env {line}"]
             self.processes.append(subprocess.Popen(words, **self.where, stdout=out, stderr=log))
         return self
 
@@ -58,7 +58,7 @@ class Host:
 
         def read():
             assert self.processes[-1].poll() is None, self.log()[-3000:]
-            return "Try:" in (text := (self.home / "out").read_text()) and text
+            return "Health" in (text := (self.home / "out").read_text()) and text
 
         return wait_until(f"the start in {self.home}", read, DEADLINE_S)
 

@@ -1,8 +1,5 @@
 """HTTPS on the S3 port: real clients check the certificate, and a new one is used without a
 restart.
-
-`ferrozone cluster init` makes the certificate authorities. Their node certificates are for
-127.0.0.1.
 """
 
 import json

@@ -1,14 +1,13 @@
-//! Tests a cluster of real processes made by `cluster init`: members that come and go, HTTPS for
+//! Tests a cluster of real processes with fixed voters: members that come and go, HTTPS for
 //! operators, and mistakes in configurations, which are refused at start or at the first contact.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::support::{program, wait_until};
 use harness::{Cluster, Output, free_hosts};
 
 /// Makes the files of a cluster and returns it with the names of its nodes. Each node has its own
-/// address, so that names read like those of hosts. `arguments` are added to `cluster init`.
+/// address, so that names read like those of hosts. `arguments` go to `Cluster::init`.
 fn init_cluster(nodes: usize, arguments: &[&str]) -> (Cluster, Vec<String>) {
     let hosts = free_hosts(nodes);
     let list = hosts.join(",");
@@ -42,7 +41,7 @@ fn members(cluster: &Cluster, node: &str, service: &str) -> Vec<(String, String)
 }
 
 #[test]
-fn lost_meta_node_is_replaced_by_two_commands() {
+fn lost_meta_node_is_replaced() {
     let (mut cluster, hosts) = init_cluster(3, &[]);
     start_all(&mut cluster, &hosts);
     let [first, second, lost] = [0, 1, 2].map(|index| hosts[index].clone());
@@ -82,20 +81,19 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     cluster.kill(&lost);
     std::fs::remove_dir_all(cluster.file(&lost, "data")).unwrap();
 
-    let add = format!(
-        "cluster add-node --from cluster --host {lost} --name new --roles \
-         om,scm,datanode,gateway,admin"
-    );
-    let words: Vec<&str> = add.split(' ').collect();
-    let output =
-        Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
-    assert!(output.contains("raft id 4") && output.contains("replace-node"), "{output}");
-
+    let roles = "om,scm,datanode,gateway,admin";
+    cluster.add(&["--name", "new", "--host", &lost, "--roles", roles]).unwrap();
     cluster.start("new").unwrap();
-    let output = cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml"));
-    let progress = output.err.clone();
-    output.good();
-    assert!(progress.contains("om: new (raft id 4): votes"), "{progress}");
+    for service in ["scm", "om"] {
+        let output =
+            cluster.run(&first, &format!("admin {service} add-peer cluster/new/node.toml"));
+        let progress = output.err.clone();
+        output.good();
+        assert!(progress.contains(&format!("{service}: new (raft id 4): votes")), "{progress}");
+    }
+    for service in ["scm", "om"] {
+        cluster.run(&first, &format!("admin {service} remove-peer {lost}")).good();
+    }
 
     let voter = |node: &str| (node.to_owned(), "voter".to_owned());
     for service in ["om", "scm"] {
@@ -106,7 +104,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     }
 
     // Repeated, the command finds that all is done.
-    cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml")).good();
+    cluster.run(&first, "admin om add-peer cluster/new/node.toml").good();
     cluster.wait_started("new").unwrap();
 
     wait_until("the wiped datanode is dead", || {
@@ -131,12 +129,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
 
     // The file of a fresh datanode names only the new node, which is enough to find the group.
     let fresh = free_hosts(1).remove(0);
-    let add = format!(
-        "cluster add-node --from cluster --host {fresh} --roles datanode,admin --gone \
-         {first},{second}"
-    );
-    let words: Vec<&str> = add.split(' ').collect();
-    Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
+    let (roles, gone) = ("datanode,admin", format!("{first},{second}"));
+    cluster.add(&["--name", &fresh, "--host", &fresh, "--roles", roles, "--gone", &gone]).unwrap();
     let config = std::fs::read_to_string(cluster.file(&fresh, "node.toml")).unwrap();
     assert!(config.contains("[[meta]]\nname = \"new\"") && !config.contains(&second), "{config}");
 
@@ -148,21 +142,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
 
 #[test]
 fn operators_port_speaks_https_by_the_clusters_certificates() {
-    let (mut cluster, hosts) = init_cluster(1, &["--tls", "true"]);
+    let (mut cluster, hosts) = init_cluster(1, &["--tls"]);
     let node = hosts[0].clone();
-    for (name, mode) in [
-        ("node.key", 0o600),
-        ("cluster.json", 0o600),
-        ("credentials.json", 0o600),
-        ("node.pem", 0o644),
-        ("ca.pem", 0o644),
-    ] {
-        let found =
-            std::fs::metadata(cluster.file(&node, name)).unwrap().permissions().mode() & 0o777;
-        assert_eq!(found & !0o044, mode & !0o044, "{name} is {found:o}");
-        assert!(mode != 0o600 || found == 0o600, "{name} is {found:o}");
-    }
-    assert!(!cluster.file(&node, "ca.key").exists(), "the authority's key leaves its directory");
 
     edit(
         &cluster.file(&node, "node.toml"),
@@ -219,11 +200,9 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
 
 #[test]
 fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
-    let (mut cluster, hosts) = init_cluster(1, &["--datanodes", &free_hosts(1)[0]]);
+    let datanode = free_hosts(1).remove(0);
+    let (mut cluster, hosts) = init_cluster(1, &["--datanodes", &datanode]);
     let node = hosts[0].clone();
-    let nodes = std::fs::read_to_string(cluster.directory().join("cluster/ca/nodes.json")).unwrap();
-    let nodes: serde_json::Value = serde_json::from_str(&nodes).unwrap();
-    let datanode = nodes["nodes"][1][0].as_str().unwrap().to_owned();
     start_all(&mut cluster, &hosts);
 
     // A copy of a running node's directory is refused, because another process holds its place.

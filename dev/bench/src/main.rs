@@ -39,7 +39,7 @@ enum Command {
     /// Lose a datanode for good, and measure how long and how fast its data is copied until three
     /// datanodes have it.
     Repair(repair::Arguments),
-    /// Let a datanode and a meta node lose their disks, and replace each by two commands.
+    /// Let a datanode and a meta node lose their disks, and replace each.
     Replace(replace::Arguments),
     /// Measure commits of keys through three voters of OM at full load.
     BenchOm(load::om::Arguments),

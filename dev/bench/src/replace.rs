@@ -1,11 +1,11 @@
-//! Tests that a node that has lost its disks can be replaced by two commands while the cluster goes
-//! on serving.
+//! Tests that a node that has lost its disks can be replaced while the cluster goes on serving.
 //!
 //! ```text
 //!   datanode   ferrozone server --config node.toml          (on empty disks)
 //!              ferrozone admin datanode forget NODE
-//!   meta node  ferrozone cluster add-node --host ...        (and its server is started)
-//!              ferrozone admin replace-node LOST node.toml
+//!   meta node  ferrozone server --config node.toml          (with a new raft id)
+//!              ferrozone admin om|scm add-peer node.toml
+//!              ferrozone admin om|scm remove-peer LOST
 //! ```
 //!
 //! Afterwards the cluster no longer lists the lost node, every container has three healthy
@@ -231,16 +231,15 @@ impl<'a> ReplacementTest<'a> {
 
         let watch = Stopwatch::start();
         let fresh = format!("{lost}-new");
-        println!(
-            "+ ferrozone cluster add-node --from cluster --host ... --roles om,scm,admin --name \
-             {fresh}"
-        );
         let config = cluster.add_in_place_of(&lost, &fresh, "om,scm,admin")?;
         cluster.start(&fresh)?;
-        println!("+ ferrozone admin replace-node {lost} {fresh}/node.toml");
-        let output =
-            self.cli.admin(cluster, &["replace-node", &lost, &config.to_string_lossy()])?;
-        print!("{output}");
+        let config = config.display().to_string();
+        for (command, peer) in [("add-peer", config.as_str()), ("remove-peer", lost.as_str())] {
+            for group in ["scm", "om"] {
+                println!("+ ferrozone admin {group} {command} {peer}");
+                print!("{}", self.cli.admin(cluster, &[group, command, peer])?);
+            }
+        }
 
         for group in ["om", "scm"] {
             self.check_group(cluster, group, &lost, &fresh)?;

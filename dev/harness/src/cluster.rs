@@ -1,4 +1,4 @@
-//! A cluster of processes on loopback, made by `ferrozone cluster init`.
+//! A cluster of processes on loopback, whose files `dev/cluster_files.py` writes.
 //!
 //! ```text
 //!   DIRECTORY/cluster/NODE/        node.toml, keys and certificates
@@ -91,7 +91,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Runs `cluster init` with these arguments. The caller starts the nodes by their names.
+    /// Runs `cluster_files.py init` with these arguments. The caller starts the nodes by name.
     pub fn init(
         program: Program,
         directory: impl AsRef<Path> + Send + Sync + 'static,
@@ -101,7 +101,7 @@ impl Cluster {
         ensure!(!files.exists(), "{} exists already", files.display());
         std::fs::create_dir_all(directory.as_ref().join("log")).context("make the directory")?;
 
-        stdout_of(program.command().args(["cluster", "init", "--out"]).arg(files).args(arguments))?;
+        cluster_files("init", &files, arguments)?;
         Ok(Self {
             processes: BTreeMap::new(),
             program,
@@ -124,7 +124,7 @@ impl Cluster {
             .chain(std::iter::repeat_n(Role::Datanode, topology.datanodes))
             .chain(std::iter::repeat_n(Role::Gateway, topology.gateways));
         for role in roles {
-            // `cluster init` uses three ports in a row. The last one names the node.
+            // A node uses three ports in a row. The last one names it.
             let first = ports.three()?;
             let [s3, admin, internal] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", first + n));
             nodes.push(Node { role, name: internal.replace(':', "-"), internal, s3, admin });
@@ -235,11 +235,16 @@ impl Cluster {
         self.processes.contains_key(name)
     }
 
-    /// Deletes the data of a node that is down, as if it had new disks. The files that
-    /// `cluster init` made stay.
+    /// Deletes the data of a node that is down, as if it had new disks. Its configuration and
+    /// keys stay.
     pub fn wipe(&mut self, name: &str) -> Result<()> {
         ensure!(!self.is_running(name), "{name} runs");
         std::fs::remove_dir_all(self.data(name)).context("wipe a node")
+    }
+
+    /// Makes the files of one more node: runs `cluster_files.py add` with these arguments.
+    pub fn add(&self, arguments: &[&str]) -> Result<()> {
+        cluster_files("add", &self.directory().join("cluster"), arguments)
     }
 
     /// Makes the files of a new node at the address of node `old`, which it replaces.
@@ -247,10 +252,7 @@ impl Cluster {
     pub fn add_in_place_of(&mut self, old: &str, name: &str, roles: &str) -> Result<PathBuf> {
         ensure!(!self.is_running(old), "{old} runs");
 
-        let mut command = self.program.command();
-        command.args(["cluster", "add-node", "--from"]).arg(self.directory().join("cluster"));
-        command.args(["--host", &self.node(old)?.internal, "--roles", roles, "--name", name]);
-        stdout_of(&mut command)?;
+        self.add(&["--name", name, "--host", &self.node(old)?.internal, "--roles", roles])?;
 
         if let Some(node) = self.nodes.iter_mut().find(|node| node.name == old) {
             node.name = name.to_owned();
@@ -340,6 +342,12 @@ impl Cluster {
     pub fn client(&self, name: &str, connections: usize) -> Result<S3Client> {
         strict_client(&self.s3(name)?, self.credentials()?, connections)
     }
+}
+
+/// Runs a command of `dev/cluster_files.py` on the directory `out`.
+fn cluster_files(command: &str, out: &Path, arguments: &[&str]) -> Result<()> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster_files.py");
+    stdout_of(Command::new("python3").args([script, command]).arg(out).args(arguments)).map(drop)
 }
 
 /// Returns what sends requests as a node with this `cluster.json`.

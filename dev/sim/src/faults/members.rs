@@ -4,8 +4,7 @@
 //!   in order     removed from both groups -> disks wiped -> waits under a new raft id -> learner
 //!                -> voter
 //!   after loss   disks wiped -> removed -> waits -> learner -> voter
-//!   successor    disks wiped -> waits -> learner -> voter -> the lost one is removed    (as `admin
-//!                replace-node` does)
+//!   successor    disks wiped -> waits -> learner -> voter -> the lost one is removed
 //! ```
 //!
 //! The operator repeats calls that got no answer, but first checks whether they took effect. The

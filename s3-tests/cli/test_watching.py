@@ -6,7 +6,9 @@ import json
 import os
 import re
 import signal
+import statistics
 import subprocess
+import sys
 import threading
 import time
 import urllib.request
@@ -24,6 +26,13 @@ from harness.targets import notify
 from harness.waiting import wait_until
 
 MIB = 1 << 20
+GETS_IN_A_SECOND = """
+import sys, time, urllib.request
+count, end = 0, time.monotonic() + 1
+while time.monotonic() < end:
+    count += len(urllib.request.urlopen(sys.argv[1]).read()) > 0
+print(count)
+"""
 
 
 def top(server, *words):
@@ -117,16 +126,25 @@ def test_a_limited_user_keeps_to_its_limit_and_others_to_their_rate(make_server,
     limit = ["--requests", "12"] if kind == "requests" else ["--bytes", "3MiB"]
     admin(server, "limit", "--user", limited.name, *limit)
 
-    with repeating(lambda: body_of(other.s3, bucket, "k")) as of_other:
-        alone = rate_of(of_other, 4)
-        with repeating(work, 8) as ends:
-            bottleneck(server, "rate limits hold back")
-            rate, beside = rate_of(ends, 10), rate_of(of_other, 4)
-    print(
-        f"{kind}: {rate / 12:.1%} of the limit; the other user {alone:.0f}/s, then {beside:.0f}/s"
-    )
+    with repeating(work, 8) as ends:
+        bottleneck(server, "rate limits hold back")
+        rate = rate_of(ends, 10)
     assert 0.9 < rate / 12 < 1.1
-    assert beside > (0.85 * alone if is_benchmark() else 2 * rate)
+
+    # The other user has a process of its own. The cases take turns, because of noise.
+    def rate_of_other():
+        url = other.s3.generate_presigned_url("get_object", dict(Bucket=bucket, Key="k"))
+        return int(subprocess.check_output([sys.executable, "-c", GETS_IN_A_SECOND, url]))
+
+    ratios = []
+    for _ in range(15 if is_benchmark() else 3):
+        alone = rate_of_other()
+        with repeating(work, 8) as ends:
+            wait_until("the end of the burst", lambda ends=ends: len(ends) > 4)
+            ratios.append(rate_of_other() / alone)
+    kept = statistics.median(ratios)
+    print(f"{kind}: {rate / 12:.1%} of the limit; the other user keeps {kept:.1%} of {alone}/s")
+    assert kept > (0.9 if is_benchmark() else 0.4)
 
 
 @pytest.mark.slow

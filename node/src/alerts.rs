@@ -247,20 +247,28 @@ impl Worker for Alerts {
             begun.is_some() && !is_deleted(&key) && !state.announced.contains_key(key)
         });
 
+        let (mut sent, mut failure) = (0, None);
         if state.targets.is_empty() || (has_leader && !set.voters(Group::Om).has_leader()) {
             self.tracker.changing.clear();
-        } else if let Ok(mut problems) = self.admin.problems().await {
-            problems.retain(|problem| problem.code != ProblemCode::AlertsFailing);
-            self.tracker.look(&state, &problems, Instant::now());
+        } else {
+            match self.admin.problems().await {
+                Ok(mut problems) => {
+                    problems.retain(|problem| problem.code != ProblemCode::AlertsFailing);
+                    self.tracker.look(&state, &problems, Instant::now());
+                }
+                Err(error) => {
+                    failure = Some(Failure::new(Status::Retry, format!("list problems: {error}")));
+                }
+            }
         }
 
-        // A target that fails does not keep the others waiting for another turn.
-        let (mut sent, mut failure) = (0, None);
-        for (name, target) in &state.targets {
-            let Some((alert, notes)) = self.tracker.message(&state, name, &self.source) else {
-                continue;
-            };
-            if let Err(error) = send_alert(target, &alert).await {
+        // A target that hangs does not keep the others waiting.
+        let sends = Vec::from_iter(state.targets.iter().filter_map(|(name, target)| {
+            let (alert, notes) = self.tracker.message(&state, name, &self.source)?;
+            Some(async move { (name, notes, send_alert(target, &alert).await) })
+        }));
+        for (name, notes, outcome) in join_all(sends).await {
+            if let Err(error) = outcome {
                 failure = Some(Failure::new(Status::Retry, format!("target {name}: {error}")));
                 continue;
             }

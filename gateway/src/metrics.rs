@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use wire::load::Traffic;
 
 /// The metrics of requests by operation and class of status. Keeps them, because finding one by its
@@ -13,10 +13,14 @@ use wire::load::Traffic;
 pub(crate) struct RequestMetrics {
     by_operation: RwLock<BTreeMap<Labels, (Counter, Histogram)>>,
     by_bucket: RwLock<BTreeMap<String, [Counter; 4]>>,
+    /// How many buckets got their series by a request of each tenant.
+    named_by: Mutex<BTreeMap<String, usize>>,
 }
 
 /// Maximum number of buckets that get series of their own.
 const BUCKETS_MAX: usize = 1000;
+/// Maximum number of these that one tenant can take, so that it leaves places for the others.
+const BUCKETS_PER_TENANT_MAX: usize = 100;
 
 /// An operation and a class of status.
 type Labels = (&'static str, &'static str);
@@ -51,8 +55,15 @@ impl RequestMetrics {
     }
 
     /// Counts the traffic of a bucket. Until a request has shown that it `exists`, and beyond
-    /// [`BUCKETS_MAX`], it counts under the empty name.
-    pub(crate) fn count_bucket(&self, bucket: &str, exists: bool, traffic: Traffic) {
+    /// [`BUCKETS_MAX`], it counts under the empty name. `tenant` is the account of the caller,
+    /// which is empty for strangers and `None` for the first account.
+    pub(crate) fn count_bucket(
+        &self,
+        bucket: &str,
+        exists: bool,
+        tenant: Option<&str>,
+        traffic: Traffic,
+    ) {
         let Traffic { requests, errors, bytes_in, bytes_out } = traffic;
         let count = |counters: &[Counter; 4]| {
             let amounts = [requests, errors, bytes_in, bytes_out];
@@ -63,7 +74,14 @@ impl RequestMetrics {
         }
 
         let mut all = self.by_bucket.write();
-        let name = if exists && all.len() < BUCKETS_MAX { bucket } else { "" };
+        let take_place = |tenant: &str| {
+            let mut named_by = self.named_by.lock();
+            let taken = named_by.entry(tenant.to_owned()).or_default();
+            *taken += 1;
+            *taken <= BUCKETS_PER_TENANT_MAX
+        };
+        let is_named = exists && all.len() < BUCKETS_MAX && tenant.is_none_or(take_place);
+        let name = if is_named { bucket } else { "" };
         count(all.entry(name.to_owned()).or_insert_with_key(|name| {
             [
                 counter!("gateway_bucket_requests_total", "bucket" => name.clone()),
@@ -90,4 +108,19 @@ pub(crate) fn connection_refused() {
 
 pub(crate) fn handshake_failed() {
     counter!("gateway_handshakes_failed_total").increment(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_leaves_series_for_the_buckets_of_others() {
+        let metrics = RequestMetrics::default();
+        for number in 0..BUCKETS_MAX {
+            metrics.count_bucket(&number.to_string(), true, Some("greedy"), Traffic::default());
+        }
+        metrics.count_bucket("photos", true, Some("other"), Traffic::default());
+        assert!(metrics.by_bucket.read().contains_key("photos"));
+    }
 }

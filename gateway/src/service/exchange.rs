@@ -154,7 +154,9 @@ impl Exchange {
         let names = (user, bucket, connection.address);
         gateway.activity_log.callers.lock().add(wire::clock::now_ms(), names, traffic);
         if let Some(bucket) = bucket.filter(|_| gateway.config.has_bucket_metrics) {
-            gateway.metrics.count_bucket(bucket, exists, traffic);
+            let account = user.map_or("", |user| &user.user_id);
+            let tenant = Some(account).filter(|it| !gateway.config.is_first_account(it));
+            gateway.metrics.count_bucket(bucket, exists, tenant, traffic);
         }
     }
 

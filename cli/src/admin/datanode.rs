@@ -160,7 +160,9 @@ async fn change<E: Endpoint<Response = DatanodeChanged>>(
     let disks = disks_of_node(&all, &id);
     if disks.is_empty() {
         let changed = call_retrying(context, retries, || request(id.clone())).await?;
-        return await_state(context, changed.datanode, waiting, target_state).await;
+        let (datanode, text) =
+            await_state(context, changed.datanode, waiting, target_state).await?;
+        return context.done(&datanode, &text);
     }
 
     let id_of = |disk: &DatanodeInfo| disk.datanode.id.to_string();
@@ -176,20 +178,22 @@ async fn change<E: Endpoint<Response = DatanodeChanged>>(
         return Err(refusal.into());
     }
 
+    // Nobody should read "switch it off" while another disk of the machine is still needed.
+    let mut states = Vec::new();
     for disk in disks {
-        await_state(context, disk.datanode.id, waiting, target_state).await?;
+        states.push(await_state(context, disk.datanode.id, waiting, target_state).await?);
     }
-    Ok(())
+    states.iter().try_for_each(|(datanode, text)| context.done(datanode, text))
 }
 
-/// Shows the datanode's state after a request. If asked to, waits until that state is the wanted
-/// one.
+/// Returns the datanode's state after a request, and its description. If asked to, waits until that
+/// state is the wanted one.
 async fn await_state(
     context: &CliContext,
     id: DatanodeId,
     waiting: WaitArgs,
     target_state: OperationalInfo,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<(DatanodeInfo, String)> {
     let mut last_message = String::new();
     let began = tokio::time::Instant::now();
     let mut last_response = began;
@@ -201,7 +205,8 @@ async fn await_state(
                 let damage = damage_text(context, &datanode).await;
                 if !waiting.should_wait() || datanode.operational == target_state {
                     let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
-                    return context.done(&datanode, &format!("{}{damage}", state_text(&datanode)));
+                    let text = state_text(&datanode) + &damage;
+                    return Ok((datanode, text));
                 }
                 if !is_leaving_service(&datanode) {
                     return Err(Refusal::conflict(state_text(&datanode)).into());

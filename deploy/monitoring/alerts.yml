@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: No leader of {{ $labels.group }} answers, so requests fail.
           description: Start the meta nodes. A majority of them must run and reach one another.
-          runbook: docs/operations.md#replace-a-lost-meta-node
+          runbook: docs/cluster.md#when-no-node-leads
 
       # A pod that does not run is no target on Kubernetes, so FerrozoneNodeDown can miss it.
       - alert: FerrozoneNoGateway
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: The datanode {{ $labels.datanode }} sends no heartbeats.
           description: Start it. If its data is gone for good, replace it.
-          runbook: docs/operations.md#replace-a-lost-datanode
+          runbook: docs/cluster.md#replace-a-machine
 
       - alert: FerrozoneVoterDown
         expr: max by (job, namespace, group, voter, id) (ferrozone_voter_up) == 0
@@ -118,7 +118,7 @@ groups:
         annotations:
           summary: The voter {{ $labels.voter }} of {{ $labels.group }} does not answer.
           description: Start that node. If its disk is lost, replace it.
-          runbook: docs/operations.md#replace-a-lost-meta-node
+          runbook: docs/cluster.md#replace-a-machine
 
       - alert: FerrozoneRedundancyReduced
         expr: max by (job, namespace) (ferrozone_redundancy_reduced) == 1

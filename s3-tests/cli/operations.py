@@ -11,7 +11,8 @@ printed, except that numbers, ids, sizes and ages may differ and `...` stands fo
 
 The pages' hosts 127.0.0.N are replaced by those of another network in 127/8, which is all loopback.
 So parallel runs and the user's own servers do not conflict. Environment variables make deadlines
-shorter than in production.
+shorter than in production. The machines nodeN of operations.md get such addresses too, and
+operations.sh starts and stops them.
 
 The programs that the pages use come from s3-tests/requirements*.txt; curl and restic come from the
 system.
@@ -59,8 +60,8 @@ SETTINGS = {
     "FERROZONE_ADMIN__DISK_FULL_PERCENT": "100",
     "FERROZONE_LOG": "warn",
 }
-# The ports of a server without a configuration, in our own network. The configurations of a cluster
-# name their own.
+# The ports of a server without a configuration, in our own network. The nodes of a cluster
+# choose their own.
 ADDRESSES = {
     "FERROZONE_S3__ADDRESS": 9000,
     "FERROZONE_ADMIN__ADDRESS": 9001,
@@ -172,6 +173,12 @@ def network():
     return f"127.{generator.randrange(1, 250)}.{generator.randrange(1, 250)}."
 
 
+def on_loopback(code):
+    """Rewrites commands for named machines, as they are typed on node1."""
+    code = code.replace("/mnt/", "node1/").replace("DNS:node", "IP:node")
+    return re.sub(r"\bnode(\d)\b", r"127.0.0.\1", code)
+
+
 def run(pages, arguments):
     """Runs the blocks of these pages in a new directory. Returns how many passed and failed."""
     directory = pathlib.Path(tempfile.mkdtemp(prefix="ferrozone-operations-"))
@@ -188,6 +195,8 @@ def run(pages, arguments):
         },
         **SETTINGS,
         "HOME": str(directory),
+        "NETWORK": own,
+        "REPOSITORY": str(ROOT),
         "PATH": f"{directory / 'bin'}:{os.environ['PATH']}",
     }
     if "operations.md" not in pages:
@@ -200,6 +209,8 @@ def run(pages, arguments):
             (page, block) for page in pages for block in blocks((DOCS / page).read_text())
         ]:
             began = time.monotonic()
+            if page == "operations.md":
+                code = on_loopback(code)
             status, printed = shell.run(code.replace("127.0.0.", own))
             printed = printed.replace(own, "127.0.0.")
             absent = missing(expected, printed) if expected and status == 0 else []

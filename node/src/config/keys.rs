@@ -206,13 +206,10 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "[[meta]]: its number in the Raft groups of OM and SCM, never used again for another",
     ),
     ("meta.address", "[[meta]]: host:port of its internal listener"),
-    ("meta.incarnation", "[[meta]]: UUID of its first life; `ferrozone cluster init` draws it"),
+    ("meta.incarnation", "[[meta]]: UUID of its first life, such as `uuidgen` prints"),
     ("om.raft_id", "this node's number in OM's Raft group [default: that of its [[meta]] entry]"),
     ("om.join", "this node waits to be added to OM's running group"),
-    (
-        "om.incarnation",
-        "with om.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
-    ),
+    ("om.incarnation", "with om.join: UUID of this replica's life, such as `uuidgen` prints"),
     (
         "om.replication",
         "replicas of keys of class STANDARD, one or three, until an operator sets the cluster's \
@@ -252,10 +249,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ),
     ("scm.raft_id", "this node's number in SCM's Raft group [default: that of its [[meta]] entry]"),
     ("scm.join", "this node waits to be added to SCM's running group"),
-    (
-        "scm.incarnation",
-        "with scm.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
-    ),
+    ("scm.incarnation", "with scm.join: UUID of this replica's life, such as `uuidgen` prints"),
     ("scm.container_size", "a container is closed at this size: 2GiB to 16GiB; smaller for tests"),
     ("scm.open_containers", "minimum number of open containers; load opens more"),
     ("scm.stale_after", "a datanode silent for so long is stale"),

@@ -1,5 +1,5 @@
-//! Writes a file, or a directory of files, that appears completely or not at all. It is made under
-//! a temporary name in the same directory, synced, and then renamed.
+//! Writes a file that appears completely or not at all. It is made under a temporary name in the
+//! same directory, synced, and then renamed.
 //!
 //! Invariants:
 //! * Existing files are not touched. The temporary name is new, and renaming never replaces a file,
@@ -10,7 +10,7 @@
 //! Not here: files that a server rewrites (`identity::write_json`).
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use sha2::{Digest, Sha256};
-use tempfile::{NamedTempFile, TempDir, TempPath};
+use tempfile::{NamedTempFile, TempPath};
 
 /// Length of the pieces in which files are read, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -132,61 +132,6 @@ impl AtomicFile {
     }
 }
 
-/// A directory without its final name, readable only by its owner. If it is dropped before
-/// `commit`, it is deleted.
-pub(crate) struct AtomicDirectory {
-    part: TempDir,
-    target: PathBuf,
-}
-
-impl AtomicDirectory {
-    /// Begins a directory that will be named `target`, which must not exist. Its parent directories
-    /// are created.
-    pub(crate) fn begin(target: &Path) -> anyhow::Result<Self> {
-        let name = target
-            .file_name()
-            .with_context(|| format!("{} names no directory", target.display()))?;
-        let mut prefix = hidden_name(name);
-        prefix.push(".");
-        let above = directory(target);
-        fs::create_dir_all(above)
-            .with_context(|| format!("create directory {}", above.display()))?;
-
-        // The temporary name is shortened, so a name that is too long would otherwise fail only at
-        // the end.
-        target
-            .try_exists()
-            .with_context(|| format!("create a directory in {}", above.display()))?;
-        let part = tempfile::Builder::new()
-            .prefix(&prefix)
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(above)
-            .with_context(|| format!("create a directory in {}", above.display()))?;
-        Ok(Self { part, target: target.to_owned() })
-    }
-
-    /// Returns the directory where its files are to be made.
-    pub(crate) fn path(&self) -> &Path {
-        self.part.path()
-    }
-
-    /// Makes all its files durable and gives it its name.
-    pub(crate) fn commit(self) -> anyhow::Result<()> {
-        let Self { part, target } = self;
-        sync_all(part.path())?;
-        if target.symlink_metadata().is_ok() {
-            // Without this check, renaming would replace an empty directory.
-            bail!("{} has come into being meanwhile", target.display());
-        }
-
-        fs::rename(part.path(), &target)
-            .with_context(|| format!("name the directory {}", target.display()))?;
-        // The directory has moved, so there is no temporary one to delete.
-        let _ = part.keep();
-        sync_directory(directory(&target))
-    }
-}
-
 /// Passes the content of a file to `consume`, piece by piece, and returns its length.
 pub(crate) fn read_all(mut file: &File, mut consume: impl FnMut(&[u8])) -> std::io::Result<u64> {
     let mut buffer = vec![0; READ_BYTES];
@@ -200,20 +145,6 @@ pub(crate) fn read_all(mut file: &File, mut consume: impl FnMut(&[u8])) -> std::
             }
         }
     }
-}
-
-/// Syncs all files and directories below a directory, and the directory itself.
-fn sync_all(dir: &Path) -> anyhow::Result<()> {
-    for entry in fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
-        let path = entry.with_context(|| format!("list {}", dir.display()))?.path();
-        if path.is_dir() {
-            sync_all(&path)?;
-        } else {
-            let synced = File::open(&path).and_then(|file| file.sync_all());
-            synced.with_context(|| format!("sync {}", path.display()))?;
-        }
-    }
-    sync_directory(dir)
 }
 
 /// Makes the names in a directory durable.
@@ -299,30 +230,6 @@ mod tests {
         assert_eq!(std::fs::read(&target).unwrap(), b"half and half");
         assert_eq!(target.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
         assert_eq!(names(dir.path()), ["report.txt"]);
-    }
-
-    #[test]
-    fn directory_appears_whole_or_not_at_all() {
-        let dir = tempfile::tempdir().unwrap();
-        let target = dir.path().join("above/cluster");
-        let staging = AtomicDirectory::begin(&target).unwrap();
-        fs::create_dir(staging.path().join("node")).unwrap();
-        fs::write(staging.path().join("node/file"), "half").unwrap();
-        assert!(!target.exists());
-        drop(staging);
-        assert_eq!(names(&dir.path().join("above")), [""; 0]);
-
-        let staging = AtomicDirectory::begin(&target).unwrap();
-        fs::create_dir(staging.path().join("node")).unwrap();
-        fs::write(staging.path().join("node/file"), "whole").unwrap();
-        staging.commit().unwrap();
-        assert_eq!(fs::read(target.join("node/file")).unwrap(), b"whole");
-        assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o700);
-        assert_eq!(names(&dir.path().join("above")), ["cluster"]);
-
-        let late = AtomicDirectory::begin(&target).unwrap();
-        assert!(late.commit().unwrap_err().to_string().contains("meanwhile"));
-        assert!(target.join("node/file").exists());
     }
 
     #[test]

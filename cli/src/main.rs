@@ -8,8 +8,7 @@ mod admin;
 mod atomic_file;
 mod bench;
 mod bucket;
-mod cluster_init;
-mod cluster_token;
+mod cluster;
 mod connection;
 mod disk;
 mod doctor;
@@ -96,7 +95,8 @@ enum Command {
     /// Bring a store back whose metadata is lost, damaged, or older than it was.
     Recover(recover::RecoverArgs),
     /// Let more machines join a cluster.
-    Cluster(cluster_init::ClusterArgs),
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     /// Manage access keys, users, nodes and repair.
     Admin(admin::AdminArgs),
     /// Declare buckets, users, access keys and policies in one file, and make a server match it.
@@ -154,7 +154,7 @@ fn main() -> ExitCode {
         Command::Bucket(args) => run_async(bucket::run(args)),
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Recover(args) => run_async(recover::run(args)),
-        Command::Cluster(args) => run_async(cluster_init::run(args)),
+        Command::Cluster(command) => run_async(cluster::run(command)),
         Command::Admin(args) => run_async(admin::run(args)),
         Command::Provision(args) => run_async(provision::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use client::http::Throttle;
 use client::key_writer::WriterConfig;
+use parking_lot::RwLock;
 use platform::worker::Workers;
 use wire::block::Replication;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_BYTES_DEFAULT, CHUNK_BYTES, COMMIT_BLOCKS_MAX};
-use wire::om::{BucketInfo, Secret, StorageClass, UserId};
+use wire::om::{BucketInfo, RootKey, StorageClass, UserId};
 
 use crate::key_service::KeyService;
 use crate::logs::access_log::AccessLog;
@@ -124,10 +125,9 @@ impl GatewayConfig {
 /// policies.
 #[derive(Debug, Clone)]
 pub struct MinioMode {
-    /// The access key of the root user, who alone may use `mc admin`.
-    pub root_access_key: String,
-    /// Its secret key, with which `mc admin` encrypts requests.
-    pub root_secret_key: Secret,
+    /// The credentials of the root user, who alone may use `mc admin`. It encrypts requests with
+    /// them.
+    pub root: Arc<RwLock<RootKey>>,
     /// Where `mc admin info` finds the disks.
     pub datanodes: Arc<dyn DatanodeList>,
 }

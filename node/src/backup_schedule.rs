@@ -116,25 +116,27 @@ pub(crate) fn time_text(time_ms: UnixMs) -> String {
     time.unwrap_or(Timestamp::MAX).strftime(TIME_FORMAT).to_string()
 }
 
-/// The worker that makes the backups. Its backlog is the number of backups that are overdue.
+/// The worker that makes the backups. Its backlog is the number of backups that are overdue. It
+/// has none on a node that has joined and lacks a voter, which leaves the backups to other nodes.
 pub(crate) struct BackupSchedule {
     dir: BackupDir,
     interval: Duration,
     keep: usize,
     has_begun: bool,
+    has_joined: bool,
 }
 
 impl BackupSchedule {
     /// Returns the worker, if this node makes scheduled backups.
     pub(crate) fn of(config: &Config, cluster: ClusterId) -> Option<Self> {
         let has_metadata = config.has_role(Role::Om) && config.has_role(Role::Scm);
-        let path = config.backup.dir.clone().filter(|_| has_metadata)?;
+        let path = config.backup.dir.clone().filter(|_| has_metadata || config.joined.is_some())?;
 
         let (cluster, ..) = cluster.0.as_fields();
         let node = config.node.name.replace('/', "-");
         let dir = BackupDir { path, prefix: format!("ferrozone-{cluster:08x}-{node}-") };
         let (interval, keep) = (config.backup.interval.0, config.backup.keep);
-        Some(Self { dir, interval, keep, has_begun: false })
+        Some(Self { dir, interval, keep, has_begun: false, has_joined: config.joined.is_some() })
     }
 
     async fn back_up_if_due(&self, backups: &LocalBackups) -> anyhow::Result<Progress> {
@@ -201,9 +203,14 @@ impl Worker for BackupSchedule {
     }
 
     async fn turn(&mut self, backups: &Arc<LocalBackups>) -> Result<Progress, Failure> {
+        let is_absent = |group| backups.disk_set.voters(group).is_empty();
+        if self.has_joined && Group::ALL.into_iter().any(is_absent) {
+            return Ok(Progress::done(0));
+        }
+
         // The first turn is empty. Its time lets the status see if the directory hangs.
         if !std::mem::replace(&mut self.has_begun, true) {
-            return Ok(Progress { has_more: true, ..Progress::done(0) });
+            return Ok(Progress { done: 0, backlog: Some(0), has_more: true });
         }
         let progress = self.back_up_if_due(backups).await;
         progress.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))

@@ -19,14 +19,14 @@ use wire::clock;
 const VALIDITY_YEARS: i16 = 10;
 
 /// A certificate authority with its key.
-pub struct CertificateAuthority {
+pub(crate) struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl CertificateAuthority {
     /// Generates the authority of a cluster.
-    pub fn random(cluster: &str) -> anyhow::Result<Self> {
+    pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::generate().context("draw the authority's key")?;
         let params = authority_params(cluster)?;
         let certificate =
@@ -35,31 +35,25 @@ impl CertificateAuthority {
     }
 
     /// Takes the authority of a cluster from its certificate and its key in PEM.
-    pub fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
+    pub(crate) fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::from_pem(key).context("the authority's key is damaged")?;
         // An issuer needs only its name and key, and the name follows from the cluster's id.
         Ok(Self { certificate, issuer: Issuer::new(authority_params(cluster)?, key) })
     }
 
     /// Returns the authority's key in PEM.
-    pub fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Returns the authority's own certificate in PEM.
-    pub fn certificate(&self) -> &str {
+    pub(crate) fn certificate(&self) -> &str {
         &self.certificate
-    }
-
-    /// Returns a new certificate of the authority in PEM, with the same name and key.
-    pub fn renewed_certificate(&self, cluster: &str) -> anyhow::Result<String> {
-        let signed = authority_params(cluster)?.self_signed(self.issuer.key());
-        Ok(signed.context("sign the authority's certificate")?.pem())
     }
 
     /// Returns a certificate for the node `name` with these host names and addresses, and its key,
     /// both in PEM.
-    pub fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
+    pub(crate) fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
         let key = KeyPair::generate().context("draw the node's key")?;
         let mut params = CertificateParams::new(hosts).context("names of the certificate")?;
         set_validity(&mut params)?;

@@ -13,7 +13,9 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
+use wire::cluster_key::body_digest;
 use wire::ids::ClusterId;
+use wire::om::{RootKey, Secret};
 
 use crate::config::{Config, Group};
 use crate::files::{
@@ -26,6 +28,8 @@ const ACCESS_KEY_LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// Letters of generated secrets.
 const SECRET_LETTERS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
+/// The version of a copy that only stands in until the node has fetched OM's.
+const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// The cluster this node belongs to.
 #[derive(Clone, Serialize, Deserialize)]
@@ -70,8 +74,7 @@ impl ClusterIdentity {
             ),
             Some(cluster) => cluster,
             None if config.is_cluster() || config.cluster.key_file.is_some() => bail!(
-                "{} does not exist: copy the cluster's file there, as `ferrozone cluster init` \
-                 wrote it",
+                "{} does not exist: copy the cluster's file there from another node",
                 file.display()
             ),
             None => {
@@ -177,17 +180,8 @@ impl Credentials {
         file: &Path,
         environment: impl Fn(&str) -> Option<String>,
     ) -> anyhow::Result<(Self, CredentialsOrigin)> {
-        let user = from_environment(&environment, &["FERROZONE_ROOT_USER", "MINIO_ROOT_USER"])?;
-        let password =
-            from_environment(&environment, &["FERROZONE_ROOT_PASSWORD", "MINIO_ROOT_PASSWORD"])?;
-        let kept: Option<Self> = read_json(file)?;
-
-        match (user, password, kept) {
-            (Some(access_key), Some(secret_key), kept) => {
-                if access_key.len() < 3 || secret_key.len() < 8 {
-                    bail!("the root user needs at least 3 characters and its password 8");
-                }
-                let given = Self { access_key, secret_key };
+        match (Self::given(environment)?, read_json::<Self>(file)?) {
+            (Some(given), kept) => {
                 let is_outdated = kept.as_ref() != Some(&given);
                 if is_outdated && is_in_read_only_directory(file) {
                     tracing::warn!(
@@ -200,14 +194,81 @@ impl Credentials {
                 }
                 Ok((given, CredentialsOrigin::Given))
             }
-            (None, None, Some(kept)) => Ok((kept, CredentialsOrigin::Kept)),
-            (None, None, None) => {
+            (None, Some(kept)) => Ok((kept, CredentialsOrigin::Kept)),
+            (None, None) => {
                 let generated = Self::random();
                 write_json(file, &generated)?;
                 Ok((generated, CredentialsOrigin::Generated))
             }
+        }
+    }
+
+    /// Returns the credentials that the environment gives.
+    pub(crate) fn given(
+        environment: impl Fn(&str) -> Option<String>,
+    ) -> anyhow::Result<Option<Self>> {
+        let user = from_environment(&environment, &["FERROZONE_ROOT_USER", "MINIO_ROOT_USER"])?;
+        let password =
+            from_environment(&environment, &["FERROZONE_ROOT_PASSWORD", "MINIO_ROOT_PASSWORD"])?;
+        match (user, password) {
+            (Some(user), Some(password)) if user.len() < 3 || password.len() < 8 => {
+                bail!("the root user needs at least 3 characters and its password 8")
+            }
+            (Some(access_key), Some(secret_key)) => Ok(Some(Self { access_key, secret_key })),
+            (None, None) => Ok(None),
             _ => bail!("set both FERROZONE_ROOT_USER and FERROZONE_ROOT_PASSWORD, or neither"),
         }
+    }
+}
+
+/// The contents of `credentials.json` on a node that has joined.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RootKeyFile {
+    #[serde(flatten)]
+    pub(crate) key: RootKey,
+    /// The digest of the credentials that the environment gave last.
+    given_digest: Option<String>,
+}
+
+fn given_digest(config: &Config) -> anyhow::Result<Option<String>> {
+    let given = Credentials::given(|name| config.credential_variable(name))?;
+    Ok(given
+        .map(|it| hex::encode(body_digest([it.access_key, it.secret_key].join("\0").as_bytes()))))
+}
+
+impl RootKeyFile {
+    /// Returns the file of a node that joins now. Its environment does not replace the cluster's
+    /// credentials.
+    pub(crate) fn of_new_node(config: &Config, key: RootKey) -> anyhow::Result<Self> {
+        let key = RootKey { version: UNKNOWN_VERSION, ..key };
+        Ok(Self { key, given_digest: given_digest(config)? })
+    }
+
+    /// Returns the credentials with which a node starts.
+    pub(crate) fn establish(config: &Config) -> anyhow::Result<(Self, CredentialsOrigin)> {
+        let (file, given_digest) = (config.credentials_file(), given_digest(config)?);
+        let environment = |name: &str| config.credential_variable(name);
+        let of = |Credentials { access_key, secret_key }, version| Self {
+            key: RootKey { access_key, secret_key: Secret(secret_key), version },
+            given_digest: given_digest.clone(),
+        };
+
+        // The file of a node that has joined changes only when OM has agreed.
+        if let Some(node) = &config.joined {
+            match (read_json::<Self>(&file)?, Credentials::given(environment)?) {
+                (Some(kept), Some(given)) if kept.given_digest != given_digest => {
+                    return Ok((of(given, 0), CredentialsOrigin::Given));
+                }
+                (Some(kept), _) => return Ok((kept, CredentialsOrigin::Kept)),
+                (None, given) if !node.may_found() => {
+                    let placeholder = given.unwrap_or_else(Credentials::random);
+                    return Ok((of(placeholder, UNKNOWN_VERSION), CredentialsOrigin::Kept));
+                }
+                (None, _) => {}
+            }
+        }
+        let (credentials, origin) = Credentials::establish(&file, environment)?;
+        Ok((of(credentials, 0), origin))
     }
 }
 
@@ -301,7 +362,7 @@ mod tests {
 
         config.cluster.key_file = Some(dir.path().join("elsewhere.json"));
         let error = ClusterIdentity::establish(&config).map(|_| ()).unwrap_err();
-        assert!(format!("{error:#}").contains("cluster init"), "{error:#}");
+        assert!(format!("{error:#}").contains("from another node"), "{error:#}");
 
         std::fs::set_permissions(
             dir.path().join("cluster.json"),

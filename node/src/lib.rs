@@ -9,7 +9,7 @@
 //! Code map:
 //! * `node`: the order of start and stop;
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
-//! * [`join`], [`certificates`]: how a machine becomes a node of a cluster without any files;
+//! * [`join`], `certificates`: how a machine becomes a node of a cluster without any files;
 //! * `data_dir`, `foreign_data`: checks of directories before a start;
 //! * `roles`, `network`, `role_config`, `contacts`: the settings of these roles, and
 //!   their links to other nodes;
@@ -17,6 +17,7 @@
 //!   their recovery;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * [`hooks`]: where the simulator looks into a node;
+//! * `root_key`: keeps root's credentials the same on all nodes;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
 //! * `alerts`: sends the problems of the store to webhooks;
 //! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
@@ -32,7 +33,7 @@ mod alerts;
 mod backup;
 pub mod backup_file;
 mod backup_schedule;
-pub mod certificates;
+mod certificates;
 pub mod config;
 mod console;
 mod contacts;
@@ -53,6 +54,7 @@ mod node;
 mod quorum_check;
 mod role_config;
 mod roles;
+mod root_key;
 mod s3;
 pub mod systemd;
 mod upgrade;

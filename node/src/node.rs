@@ -33,10 +33,11 @@ use crate::config::{Config, Role};
 use crate::console::{self, LocalGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
 use crate::error::SetupError;
-use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin};
+use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin, RootKeyFile};
 use crate::join::{Sponsor, common_settings};
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
+use crate::root_key::RootKeyKeeper;
 use crate::upgrade::Upgrade;
 use crate::web_identity::WebIdentity;
 use crate::{disk_set, s3};
@@ -51,7 +52,7 @@ pub struct Node {
     machine: Machine,
     config: Config,
     cluster: ClusterIdentity,
-    root: Credentials,
+    root: RootKeyKeeper,
     root_origin: CredentialsOrigin,
     endpoints: Endpoints,
     certificates: Certificates,
@@ -92,16 +93,14 @@ impl Node {
     }
 
     async fn open(mut config: Config) -> anyhow::Result<Self> {
+        config.check_roles().context(SetupError)?;
         config.check_files().context(SetupError)?;
         let mut survey = disk_set::survey(&mut config).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
 
         let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
         survey.read_holdings(&config, cluster.id).await.context(SetupError)?;
-        let (root, root_origin) = Credentials::establish(&config.credentials_file(), |name| {
-            config.credential_variable(name)
-        })
-        .context(SetupError)?;
+        let (root, root_origin) = RootKeyFile::establish(&config).context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
         let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
@@ -152,13 +151,14 @@ impl Node {
             RoleContext { config: &config, cluster: &cluster, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
+        let root = RootKeyKeeper::new(&config, roles.om.clone(), s3::root_user(&cluster), root);
         let sponsor = config.joined.clone().map(|node| {
             let (om, scm) = (roles.om.clone(), roles.scm.clone());
             Arc::new(Sponsor {
                 node,
                 settings: common_settings(&config),
                 cluster: cluster.clone(),
-                root: root.clone(),
+                root: root.shared(),
                 om,
                 scm,
             })
@@ -245,10 +245,6 @@ impl Node {
             self.gateway.set(&gateway);
             let history = SpaceHistory(roles.scm.clone());
             self.workers.push(roles.workers.start(&self.gateway, history));
-            if config.is_cluster() {
-                let keeper = s3::RootKeyKeeper::new(cluster, root);
-                self.workers.push(roles.workers.start(&roles.om, keeper));
-            }
 
             let tls = self.certificates.s3.clone();
             let serve = |listener| task::spawn(gateway.serve(listener, tls, draining.clone()));
@@ -256,6 +252,20 @@ impl Node {
         } else if config.groups().count() > 0 {
             let upgrade = Upgrade::new(config, roles.backups()).run();
             self.upgrade = Some(AbortOnDropHandle::new(task::spawn(upgrade)));
+        }
+
+        // Without a gateway, a node from files has never set root's credentials, so its own may be
+        // old.
+        if config.joined.is_some() || (config.is_cluster() && config.has_role(Role::Gateway)) {
+            root.save(&roles.disk_set).await?;
+            self.workers.push(roles.workers.start(&roles.disk_set, root.clone()));
+        }
+        let given = Credentials::given(|name| config.credential_variable(name))?;
+        if given.is_some_and(|given| given != root.credentials()) {
+            tracing::warn!(
+                "the cluster has other root credentials than this node's environment, which is \
+                 ignored until it changes"
+            );
         }
 
         let schedule = BackupSchedule::of(config, cluster.id);
@@ -287,8 +297,8 @@ impl Node {
     }
 
     /// Returns the root user's credentials, and where they came from.
-    pub fn root_credentials(&self) -> (&Credentials, CredentialsOrigin) {
-        (&self.root, self.root_origin)
+    pub fn root_credentials(&self) -> (Credentials, CredentialsOrigin) {
+        (self.root.credentials(), self.root_origin)
     }
 
     /// Returns a handle with which any task can reload the node's certificates.
@@ -322,8 +332,7 @@ impl Node {
     fn admin_context(&self) -> anyhow::Result<Arc<admin::AdminContext>> {
         let Self { config, cluster, root, roles, throttle, gateway, .. } = self;
         let root = admin::RootCredentials {
-            access_key: root.access_key.clone(),
-            secret_key: root.secret_key.clone(),
+            key: root.shared(),
             region: config.s3.region.clone(),
             throttle: throttle.clone(),
         };

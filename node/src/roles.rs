@@ -226,8 +226,7 @@ async fn ask_other_nodes(
     if surveys.contains_key(&nodes.own) {
         bail!(
             "a node answers at {}, this node's own address, before this node has started: is \
-             another server running from this directory or a copy of it? Stop one of the two; a \
-             node of its own is made by `ferrozone cluster add-node`",
+             another server running from this directory or a copy of it? Stop one of the two",
             nodes.own
         );
     }
@@ -242,7 +241,7 @@ async fn ask_other_nodes(
                     "{} replica {} already runs: {} answers under that raft id at {address}, and {} \
                      has a copy of its data. Two of them would vote twice. If the copy is to take \
                      its place, stop the one at {address} first and for good; else wipe this \
-                     directory: a node of its own is made by `ferrozone cluster add-node`",
+                     directory",
                     info.group,
                     info.raft_id,
                     survey.node,

@@ -5,29 +5,25 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::failover::OmClient;
-use client::service::{CallError, OmService, ScmService, call_om, call_scm};
+use client::service::{CallError, OmService, ScmService, call_scm};
 use client::session::Session;
 use gateway::{
     AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
 };
 use platform::open_files;
-use platform::worker::{Progress, Spec, Worker};
 use wire::names::BucketName;
-use wire::om::{
-    Authority, CreateBucket, KeyOrigin, NewBucketOptions, PutUser, Rejection, RetainAccessKeys,
-    Secret, SignV2, SignedV2, UserId, UserInfo,
-};
-use wire::operator::{DatanodeInfo, GetGroup, ListDatanodes};
-use wire::status::{Failure, Status};
+use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, UserInfo};
+use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::status::Status;
 
 use crate::config::Config;
-use crate::identity::{ClusterIdentity, Credentials};
+use crate::identity::ClusterIdentity;
 use crate::roles::Roles;
+use crate::root_key::RootKeyKeeper;
 use crate::upgrade::Upgrade;
 use crate::vault::Vault;
 
-/// Time between two attempts to reach an OM that has no leader yet, and between two looks at its era.
+/// Time between two attempts to reach an OM that has no leader yet.
 const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until OM has a leader, then opens the gateway. `shared` has the settings that come from
@@ -35,7 +31,7 @@ const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn open_gateway(
     config: &Config,
     cluster: &ClusterIdentity,
-    root: &Credentials,
+    root: &RootKeyKeeper,
     roles: &Roles,
     readiness: &Readiness,
     shared: GatewayConfig,
@@ -47,7 +43,7 @@ pub(crate) async fn open_gateway(
     Upgrade::new(config, roles.backups()).run().await;
 
     readiness.wait_for("the root user");
-    match put_root_user(root_user(cluster), root, &*roles.om).await {
+    match root.sync().await.map(drop) {
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
                 "the disk is full: keys that were changed in the configuration or removed from it \
@@ -65,8 +61,7 @@ pub(crate) async fn open_gateway(
     readiness.wait_for("the gateway");
     let mut settings = GatewayConfig {
         minio: config.is_minio().then(|| MinioMode {
-            root_access_key: root.access_key.clone(),
-            root_secret_key: Secret(root.secret_key.clone()),
+            root: root.shared(),
             datanodes: Arc::new(ScmDatanodes(roles.scm.clone())),
         }),
         first_account: Some(root_user(cluster).id),
@@ -131,79 +126,6 @@ pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
     // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
     let id = format!("{0}{0}", cluster.id.0.simple());
     UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
-}
-
-/// Registers the root user with OM, and drops all other keys that a configuration has given it.
-async fn put_root_user(
-    user: UserInfo,
-    root: &Credentials,
-    om: &dyn OmService,
-) -> Result<(), CallError> {
-    let put = PutUser {
-        user,
-        access_key: root.access_key.clone(),
-        secret: Secret(root.secret_key.clone()),
-        origin: KeyOrigin::Configuration,
-    };
-    call_om(om, put).await?;
-    call_om(om, RetainAccessKeys { access_keys: vec![root.access_key.clone()] }).await
-}
-
-/// Registers the root user again after each recovery of a cluster whose gateway has kept running. The
-/// recovered metadata may have a root key that was replaced since.
-pub(crate) struct RootKeyKeeper {
-    user: UserInfo,
-    /// `None` once another gateway has replaced them.
-    root: Option<Credentials>,
-    /// What OM signs with the registered secret, and the floor of the era in which it last did.
-    seen: Option<(SignedV2, u64)>,
-}
-
-impl RootKeyKeeper {
-    pub(crate) fn new(cluster: &ClusterIdentity, root: &Credentials) -> Self {
-        Self { user: root_user(cluster), root: Some(root.clone()), seen: None }
-    }
-
-    /// Returns whether it has registered the key again.
-    async fn step(&mut self, om: &OmClient) -> Result<bool, CallError> {
-        let Some(root) = &self.root else { return Ok(false) };
-        let access_key = root.access_key.clone();
-        let signed =
-            match call_om(om, SignV2 { access_key, string_to_sign: String::new(), token: None })
-                .await
-            {
-                Err(CallError::Rejected(_)) => None,
-                signed => Some(signed?),
-            };
-
-        // The era is read second, so a recovery is never taken for another gateway's work.
-        let floor = call_om(om, GetGroup {}).await?.recovery.era_floor;
-        match (&mut self.seen, signed) {
-            (Some((_, seen_floor)), _) if floor > *seen_floor => {
-                put_root_user(self.user.clone(), root, om).await?;
-                *seen_floor = floor;
-                return Ok(true);
-            }
-            (Some((seen, _)), Some(signed)) if signed.signature == seen.signature => {}
-            (None, Some(signed)) => self.seen = Some((signed, floor)),
-            _ => self.root = None,
-        }
-        Ok(false)
-    }
-}
-
-impl Worker for RootKeyKeeper {
-    type Owner = OmClient;
-
-    fn spec(&self, _: &OmClient) -> Spec {
-        let essential = Some("a recovery would bring back an old root key");
-        Spec { essential, is_quiet: true, ..Spec::new("root-key", "renewals", OM_RETRY_INTERVAL) }
-    }
-
-    async fn turn(&mut self, om: &Arc<OmClient>) -> Result<Progress, Failure> {
-        // Status reports an OM that does not answer, and the next turn tries again.
-        Ok(Progress::done(self.step(om).await.unwrap_or(false).into()))
-    }
 }
 
 async fn create_buckets(

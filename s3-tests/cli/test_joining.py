@@ -38,6 +38,19 @@ class Node(Host):
         self.launch(f"{self.line} {words}").banner()
         return self
 
+    def restart(self, variables=""):
+        self.kill()
+        self.launch(f"{variables} {self.line}").banner()
+
+    def admits(self, caller, password):
+        """Returns whether S3 and the admin API take root's password."""
+        keys = f"AWS_ACCESS_KEY_ID=boss AWS_SECRET_ACCESS_KEY={password} ferrozone"
+        lines = (
+            f"ls --endpoint http://{self.ip}:9000",
+            f"admin om members --admin http://{self.ip}:9001",
+        )
+        return [{0: True, 5: False}.get(caller.run(f"{keys} {it}").returncode) for it in lines]
+
     def wipe(self):
         self.kill()
         shutil.rmtree(self.home / "data")
@@ -53,6 +66,10 @@ def hosts(tmp_path):
     yield made
     for host in made:
         host.kill()
+
+
+def roles(*names):
+    return f"FERROZONE_NODE__ROLES='{json.dumps(names)}'"
 
 
 def store_hello(host):
@@ -117,6 +134,9 @@ def test_each_bad_join_is_named_and_leaves_nothing(hosts):
         (f"FERROZONE_NODE__NAME={first.ip} {join}", "set another node.name"),
         (f"FERROZONE_S3__REGION=mars {join}", "s3.region is us-east-1 in the cluster"),
         (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {new.line}", "does not lead to this machine"),
+        (f"{roles('om', 'scm')} {join}", "needs om, scm and datanode"),
+        (f"{roles('gateway')} {new.line}", "only a node that joins"),
+        (f"{roles('gateway')} ferrozone server data", "only a node that joins"),
         (f"{new.line} --peers {first.ip} --join short", "at least 32 characters"),
     ]
     if shutil.which("faketime"):
@@ -228,3 +248,78 @@ def test_alerts_outlive_the_leader_and_the_last_node_recovers(hosts):
         third.launch("ferrozone server data").banner()
         third.run("ferrozone recover data --open")
         assert third("ferrozone cat s3://box/a") == "hello\n"
+
+
+@pytest.mark.slow
+def test_an_old_root_password_does_not_come_back(hosts):
+    first, second, third, fourth, laptop = hosts
+    old, new = (
+        f"FERROZONE_ROOT_USER=boss FERROZONE_ROOT_PASSWORD={it}-password" for it in ("old", "new")
+    )
+
+    def only_the_new_one_works(*nodes):
+        for node in nodes:
+            node.sees("cat data/credentials.json", "new-password")
+            wait_until("the change", lambda it=node: all(it.admits(laptop, "new-password")), 60, 2)
+            assert node.admits(laptop, "old-password") == [False, False]
+
+    first.restart(old)
+    token = first.token()
+    second.start(f"--join {token}")
+    third.start(f"--join {token}")
+    first.sees("ferrozone status", *SAFE)
+    assert all(third.admits(laptop, "old-password"))
+    third("ferrozone admin backup old.backup")
+
+    # One node changes it, one runs meanwhile, one is away, and one joins later.
+    first.kill()
+    second.restart(new)
+    only_the_new_one_works(second, third)
+    first.restart(old)
+    first.sees("cat log", "other root credentials")
+    fourth.launch(f"{old} {fourth.line} --join {token}").banner()
+    third("rm data/credentials.json")
+    third.restart()
+    only_the_new_one_works(first, second, third, fourth)
+
+    for host in hosts:
+        host.kill()
+    third(f"ferrozone recover data --yes --only old.backup --lost {first.ip} --lost {second.ip}")
+    third.restart()
+    only_the_new_one_works(third)
+
+
+@pytest.mark.slow
+def test_nodes_with_fewer_roles_join_and_get_no_voters(hosts):
+    first, second, third, data, gateway = hosts
+    token = joined(first, second, third)
+    for host, role in ((data, "datanode"), (gateway, "gateway")):
+        host.line = f"{roles(role, 'admin')} {host.line}"
+        host.start(f"--join {token}")
+        host.restart()
+    store_hello(gateway)
+    data.sees("ferrozone status", "4 of 4 live", *SAFE)
+
+    # The voter of a node that leaves does not wait for a successor that cannot come.
+    second(f"ferrozone admin datanode decommission {first.ip} --wait")
+    second.wait_for_voters(2)
+    first.kill()
+    assert gateway("ferrozone cat s3://box/a") == "hello\n"
+
+
+@pytest.mark.slow
+def test_a_node_without_voters_leaves_backups_to_others_and_its_doctor_sees_them(hosts):
+    first, second, third, fourth, _ = hosts
+    token, backups = joined(first, second, third), "FERROZONE_BACKUP__DIR=backups"
+    fourth.launch(f"{backups} {fourth.line} --join {token}").banner()
+    first.sees("ferrozone status", "set backup.dir on all nodes")
+    second.restart(backups)
+    second.sees("ls backups", ".backup")
+    first.sees("ferrozone status", *SAFE)
+
+    third.kill()
+    fourth.sees(
+        "ferrozone doctor",
+        f"{first.ip}:9002 answers, and its clock agrees",
+        f"no answer from {third.ip}",
+    )

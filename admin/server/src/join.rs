@@ -28,8 +28,8 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<NewJoinToken> {
     let Some(TokenIssuer { key, fingerprint, address }) = context.token_issuer.get() else {
         let message = "no machine can join this server. Start it again with --advertise HOST, the \
-                       name by which others reach it. A cluster from `cluster init` grows by \
-                       `cluster add-node`";
+                       name by which others reach it. A cluster from files has its own steps: \
+                       docs/operations.md#a-cluster-from-files";
         return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
     };
     if !(1..=VALID_S_MAX).contains(&request.valid_s) {

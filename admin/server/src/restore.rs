@@ -88,11 +88,31 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
     }
 
     let now_ms = clock::now_ms();
-    for NodeWorkers { node, workers, .. } in &nodes? {
+    let nodes = nodes?;
+    problems.extend(no_backup_node(&nodes));
+    for NodeWorkers { node, workers, .. } in &nodes {
         let backups = workers.iter().filter(|worker| worker.name == BACKUP_WORKER);
         problems.extend(backups.filter_map(|worker| backup_problem(node, worker, now_ms)));
     }
     Ok(problems)
+}
+
+/// Returns a problem if only nodes without voters are set up to make scheduled backups.
+fn no_backup_node(nodes: &[NodeWorkers]) -> Option<Problem> {
+    let workers = nodes.iter().flat_map(|node| &node.workers);
+    let mut workers = workers.filter(|worker| worker.name == BACKUP_WORKER).peekable();
+    workers.peek()?;
+    let has_no_voter = |worker: &WorkerStatus| {
+        worker.last_turn_ms.is_some() && worker.backlog.is_none() && worker.last_error.is_none()
+    };
+    workers.all(has_no_voter).then(|| {
+        warning(
+            ProblemCode::BackupFailing,
+            "no scheduled backups are made, because no node with backup.dir has the metadata"
+                .to_owned(),
+            "set backup.dir on all nodes, because the metadata moves between them",
+        )
+    })
 }
 
 /// Returns the problems with the stamps and the automatic backups of a group. Those of a sole voter's

@@ -32,12 +32,14 @@ use client::http::{ClientOrigin, Holder, Throttle, UserSlot};
 use client::service::{CallError, OmService, call_om};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use sha2::{Digest, Sha256};
 use wire::clock::UnixMs;
 use wire::cluster_key::{ClusterKey, SECRET_BYTES, body_digest};
 use wire::limits::CLOCK_SKEW_MS;
-use wire::om::{GetSigningKey, KEY_USE_INTERVAL_MS, NoteKeyUse, Secret, UserId, account_id};
+use wire::om::{
+    GetSigningKey, KEY_USE_INTERVAL_MS, NoteKeyUse, RootKey, Secret, UserId, account_id,
+};
 
 use crate::caller::AdminCaller;
 use crate::error::ApiError;
@@ -61,10 +63,8 @@ type Accounts<'a> = (&'a dyn OmService, &'a UserId);
 /// The root user's credentials.
 #[derive(Clone)]
 pub struct RootCredentials {
-    /// Access key id.
-    pub access_key: String,
-    /// Secret access key.
-    pub secret_key: String,
+    /// The node's current copy.
+    pub key: Arc<RwLock<RootKey>>,
     /// The region that root signs for.
     pub region: String,
     /// The limit of wrong signatures, which all ports of the process share.
@@ -73,7 +73,7 @@ pub struct RootCredentials {
 
 impl std::fmt::Debug for RootCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "RootCredentials({}, ***)", self.access_key)
+        write!(f, "RootCredentials({}, ***)", self.key.read().access_key)
     }
 }
 
@@ -254,8 +254,9 @@ impl AdminVerifier {
 
         let sender = head.extensions.get::<ClientOrigin>().copied().unwrap_or_default();
         let mut attempt = root.throttle.begin(sender, presented.access_key())?;
-        let (key, caller) = if presented.access_key() == root.access_key {
-            let secret = auth::SecretKey::new(root.secret_key.clone());
+        let root_key = root.key.read().clone();
+        let (key, caller) = if presented.access_key() == root_key.access_key {
+            let secret = auth::SecretKey::new(root_key.secret_key.0);
             let (day, region, service) = (presented.day(), presented.region(), presented.service());
             let key = auth::SigningKey::derive(&secret, day, region, service);
             (key.ok_or_else(wrong)?, None)

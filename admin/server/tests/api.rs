@@ -541,9 +541,10 @@ fn api() -> TestApi {
 fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi {
     let fake = Arc::new(FakeServices::default());
     let key = ClusterKey::new(ClusterId(Uuid::from_u128(1)), [7; 32]);
+    let secret_key = wire::om::Secret(SECRET.into());
+    let root_key = wire::om::RootKey { access_key: "ROOTKEY".into(), secret_key, version: 1 };
     let root = RootCredentials {
-        access_key: "ROOTKEY".into(),
-        secret_key: SECRET.into(),
+        key: Arc::new(root_key.into()),
         region: "us-east-1".into(),
         throttle: Arc::default(),
     };

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use admin_api::{GetGroup, Service};
+use admin_api::{GetGroup, RemoveMember, Service};
 use anyhow::Context;
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
@@ -26,14 +26,14 @@ pub(super) enum GroupCommand {
     Show,
     /// Show only its Raft group: members, leader, indexes.
     Members,
-    /// Add a node that `ferrozone cluster add-node` made. It votes once it has caught up.
+    /// In a cluster from files, add a node. It votes once it has caught up.
     AddPeer {
         #[command(flatten)]
         peer: NewPeerArgs,
         #[command(flatten)]
         catch_up: CatchUpArgs,
     },
-    /// Remove a member. Its raft id is never used again; to return, the node needs new files.
+    /// Remove a member. Its raft id is never used again.
     RemovePeer {
         /// Name of its node, or its raft id.
         peer: String,
@@ -138,7 +138,7 @@ pub(super) async fn run(
         GroupCommand::RemovePeer { peer, force } => {
             let group = context.api.call(GetGroup { group: service }).await?;
             let raft_id = find(&group, &peer)?.member.raft_id;
-            membership::remove(context, service, raft_id, force).await?;
+            context.api.call(RemoveMember { group: service, raft_id, force }).await?;
             show_members(context, service).await
         }
         GroupCommand::Backup { file } => {
@@ -192,8 +192,11 @@ pub(super) fn member_name(member: &Member) -> String {
 
 /// Finds a member by its node's name or its raft id.
 pub(super) fn find<'a>(group: &'a GroupInfo, peer: &str) -> anyhow::Result<&'a MemberInfo> {
-    let named: Vec<&MemberInfo> =
-        group.members.iter().filter(|member| member.member.node == peer).collect();
+    let named: Vec<&MemberInfo> = group
+        .members
+        .iter()
+        .filter(|member| member.member.node == peer || member.member.is_on(peer))
+        .collect();
     if let [member] = named.as_slice() {
         return Ok(member);
     }

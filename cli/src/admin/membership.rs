@@ -1,37 +1,21 @@
-//! Adds, replaces and removes members of the Raft groups, and reports progress until the change is
-//! complete.
+//! Adds a member to a Raft group of a cluster from files, and hands leadership over.
 //!
-//! ```text
-//!   add:      refused without the file of a node that waits -> learner -> catches up -> voter
-//!   replace:  add in both groups -> remove the lost one from both
-//! ```
-//!
-//! Every step first checks whether it is already done, so that an interrupted command can simply be
-//! repeated.
-//!
-//! Invariants:
-//! * A lost member is removed only after its successor votes, so that the group never gets smaller
-//!   than necessary.
-//! * The final decision is the leader's: it refuses a change that would cost the group its
-//!   majority.
+//! A node that waits becomes a learner, catches up, and then votes. Every step first checks whether
+//! it is already done, so that an interrupted command can simply be repeated.
 //!
 //! Not here: joint consensus, catching up (the crate `consensus`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use admin_api::{
-    AddMember, GetGroup, PromoteMember, Refusal, RemoveMember, Service, TransferLeadership,
-};
+use admin_api::{AddMember, GetGroup, PromoteMember, Refusal, Service, TransferLeadership};
 use anyhow::{Context, bail};
 use clap::Args;
 use node::config::{Config, Group, Span};
 use node::identity::ClusterIdentity;
-use serde_json::json;
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 
 use super::CliContext;
-use super::group::group_text;
 
 /// Time between two checks of a replica that catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -44,7 +28,7 @@ const LAG_ENTRIES_MAX: u64 = 100;
 /// Which node to add.
 #[derive(Debug, Args)]
 pub(super) struct NewPeerArgs {
-    /// The new node's configuration, as `ferrozone cluster add-node` made it.
+    /// The new node's configuration, in which `join` is set.
     #[arg(value_name = "NODE_TOML")]
     node: PathBuf,
 }
@@ -82,8 +66,7 @@ fn waiting_member(
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
     if let Some(own) = context.api.cluster().filter(|own| *own != cluster.id) {
         bail!(
-            "{} is of cluster {}, the members are of cluster {}: make the node's files by \
-             `ferrozone cluster add-node` from the directory of that cluster",
+            "{} is of cluster {}, the members are of cluster {}: give it their cluster.json",
             file.display(),
             cluster.id,
             own
@@ -98,7 +81,7 @@ fn waiting_member(
     if !membership.is_joining {
         bail!(
             "{} is one of the first voters, which are members from the beginning; a node that is \
-             to be added is made by `ferrozone cluster add-node`",
+             to be added needs om.join and scm.join",
             config.node.name
         );
     }
@@ -174,8 +157,7 @@ fn member_info<'a>(
     let found = group.members.iter().find(|info| info.member.raft_id == member.raft_id);
     if found.is_some_and(|info| info.member.incarnation != member.incarnation) {
         return Err(Refusal::conflict(format!(
-            "{} has another member with raft id {}: make the node's files anew by `ferrozone \
-             cluster add-node`",
+            "{} has another member with raft id {}: give the node one that was never used",
             group.group, member.raft_id
         )));
     }
@@ -208,17 +190,6 @@ fn print_progress(service: Service, member: &Member, what: &str) {
     eprintln!("{}: {} (raft id {}): {what}", service.name(), member.node, member.raft_id);
 }
 
-/// Removes a member.
-pub(super) async fn remove(
-    context: &CliContext,
-    service: Service,
-    raft_id: u64,
-    force: bool,
-) -> anyhow::Result<()> {
-    context.api.call(RemoveMember { group: service, raft_id, force }).await?;
-    Ok(())
-}
-
 /// Hands leadership to another voter, and waits until the new leader answers.
 pub(super) async fn transfer(
     context: &CliContext,
@@ -242,102 +213,6 @@ pub(super) async fn transfer(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// A node that joins a group.
-struct JoiningMember {
-    service: Service,
-    member: Member,
-    /// Raft ids of the node that it replaces.
-    lost: Vec<u64>,
-}
-
-/// Adds a node to the groups of its roles. If `old` is given, removes that node from them
-/// afterwards.
-pub(super) async fn add_node(
-    context: &CliContext,
-    new: &Path,
-    old: Option<&str>,
-    catch_up: &CatchUpArgs,
-) -> anyhow::Result<()> {
-    // Check both groups before changing either.
-    let mut all = Vec::new();
-    for service in [Service::Scm, Service::Om] {
-        let Some(member) = waiting_member(context, new, service)? else { continue };
-        let group = context.api.call(GetGroup { group: service }).await?;
-        let is_old = |info: &&MemberInfo| old.is_some_and(|old| info.member.is_on(old));
-        let lost: Vec<u64> =
-            group.members.iter().filter(is_old).map(|info| info.member.raft_id).collect();
-        // If the command is repeated after it was done, the new node has already replaced the old
-        // one.
-        if let Some(old) = old.filter(|_| lost.is_empty())
-            && member_info(&group, &member)?.is_none()
-        {
-            super::group::find(&group, old)?;
-        }
-        all.push(JoiningMember { service, member, lost });
-    }
-
-    if all.is_empty() {
-        bail!(
-            "{} has neither om nor scm: start its server, nothing is to be added; a lost \
-             datanode is struck off by `ferrozone admin datanode forget`",
-            new.display()
-        );
-    }
-
-    // The new member must vote in all its groups before the lost one is removed.
-    for JoiningMember { service, member, .. } in &all {
-        add(context, *service, member, catch_up).await?;
-    }
-
-    for JoiningMember { service, member, lost } in &all {
-        for raft_id in lost.iter().filter(|raft_id| **raft_id != member.raft_id) {
-            remove(context, *service, *raft_id, false).await?;
-            eprintln!(
-                "{}: {} (raft id {raft_id}): removed",
-                service.name(),
-                old.unwrap_or_default()
-            );
-        }
-    }
-
-    show_both(context).await
-}
-
-/// Removes a node from both groups.
-pub(super) async fn remove_node(
-    context: &CliContext,
-    node: &str,
-    force: bool,
-) -> anyhow::Result<()> {
-    let mut found = Vec::new();
-    for service in [Service::Scm, Service::Om] {
-        let group = context.api.call(GetGroup { group: service }).await?;
-        let by_id = super::group::find(&group, node).ok();
-        let members =
-            group.members.iter().filter(|info| info.member.is_on(node) || by_id == Some(info));
-        found.extend(members.map(|info| (service, info.member.raft_id)));
-    }
-
-    if found.is_empty() {
-        let message = format!(
-            "neither om nor scm has one member {node:?}: `ferrozone admin om members` lists them"
-        );
-        return Err(Refusal::new("not_found", message).into());
-    }
-
-    for (service, raft_id) in found {
-        remove(context, service, raft_id, force).await?;
-    }
-    show_both(context).await
-}
-
-async fn show_both(context: &CliContext) -> anyhow::Result<()> {
-    let om = context.api.call(GetGroup { group: Service::Om }).await?;
-    let scm = context.api.call(GetGroup { group: Service::Scm }).await?;
-    let text = format!("{}\n{}", group_text(&om), group_text(&scm));
-    context.print(&json!({ "om": om, "scm": scm }), &text)
 }
 
 #[cfg(test)]

@@ -108,33 +108,6 @@ enum AdminCommand {
     /// Show and change the Storage Container Manager: its state, its Raft group, its members.
     #[command(subcommand)]
     Scm(group::GroupCommand),
-    /// In a cluster from `cluster init`, add a node with OM and SCM to both groups.
-    AddNode {
-        /// The new node's configuration, as `ferrozone cluster add-node` made it.
-        #[arg(value_name = "NODE_TOML")]
-        new: PathBuf,
-        #[command(flatten)]
-        catch_up: membership::CatchUpArgs,
-    },
-    /// In such a cluster, remove a node from both groups. Its datanode is not touched.
-    RemoveNode {
-        /// Name of the node, or its raft id.
-        node: String,
-        /// Go on even if the rest survives fewer failures or has no active majority. The last voter
-        /// is never removed.
-        #[arg(long)]
-        force: bool,
-    },
-    /// In such a cluster, replace a lost node by a new one in both groups.
-    ReplaceNode {
-        /// Name of the lost node.
-        old: String,
-        /// The new node's configuration, as `ferrozone cluster add-node` made it.
-        #[arg(value_name = "NODE_TOML")]
-        new: PathBuf,
-        #[command(flatten)]
-        catch_up: membership::CatchUpArgs,
-    },
     /// List datanodes, decommission them, or take them out for maintenance.
     #[command(subcommand)]
     Datanode(datanode::DatanodeCommand),
@@ -225,15 +198,6 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Bucket(command) => iam::bucket::run(&context, command).await?,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
-        AdminCommand::AddNode { new, catch_up } => {
-            membership::add_node(&context, &new, None, &catch_up).await?;
-        }
-        AdminCommand::RemoveNode { node, force } => {
-            membership::remove_node(&context, &node, force).await?
-        }
-        AdminCommand::ReplaceNode { old, new, catch_up } => {
-            membership::add_node(&context, &new, Some(&old), &catch_up).await?;
-        }
         AdminCommand::Datanode(command) => datanode::run(&context, command).await?,
         AdminCommand::Container(command) => container::run(&context, command).await?,
         AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,

@@ -9,7 +9,8 @@ use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
 use http::header::DATE;
 use node::Endpoints;
-use node::config::{Config, MetaNode};
+use node::config::Config;
+use node::join::{self, JoinOptions};
 use s3_client::S3Client;
 use tokio::time::timeout;
 
@@ -28,14 +29,21 @@ const CLOCK_REMEDY: &str = "run chrony or systemd-timesyncd on all machines";
 
 /// Checks that the other meta nodes can be reached, and that their clocks agree with this one.
 pub(super) async fn peers(config: &Config) -> Vec<Finding> {
-    let others = config.meta.iter().filter(|node| node.name != config.node.name);
-    join_all(others.map(|node| peer(config, node))).await
+    let mut config = config.clone();
+    if let Err(error) = join::prepare(&mut config, &JoinOptions::default()).await {
+        return vec![Finding::problem("cluster", format!("{error:#}"), "read the node's log")];
+    }
+    let voters = match &config.joined {
+        Some(node) => node.voters(),
+        None => config.meta.iter().map(|it| (it.address.clone(), it.name.clone())).collect(),
+    };
+    let others = voters.iter().filter(|(_, name)| **name != config.node.name);
+    join_all(others.map(|(address, name)| peer(&config, name, address.as_str()))).await
 }
 
-async fn peer(config: &Config, node: &MetaNode) -> Finding {
-    let about = format!("node {}", node.name);
-    let address = node.address.as_str();
-    let response = timeout(PEER_TIMEOUT, time_of(config, node)).await;
+async fn peer(config: &Config, name: &str, address: &str) -> Finding {
+    let about = format!("node {name}");
+    let response = timeout(PEER_TIMEOUT, time_of(config, address)).await;
     let response = response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
     let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
 
@@ -70,10 +78,12 @@ async fn peer(config: &Config, node: &MetaNode) -> Finding {
 }
 
 /// Returns the time that a node shows, in seconds since 1970.
-async fn time_of(config: &Config, node: &MetaNode) -> io::Result<Option<i64>> {
+async fn time_of(config: &Config, address: &str) -> io::Result<Option<i64>> {
     let mut settings = http_client::Config::default();
     let internal = &config.internal;
-    if let (true, Some(certificate), Some(key)) =
+    if let Some(node) = &config.joined {
+        settings.tls = Some(node.internal_tls().map_err(io::Error::other)?);
+    } else if let (true, Some(certificate), Some(key)) =
         (internal.tls, &internal.certificate, &internal.key)
     {
         let files = TlsFiles {
@@ -87,7 +97,7 @@ async fn time_of(config: &Config, node: &MetaNode) -> io::Result<Option<i64>> {
     }
 
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
-    let endpoint = format!("{scheme}://{}", node.address).parse().map_err(io::Error::other)?;
+    let endpoint = format!("{scheme}://{address}").parse().map_err(io::Error::other)?;
     let client = http_client::Client::new(endpoint, settings);
     let response = client.send(http::Request::default()).await.map_err(|error| match error {
         http_client::Error::Connect { source, .. } => source,

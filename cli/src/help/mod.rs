@@ -31,7 +31,7 @@ const ADMIN_GROUPS: Groups = &[
     ("Bucket", "bucket lifecycle target"),
     ("Health", "damage repair scrub reconcile where delete-damaged backup"),
     ("Cluster", "datanode coding failure-domain upgrade"),
-    ("Low-level", "om scm add-node remove-node replace-node container pipeline workers get"),
+    ("Low-level", "om scm container pipeline workers get"),
 ];
 
 const EXAMPLES: &str = include_str!("examples.txt");

@@ -318,7 +318,7 @@ impl Cluster {
         if self.keys.get().is_none() {
             let identity = ClusterIdentity::load(&node.config().cluster_file())?;
             let key = ClusterKey::new(identity.id, identity.key()?);
-            self.keys.get_or_init(|| (key, node.root_credentials().0.clone()));
+            self.keys.get_or_init(|| (key, node.root_credentials().0));
         }
 
         tokio::select! {

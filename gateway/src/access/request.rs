@@ -416,13 +416,17 @@ impl RequestContext {
     fn client_info(&self) -> ClientInfo {
         let config = &self.gateway.config;
         let name = self.caller.identity().map(|user| match (user.iam(), &config.minio) {
-            (Some(principal), _) if principal.kind != PrincipalKind::LimitedRoot => &principal.name,
-            (_, Some(minio)) if config.is_first_account(&user.user_id) => &minio.root_access_key,
-            _ => &user.account_id,
+            (Some(principal), _) if principal.kind != PrincipalKind::LimitedRoot => {
+                principal.name.clone()
+            }
+            (_, Some(minio)) if config.is_first_account(&user.user_id) => {
+                minio.root.read().access_key.clone()
+            }
+            _ => user.account_id.clone(),
         });
         let user_agent = self.header(USER_AGENT.as_str()).unwrap_or_default();
         let user_agent = user_agent.chars().take(USER_AGENT_BYTES_MAX).collect();
-        ClientInfo { name: name.cloned().unwrap_or_default(), user_agent }
+        ClientInfo { name: name.unwrap_or_default(), user_agent }
     }
 
     /// Notes something for the access log.

@@ -172,8 +172,7 @@ impl<R> GroupInner<R> {
                         refused = %head.from.address,
                         answers = %known,
                         "two processes run under one raft id, one of them from a copied \
-                         directory: stop the one that is refused and wipe its directory; a node \
-                         of its own is made by `ferrozone cluster add-node`"
+                         directory: stop the one that is refused and wipe its directory"
                     );
                 }
                 Err(DUPLICATE_SENDER)

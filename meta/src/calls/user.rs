@@ -1,12 +1,12 @@
-//! Users and access keys. Secrets stay in OM: a gateway gets only a key for one day's signatures.
+//! Users and access keys. Of a user's secret, a gateway gets only a key for one day's signatures.
 //!
 //! Not here: sealing (see `seal`), rows (see `state::access`).
 
 use client::service::CallError;
 use consensus::ReadView;
 use wire::om::{
-    FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, SignV2,
-    SignedV2, SigningKey, UserInfo, UserName, account_id,
+    CheckRootKey, FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys,
+    RootKey, RootKeyState, Secret, SignV2, SignedV2, SigningKey, UserInfo, UserName, account_id,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -18,6 +18,7 @@ use crate::server::Om;
 use crate::state::command;
 use crate::state::iam::principal::{self, Signer, TokenOrigin};
 use crate::state::iam::{account, rows};
+use crate::state::schema::AccessKeyRow;
 use crate::state::{RowsExt, StateError, access};
 
 impl Handle for PutUser {
@@ -37,7 +38,7 @@ impl Handle for PutUser {
                 // version stays the same.
                 let is_same_key =
                     secret.as_deref() == Some(&self.secret.0) && row.origin == self.origin;
-                if user.into_info() == self.user && is_same_key {
+                if user.into_info() == self.user && is_same_key && !om.is_from_backup(&row) {
                     return Ok(());
                 }
             }
@@ -61,6 +62,26 @@ impl Handle for RetainAccessKeys {
             om.propose(command::RetainAccessKeys { access_keys: self.access_keys.clone() }).await?;
         }
         Ok(())
+    }
+}
+
+impl Handle for CheckRootKey {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<RootKeyState, CallError> {
+        om.read(|view| {
+            let known = access::get(view, &self.access_key);
+            if known.is_ok_and(|(row, _)| row.access_version == self.version) {
+                return Ok(RootKeyState::Current);
+            }
+
+            let newest = access::newest_configured_key(view)?;
+            let key =
+                newest.filter(|(_, row)| !om.is_from_backup(row)).and_then(|(access_key, row)| {
+                    let secret_key = Secret(om.sealer().open(&access_key, &row)?.to_string());
+                    Some(RootKey { access_key, secret_key, version: row.access_version })
+                });
+            Ok(key.map_or(RootKeyState::Missing, RootKeyState::Replaced))
+        })
+        .await
     }
 }
 
@@ -108,6 +129,11 @@ impl Handle for SignV2 {
 }
 
 impl Om {
+    /// Returns whether a key was not stored again since the last recovery, which sets its version.
+    fn is_from_backup(&self, key: &AccessKeyRow) -> bool {
+        key.access_version == self.group().info().recovery.era_floor
+    }
+
     /// Returns the secret of an access key, who has it, and the access version at which they were
     /// read.
     async fn secret(

@@ -203,6 +203,20 @@ pub(crate) fn unlisted_keys(
     fault.map_or(Ok(unlisted_keys), Err)
 }
 
+/// Returns the access key that a configuration has stored last. There are two while one replaces
+/// the other.
+pub(crate) fn newest_configured_key(
+    rows: &impl Rows,
+) -> Result<Option<(String, AccessKeyRow)>, StoreError> {
+    let prefix = access_row_key(ACCESS_KEY, "");
+    let mut keys = Vec::new();
+    for row_key in unlisted_keys(rows, &[])? {
+        let name = String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned();
+        keys.extend(rows.row::<AccessKeyRow>(ACCESS, &row_key)?.map(|row| (name, row)));
+    }
+    Ok(keys.into_iter().max_by_key(|(_, row)| row.access_version))
+}
+
 /// Creates or replaces a user and its key. Other keys of the user become stale only if the user
 /// itself changes.
 impl Apply for PutUser {

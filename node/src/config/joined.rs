@@ -86,6 +86,7 @@ impl NodeRecord {
         let (certificate, key) = self.authority.clone();
         let authority = CertificateAuthority::load(certificate, &key, &self.cluster.to_string())?;
         self.own = authority.sign(&self.name, vec![address.host().to_owned()])?;
+        self.datanodes.remove(&self.address);
         (self.address, self.revision) = (address, self.revision + 1);
         Ok(())
     }
@@ -134,6 +135,19 @@ impl JoinedNode {
         })
     }
 
+    /// Returns the addresses and names of the nodes with voters, as they were last seen.
+    pub fn voters(&self) -> BTreeMap<HostPort, String> {
+        self.record.lock().voters.clone()
+    }
+
+    /// Returns the certificate with which the node calls others.
+    ///
+    /// # Errors
+    /// If it is damaged.
+    pub fn internal_tls(&self) -> anyhow::Result<Arc<Tls>> {
+        self.record.lock().tls(true)
+    }
+
     /// Changes the record in memory. A worker writes it to the disks.
     pub(crate) fn update(&self, change: impl FnOnce(&mut NodeRecord)) {
         let mut record = self.record.lock();
@@ -142,10 +156,12 @@ impl JoinedNode {
         record.revision += u64::from(*record != before);
     }
 
-    /// Returns whether the store may be founded here. No other node has had a voter then.
+    /// Returns whether the store may be founded here. No other node is known then.
     pub(crate) fn may_found(&self) -> bool {
         let record = self.record.lock();
-        record.is_founder && record.voters.values().all(|name| *name == record.name)
+        record.is_founder
+            && record.voters.values().all(|name| *name == record.name)
+            && record.datanodes.iter().all(|address| *address == record.address)
     }
 
     /// Writes what a new node lacks into its first directory. The cluster key comes last, so that

@@ -10,7 +10,7 @@
 //!   first start.
 //! * A node that joins later is in no entry of its own file, and its raft ids are in none either.
 //!
-//! Not here: reading the file (see `config`), making it (see `cluster_init`).
+//! Not here: reading the file (see `config`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -249,10 +249,7 @@ impl Config {
         address: HostPort,
     ) -> anyhow::Result<GroupMembership> {
         let (Some(raft_id), Some(incarnation)) = (raft_id, incarnation) else {
-            bail!(
-                "{name}.join needs {name}.raft_id and {name}.incarnation; `ferrozone cluster \
-                 add-node` draws them"
-            );
+            bail!("{name}.join needs {name}.raft_id and {name}.incarnation that were never used");
         };
         if raft_id == 0 {
             bail!("{name}.raft_id must be at least 1");
@@ -274,6 +271,22 @@ impl Config {
         Ok(GroupMembership { member, voters: Vec::new(), is_joining: true })
     }
 
+    /// Refuses roles with which the node cannot run. Only the disks and the command line show
+    /// whether it joins a cluster, so this is not checked with the other settings.
+    pub(crate) fn check_roles(&self) -> anyhow::Result<()> {
+        let groups = self.groups().count();
+        if groups < 2 && self.joined.as_ref().map_or(self.meta.is_empty(), |it| it.may_found()) {
+            bail!("node.roles leaves out om or scm, which only a node that joins a cluster may do");
+        }
+        if self.joined.is_some() && groups > 0 && !(groups == 2 && self.has_role(Role::Datanode)) {
+            bail!(
+                "node.roles: a node with om or scm needs om, scm and datanode. To keep the \
+                 metadata on a disk of its own, set metadata_dirs"
+            );
+        }
+        Ok(())
+    }
+
     /// Refuses cluster settings that contradict one another.
     pub fn check_cluster(&self) -> anyhow::Result<()> {
         let roles = &self.node.roles;
@@ -284,23 +297,15 @@ impl Config {
             bail!("node.name must not be empty");
         }
 
-        if !self.is_cluster() {
-            if matches!(self.om.replication, Replicas::Three) && self.disks.len() < 2 {
-                bail!(
-                    "om.replication is three, but a single server has one datanode and could \
+        if !self.is_cluster()
+            && matches!(self.om.replication, Replicas::Three)
+            && self.disks.len() < 2
+        {
+            bail!(
+                "om.replication is three, but a single server has one datanode and could \
                      store nothing; remove the setting, name three disks, or make a cluster with \
                      --advertise"
-                );
-            }
-            for role in [Role::Om, Role::Scm] {
-                if !self.has_role(role) {
-                    let name = role.name();
-                    bail!(
-                        "node.roles leaves out {name}, but no [[meta]] entry says where {name} \
-                         runs"
-                    );
-                }
-            }
+            );
         }
 
         self.check_meta_nodes()?;
@@ -491,9 +496,8 @@ incarnation = "00000000-0000-0000-0000-000000000004""#;
             (CLUSTER.replace("0.0.0.0:9002", "0.0.0.0:0"), "not 0"),
             (CLUSTER.replace("[internal]", "[internal]\ntls = true"), "internal.tls needs"),
             (joining.replace("raft_id = 4", "raft_id = 2"), "needs new ones"),
-            (joining.replace("raft_id = 4\n", ""), "cluster add-node"),
+            (joining.replace("raft_id = 4\n", ""), "that were never used"),
             (joining.replace("10.0.0.4", "0.0.0.0"), "set internal.advertise"),
-            ("[node]\nroles = [\"gateway\"]".to_owned(), "no [[meta]] entry says where om runs"),
             ("[node]\nroles = [\"gateway\", \"gateway\"]".to_owned(), "name each role once"),
             ("[node]\nroles = [\"recon\"]".to_owned(), "unknown variant `recon`"),
             ("[om]\njoin = true".to_owned(), "no [[meta]] entry says whom to join"),

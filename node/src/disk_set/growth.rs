@@ -1,8 +1,9 @@
 //! Lets voters and replicas follow the nodes of a cluster that grows by joining.
 //!
-//! A node *serves* while SCM lists a datanode of it that is not being decommissioned. Three of
-//! these nodes have voters, or five if there are that many. So operators only join, decommission
-//! and forget datanodes. A node that is down still serves, and keeps its voter.
+//! A node *serves* while SCM lists a datanode of it that is not being decommissioned, unless it
+//! runs without the roles OM and SCM. Three of these nodes have voters, or five if there are that
+//! many. So operators only join, decommission and forget datanodes. A node that is down still
+//! serves, and keeps its voter.
 //!
 //! Invariant: a node's voter is removed only when the other nodes have as many as they can.
 //!
@@ -19,6 +20,7 @@ use uuid::Uuid;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::operator::{DatanodeInfo, ListDatanodes, LivenessInfo, OperationalInfo};
 use wire::status::{Failure, Status};
+use wire::worker::ListWorkers;
 
 use super::DiskSet;
 use super::survey::on_disk;
@@ -30,6 +32,8 @@ use crate::files::{NODE_NAME, write_json};
 pub(super) const VOTERS: usize = 3;
 /// Number of voters with which a group survives the loss of two at once.
 pub(super) const VOTERS_MAX: usize = 5;
+/// The name of the [`GrowthKeeper`].
+const GROWTH_WORKER: &str = "cluster-growth";
 /// Time between two looks at the datanodes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -38,7 +42,29 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct ServingNodes(BTreeMap<String, bool>);
 
 impl ServingNodes {
-    pub(super) fn of(datanodes: &[DatanodeInfo]) -> Self {
+    /// `keeper` is the name of the worker that runs wherever the group can have a voter.
+    pub(super) async fn fetch(set: &DiskSet, group: &GroupInfo, keeper: &str) -> Option<Self> {
+        let mut nodes = Self::of(&set.datanodes().await?);
+        let reports = timeout(LOOK_INTERVAL, call_scm(&*set.links.scm, ListWorkers {})).await;
+        let reports = reports.ok()?.ok()?;
+        let is_member = |node: &str| group.members.iter().any(|it| it.member.is_on(node));
+        let own = set.config.node.name.as_str();
+        let may_remove = is_member(own);
+
+        nodes.0.retain(|node, is_live| {
+            let workers = reports.iter().filter(|it| it.node == *node).flat_map(|it| &it.workers);
+            let runs = |name| workers.clone().any(|worker| worker.name == name);
+            // This worker starts after the keepers, so a report with it is complete.
+            if runs(GROWTH_WORKER) {
+                return runs(keeper);
+            }
+            // A node with unknown roles is no reason to add a voter, and none to remove one.
+            node == own || is_member(node) || (*is_live && may_remove)
+        });
+        Some(nodes)
+    }
+
+    fn of(datanodes: &[DatanodeInfo]) -> Self {
         use OperationalInfo::{Decommissioned, Decommissioning};
         let mut nodes = BTreeMap::new();
         for info in datanodes.iter().filter(|it| it.datanode.address.is_some()) {
@@ -110,7 +136,13 @@ impl GrowthKeeper {
                 set.config.peers_marker(&record.address).filter(|_| !self.node.may_found())
             {
                 // Like the note of the disks, it stops nothing if it cannot be written.
-                drop(on_disk(move || write_json(&file, &record.cluster)).await);
+                if let Err(error) = on_disk(move || write_json(&file, &record.cluster)).await {
+                    tracing::warn!(
+                        %error,
+                        "this machine could not note its cluster. If it loses all its disks, start \
+                         it with --join, or it founds a new store"
+                    );
+                }
             }
         }
 
@@ -134,7 +166,7 @@ impl Worker for GrowthKeeper {
 
     fn spec(&self, _: &DiskSet) -> Spec {
         let essential = Some("the node may not find its cluster again");
-        Spec { essential, ..Spec::new("cluster-growth", "checks", LOOK_INTERVAL) }
+        Spec { essential, ..Spec::new(GROWTH_WORKER, "checks", LOOK_INTERVAL) }
     }
 
     async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {

@@ -197,15 +197,6 @@ pub(super) fn member_on(
     }
 }
 
-/// Returns the `disks` and the `metadata_dirs` of the server that a directory belongs to, or `None`
-/// if it is not one of several disks.
-///
-/// # Errors
-/// If its list cannot be read.
-pub fn directories_of(dir: &Path) -> anyhow::Result<Option<[Vec<PathBuf>; 2]>> {
-    Ok(ListFile::read(dir)?.map(|file| file.list.directories()))
-}
-
 /// Returns whether a directory with this name in it still counts as empty. A format that failed
 /// leaves the last two.
 pub(super) fn is_harmless(name: &str) -> bool {

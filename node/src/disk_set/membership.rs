@@ -49,7 +49,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const CLUSTER_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two looks at the nodes of a cluster that grows by joining.
 const GROWTH_LOOK_INTERVAL: Duration = Duration::from_secs(3);
-/// In a cluster, new replicas get raft ids above this. `cluster add-node` gives out the lower ones.
+/// In a cluster, new replicas get raft ids above this. Nodes' files name the lower ones.
 const CLUSTER_RAFT_ID_BASE: u64 = 1_000_000;
 /// How long the leader may take for a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -317,7 +317,7 @@ impl VoterKeeper {
         {
             return None;
         }
-        let nodes = ServingNodes::of(&set.datanodes().await?);
+        let nodes = ServingNodes::fetch(set, group, self.spec(set).name).await?;
         let step = if !has_no_member {
             let remove = |raft_id| Step::Change(MembershipChange::Remove { raft_id, force: false });
             nodes.surplus(group).map(remove)

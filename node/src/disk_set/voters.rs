@@ -164,6 +164,11 @@ impl Voters {
         self.replicas.read().clone()
     }
 
+    /// Returns whether this process has no replica of the group, not even a stopped one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
+
     /// Adds a replica that is not open yet.
     pub(super) fn add(
         &self,

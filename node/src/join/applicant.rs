@@ -23,6 +23,7 @@ use super::settings::{INTERNAL_PORT, common_settings, internal_address, name_of}
 use crate::config::Config;
 use crate::config::joined::{NewKeys, NodeRecord};
 use crate::error::SetupError;
+use crate::identity::RootKeyFile;
 use crate::listeners::bind;
 
 /// How long a node with a token tries, and how long one answer may take. It covers an election.
@@ -116,6 +117,7 @@ pub(super) async fn apply(
     tracing::info!(cluster = %cluster.id, %address, "the cluster has admitted this node");
     let mut record = NodeRecord::new(cluster.id, authority, name_of(config, &address), address)?;
     record.voters = voters;
+    let root = RootKeyFile::of_new_node(config, root)?;
     let (cluster, root) = (serde_json::to_value(cluster)?, Some(serde_json::to_value(root)?));
     Ok(Some((record, NewKeys { cluster, root })))
 }

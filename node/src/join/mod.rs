@@ -187,10 +187,7 @@ async fn decide(
     }
     let (id, new_keys) = match (found.cluster, found.used_dir) {
         (Some(_), Some(dir)) if has_run_from_files(&dir) => {
-            bail!(
-                "{} belongs to a cluster from `cluster init`: start it with --config",
-                dir.display()
-            )
+            bail!("{} belongs to a cluster from files: start it with --config", dir.display())
         }
         (Some(id), _) => (id, None),
         (None, Some(dir)) => {

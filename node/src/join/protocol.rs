@@ -31,10 +31,11 @@ use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::join::TokenClaim;
 use wire::message_pack;
+use wire::om::RootKey;
 use wire::upgrade::ProgramVersion;
 
 use crate::config::joined::KeyedCertificate;
-use crate::identity::{ClusterIdentity, Credentials};
+use crate::identity::ClusterIdentity;
 
 /// Maximum length of a message in bytes.
 const MESSAGE_BYTES_MAX: u16 = 16 << 10;
@@ -82,7 +83,7 @@ pub(super) enum Decision {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) cluster: ClusterIdentity,
-    pub(super) root: Credentials,
+    pub(super) root: RootKey,
     pub(super) authority: KeyedCertificate,
     pub(super) voters: BTreeMap<HostPort, String>,
 }

@@ -7,17 +7,18 @@ use std::time::Duration;
 use client::failover::{OmClient, ScmClient};
 use client::http::tls::GuestHandler;
 use client::service::{call_om, call_scm};
+use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::cluster_key::ClusterKey;
 use wire::join::TokenClaim;
-use wire::om::ListJoinTokens;
+use wire::om::{ListJoinTokens, RootKey};
 use wire::operator::{GetGroup, ListDatanodes};
 use wire::upgrade::GetFeatureLevel;
 
 use super::protocol::{Application, Decision, Grant, answer, call_back};
 use crate::config::joined::JoinedNode;
 use crate::contacts::{node_of, voters_of};
-use crate::identity::{ClusterIdentity, Credentials};
+use crate::identity::ClusterIdentity;
 
 /// Maximum difference between the clocks in milliseconds. Voters distrust a clock at twice as much.
 const SKEW_MAX_MS: u64 = 15_000;
@@ -28,7 +29,7 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Sponsor {
     pub(crate) node: Arc<JoinedNode>,
     pub(crate) cluster: ClusterIdentity,
-    pub(crate) root: Credentials,
+    pub(crate) root: Arc<RwLock<RootKey>>,
     pub(crate) om: Arc<OmClient>,
     pub(crate) scm: Arc<ScmClient>,
     /// See [`super::common_settings`].
@@ -116,7 +117,7 @@ impl Sponsor {
         voters.extend(voters_of(&call_scm(&*self.scm, GetGroup {}).await?));
         let own = self.node.record.lock().clone();
         voters.insert(own.address, own.name);
-        let (cluster, root) = (self.cluster.clone(), self.root.clone());
+        let (cluster, root) = (self.cluster.clone(), self.root.read().clone());
         Ok(Decision::Granted(Box::new(Grant { cluster, root, authority: own.authority, voters })))
     }
 }

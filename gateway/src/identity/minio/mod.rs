@@ -30,8 +30,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::om::{
     AccessKeyInfo, ChangeEntities, Edit, Entity, EntityChange, EntityKind, EntitySelection,
-    GetAccessKeys, GetEntity, IamErrorKind, ListEntities, OmCall, PolicyDialect, Rejection, UserId,
-    account_id,
+    GetAccessKeys, GetEntity, IamErrorKind, ListEntities, OmCall, PolicyDialect, Rejection,
+    RootKey, UserId, account_id,
 };
 
 use super::call::parse_apart;
@@ -165,6 +165,7 @@ fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
 struct RootCall<'a> {
     context: &'a RequestContext,
     mode: &'a MinioMode,
+    root: RootKey,
     account: UserId,
     /// Who calls, for the log.
     actor: String,
@@ -177,10 +178,10 @@ impl<'a> RootCall<'a> {
         let mode = context.gateway.config.minio.as_ref();
         match mode.zip(context.caller.identity()) {
             Some((mode, caller))
-                if caller.access_key == mode.root_access_key && caller.iam().is_none() =>
+                if caller.access_key == mode.root.read().access_key && caller.iam().is_none() =>
             {
-                let actor = caller.actor();
-                Ok(Self { context, mode, account: UserId(caller.user_id.clone()), actor })
+                let (actor, root) = (caller.actor(), mode.root.read().clone());
+                Ok(Self { context, mode, root, account: UserId(caller.user_id.clone()), actor })
             }
             _ => Err(S3Error::access_denied_openly(
                 "Only the root user may use `mc admin`. Others use `ferrozone admin` or IAM's API.",
@@ -204,11 +205,11 @@ impl<'a> RootCall<'a> {
 
     async fn read_encrypted<T: DeserializeOwned>(&self, body: BodySource) -> Result<T, S3Error> {
         let body = read_whole(self.context, body, payload::BODY_BYTES_MAX).await?;
-        parse_json(&payload::decrypt(&body, &self.mode.root_secret_key).await?)
+        parse_json(&payload::decrypt(&body, &self.root.secret_key).await?)
     }
 
     async fn encrypted_response(&self, value: &Value) -> HandlerResult {
-        let body = payload::encrypt(value.to_string().into(), &self.mode.root_secret_key).await?;
+        let body = payload::encrypt(value.to_string().into(), &self.root.secret_key).await?;
         Ok(Response::new(ResponseBody::Whole(body.into())))
     }
 

@@ -140,7 +140,7 @@ impl RootCall<'_> {
 
     pub(super) async fn get_service_account(&self) -> HandlerResult {
         let (key, service_account) = self.service_account().await?;
-        let parent = key.user.as_ref().unwrap_or(&self.mode.root_access_key);
+        let parent = key.user.as_ref().unwrap_or(&self.root.access_key);
         let policy = match (service_account.policy, self.parent(parent).await?) {
             (Some(own), _) => own,
             (None, Some(user)) => self.combined_policy(&user).await?.to_string(),
@@ -177,7 +177,7 @@ impl RootCall<'_> {
         let list_type = self.context.query.get("listType").unwrap_or("all");
         let mut listing = Map::new();
         for parent in parents {
-            let name = parent.as_ref().map_or(&self.mode.root_access_key, |(name, _)| name).clone();
+            let name = parent.as_ref().map_or(&self.root.access_key, |(name, _)| name).clone();
             let accounts = match list_type {
                 "all" | "svcacc-only" => self.service_accounts_of(parent).await?,
                 "users-only" => Vec::new(),
@@ -197,13 +197,13 @@ impl RootCall<'_> {
         user: Option<(String, Vec<String>)>,
     ) -> Result<Vec<Value>, S3Error> {
         let (name, access_keys) = user.unzip();
-        let parent = name.as_ref().unwrap_or(&self.mode.root_access_key);
+        let parent = name.as_ref().unwrap_or(&self.root.access_key);
         Ok(self.keys(access_keys).await?.iter().filter_map(|key| describe(key, parent)).collect())
     }
 
     /// Returns the user with this name. None for the root user, whose name may be left out.
     async fn parent(&self, name: &str) -> Result<Option<Box<Entity>>, S3Error> {
-        if name.is_empty() || name == self.mode.root_access_key {
+        if name.is_empty() || name == self.root.access_key {
             return Ok(None);
         }
         self.existing(EntityKind::User, checked_name("user", name)?).await.map(Some)

@@ -187,6 +187,7 @@ service_calls! {
     once NoteAlerts => (),
     read ListJoinTokens => JoinTokens,
     change PutJoinTokens => (),
+    read CheckRootKey => RootKeyState,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -2,8 +2,8 @@
 //!
 //! [`UserId`] and [`UserInfo`] describe an account, which S3's documents call a canonical user.
 //!
-//! Secrets never leave OM. A gateway only gets keys that verify signatures of one day, region and
-//! service.
+//! No secret leaves OM but root's, which every node has anyway. A gateway only gets keys that
+//! verify signatures of one day, region and service.
 
 use std::collections::BTreeMap;
 
@@ -88,6 +88,38 @@ pub struct PutUser {
 pub struct RetainAccessKeys {
     /// The access keys in the configuration.
     pub access_keys: Vec<String>,
+}
+
+/// The root user's credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKey {
+    /// The access key id.
+    pub access_key: String,
+    /// The secret access key.
+    pub secret_key: Secret,
+    /// The access version at which OM stored them, or 0 if it has not yet.
+    #[serde(default)]
+    pub version: u64,
+}
+
+/// Asks whether OM has other root credentials than the caller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckRootKey {
+    /// The caller's [`RootKey::access_key`].
+    pub access_key: String,
+    /// The caller's [`RootKey::version`].
+    pub version: u64,
+}
+
+/// The answer to [`CheckRootKey`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RootKeyState {
+    /// The caller has the current ones.
+    Current,
+    /// These are the current ones.
+    Replaced(RootKey),
+    /// OM has none, or only those of a backup, which may have been replaced since.
+    Missing,
 }
 
 /// Asks for the SigV4 signing key of an access key, day, region and service.

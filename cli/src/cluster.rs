@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use admin_api::{CreateJoinToken, RevokeJoinTokens};
-use clap::Args;
+use clap::{Args, Subcommand};
 use node::config::Span;
 use serde_json::json;
 
@@ -11,20 +11,27 @@ use crate::connection::ConnectionArgs;
 use crate::output::print_result;
 use crate::show::{count, time};
 
+/// Commands of `ferrozone cluster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Print the command with which another machine joins, or revoke all such tokens.
+    Token(TokenArgs),
+}
+
 /// Arguments of `ferrozone cluster token`.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
     /// How long the token is valid. Any number of machines can use it.
     #[arg(long = "for", value_name = "SPAN", default_value = "1h")]
     duration: Span,
-    /// Revoke all tokens instead. Nodes that have joined stay.
+    /// Revoke all tokens instead. Nodes that have joined stay, and so does a secret of --peers.
     #[arg(long, conflicts_with = "duration")]
     revoke: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
 
-pub(crate) async fn run(args: &TokenArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ClusterCommand::Token(args): ClusterCommand) -> anyhow::Result<ExitCode> {
     let (api, is_json) = (args.connection.admin_client()?, args.connection.json);
     if args.revoke {
         let revoked = api.call(RevokeJoinTokens {}).await?;

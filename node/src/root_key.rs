@@ -1,0 +1,120 @@
+//! Keeps root's credentials the same on all nodes.
+//!
+//! OM has the ones that count. Each node has a copy, with which operators get in while OM has no
+//! leader. A node gives its copy to OM if the operator has set it, or after a recovery. Otherwise
+//! it takes OM's.
+//!
+//! Invariant: a node that has joined applies each value of the environment once. So one that still
+//! starts with an old password does not bring it back. Other nodes apply theirs at every start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::failover::OmClient;
+use client::service::{CallError, call_om};
+use parking_lot::RwLock;
+use platform::worker::{Progress, Spec, Worker};
+use wire::om::{
+    CheckRootKey, KeyOrigin, PutUser, RetainAccessKeys, RootKey, RootKeyState, UserInfo,
+};
+use wire::status::{Failure, Status};
+
+use crate::config::Config;
+use crate::disk_set::DiskSet;
+use crate::identity::{Credentials, RootKeyFile};
+
+/// The time between two comparisons with OM.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Compares the node's copy with OM's, at the start and as a worker.
+#[derive(Clone)]
+pub(crate) struct RootKeyKeeper {
+    om: Arc<OmClient>,
+    user: UserInfo,
+    key: Arc<RwLock<RootKey>>,
+    /// What the disks have. `None` unless the node has joined, because its files are the operator's.
+    saved: Option<RootKeyFile>,
+}
+
+impl RootKeyKeeper {
+    pub(crate) fn new(
+        config: &Config,
+        om: Arc<OmClient>,
+        user: UserInfo,
+        file: RootKeyFile,
+    ) -> Self {
+        let key = Arc::new(RwLock::new(file.key.clone()));
+        Self { om, user, key, saved: config.joined.is_some().then_some(file) }
+    }
+
+    /// Returns a handle that always has the node's current copy.
+    pub(crate) fn shared(&self) -> Arc<RwLock<RootKey>> {
+        self.key.clone()
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        let RootKey { access_key, secret_key, .. } = self.key.read().clone();
+        Credentials { access_key, secret_key: secret_key.0 }
+    }
+
+    /// Makes OM and the copy in memory agree. Returns whether either has changed.
+    pub(crate) async fn sync(&self) -> Result<bool, CallError> {
+        let RootKey { access_key, secret_key: secret, version } = self.key.read().clone();
+        let check = CheckRootKey { access_key: access_key.clone(), version };
+        let mut state = match version {
+            0 => RootKeyState::Missing,
+            _ => call_om(&*self.om, check.clone()).await?,
+        };
+
+        if state == RootKeyState::Missing {
+            let (user, origin) = (self.user.clone(), KeyOrigin::Configuration);
+            let access_keys = vec![access_key.clone()];
+            call_om(&*self.om, PutUser { user, access_key, secret, origin }).await?;
+            call_om(&*self.om, RetainAccessKeys { access_keys }).await?;
+            state = call_om(&*self.om, check).await?;
+        }
+
+        let RootKeyState::Replaced(key) = state else { return Ok(false) };
+        let former = std::mem::replace(&mut *self.key.write(), key.clone());
+        if former.secret_key != key.secret_key {
+            tracing::warn!(
+                returns_at_next_start = self.saved.is_none(),
+                "root's password on this node was replaced by the one that another node has set"
+            );
+        }
+        Ok(true)
+    }
+
+    /// Writes the copy to the disks of a node that has joined, if it has changed.
+    pub(crate) async fn save(&mut self, set: &DiskSet) -> anyhow::Result<()> {
+        let key = self.key.read().clone();
+        if let Some(saved) = self.saved.as_mut().filter(|saved| saved.key != key) {
+            let mut file = saved.clone();
+            file.key = key;
+            set.share("credentials.json", serde_json::to_value(&file)?).await?;
+            *saved = file;
+        }
+        Ok(())
+    }
+}
+
+impl Worker for RootKeyKeeper {
+    type Owner = DiskSet;
+
+    fn spec(&self, _: &DiskSet) -> Spec {
+        let essential = Some("an old root password would stay valid");
+        Spec { essential, is_quiet: true, ..Spec::new("root-key", "renewals", CHECK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
+        // Status reports an OM that does not answer, and the next turn tries again.
+        let has_changed = match self.sync().await {
+            Err(error @ CallError::Rejected(_)) => {
+                return Err(Failure::new(Status::Retry, error.to_string()));
+            }
+            outcome => outcome.unwrap_or(false),
+        };
+        self.save(set).await.map_err(|error| Failure::new(Status::Retry, format!("{error:#}")))?;
+        Ok(Progress::done(has_changed.into()))
+    }
+}

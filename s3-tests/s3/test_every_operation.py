@@ -416,7 +416,11 @@ def test_every_route_of_the_admin_api(root, limited, strangers):
         root.set_policy(user, allow("admin:*"), deny(f"admin:{name}"))
         assert call(user, request).status == 403, name
         root.set_policy(user, allow(f"admin:{name}"))
-        for answer in (call(user, request), call(root, request)):
+        answers = [call(user, request), call(root, request)]
+        if name == "CreateJoinToken":
+            # A token is worth the cluster key, so no policy can give a user one.
+            assert answers.pop(0).status == 403
+        for answer in answers:
             if answer.status not in (200, 404, 409) or b'"no_route"' in answer.body[:100]:
                 unexpected[name] = answer
     assert unexpected == {}

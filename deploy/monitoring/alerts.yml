@@ -262,7 +262,8 @@ groups:
       - alert: FerrozoneBucketNearQuota
         expr: |
           max by (job, namespace, volume, bucket) (
-            (ferrozone_bucket_used_bytes + ferrozone_bucket_upload_bytes)
+            (ferrozone_bucket_used_bytes + ferrozone_bucket_upload_bytes
+              + ferrozone_bucket_snapshot_bytes)
             / ferrozone_bucket_quota_bytes
           ) > 0.9
         for: 15m

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use auth::Action;
 use http::{HeaderMap, Method};
+use wire::om::SnapshotChange;
 
 use crate::access::operation::{Operation, RequestEffect, RequiredAction};
 use crate::access::request::RequestContext;
@@ -35,12 +36,15 @@ use crate::bucket::config::{
     subscriptions, versioning,
 };
 use crate::bucket::{
-    acl, basics, list_buckets, list_objects, list_uploads, list_versions, minio, watch,
+    acl, basics, list_buckets, list_objects, list_uploads, list_versions, minio, snapshots, watch,
 };
 use crate::config::GatewayConfig;
 use crate::identity;
-use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
-use crate::protocol::arguments::Argument;
+use crate::object::{
+    copy, delete, get, list_parts, parts, post, put, rename, rollback, settings, uploads,
+};
+use crate::protocol::arguments::{Argument, SNAPSHOT_NAME};
+use crate::protocol::copy_source::RENAME_SOURCE_HEADER;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::HandlerResult;
@@ -146,6 +150,9 @@ impl Route {
             "ListParts" => &["encoding-type", "max-parts", "part-number-marker"],
             "ListenNotification" | "ListenBucketNotification" => &["ping", "suffix"],
             "WatchChanges" => &["cursor"],
+            _ if self.subresource == "snapshots" => {
+                &["bucket", "every", "keep", SNAPSHOT_NAME, "source", "start-after", "to", "undo"]
+            }
             _ => &[],
         };
         let selects = |route: &Route| match route.when {
@@ -157,10 +164,31 @@ impl Route {
 
         let is_shared = match name {
             "partNumber" | "uploadId" | "versionId" => self.scope == RouteScope::Object,
+            SNAPSHOT_NAME => self.operation.has(Argument::Snapshot),
             "delimiter" | "max-keys" | "prefix" => self.operation.has(Argument::Listing),
             _ => false,
         };
         is_shared || own.contains(&name) || ROUTES.iter().any(selects)
+    }
+
+    /// Refuses the name of a snapshot or the source of a rename if the operation would ignore it. It
+    /// would then read, empty or delete another object than its sender means.
+    pub(crate) fn refuse_misplaced(
+        &self,
+        query: &Query,
+        headers: &HeaderMap,
+    ) -> Result<(), S3Error> {
+        let name = if query.has(SNAPSHOT_NAME)
+            && self.method != "OPTIONS"
+            && !self.reads(SNAPSHOT_NAME)
+        {
+            SNAPSHOT_NAME
+        } else if self.subresource != "renameObject" && headers.contains_key(RENAME_SOURCE_HEADER) {
+            RENAME_SOURCE_HEADER
+        } else {
+            return Ok(());
+        };
+        Err(S3Error::not_implemented(&format!("{name} in {}", self.operation.name)))
     }
 
     /// Returns the operation's name in the access logs of buckets, such as `REST.GET.OBJECT`.
@@ -291,11 +319,11 @@ const ROUTES: &[Route] = routes! {
         POST => IdentityServices [] identity::handle, before_authentication;
     }
     Bucket "" {
-        GET when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing}
+        GET when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing Snapshot}
             list_objects::list_objects_v2;
         // This is MinIO's. Either of two permissions allows it, so its handler asks.
         GET when Parameter "events" => ListenBucketNotification [] {Listing} minio::listen::listen;
-        GET => ListObjects [ListBucket] {Listing} list_objects::list_objects;
+        GET => ListObjects [ListBucket] {Listing Snapshot} list_objects::list_objects;
         PUT => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
         HEAD => HeadBucket [ListBucket] basics::head_bucket;
         DELETE => DeleteBucket [DeleteBucket] basics::delete_bucket;
@@ -307,8 +335,8 @@ const ROUTES: &[Route] = routes! {
         OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
     }
     Object "" {
-        GET => GetObject [GetObject] {Version} get::get_object;
-        HEAD => HeadObject [GetObject] {Version} get::head_object;
+        GET => GetObject [GetObject] {Version Snapshot} get::get_object;
+        HEAD => HeadObject [GetObject] {Version Snapshot} get::head_object;
         PUT when Header "x-amz-copy-source" => CopyObject
             [(source GetObject) PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl)
              (PutObjectTagging if SetsTags) (PutObjectRetention if SetsRetention)
@@ -491,6 +519,28 @@ const ROUTES: &[Route] = routes! {
     Bucket "session" {
         GET => CreateSession [] not_built;
     }
+    // S3 does not have these operations.
+    Bucket "snapshots" {
+        GET when Value "action" "diff" => DiffSnapshot [ListBucket] {Listing Snapshot}
+            snapshots::diff;
+        GET => ListSnapshots [ListSnapshots] {Listing} snapshots::list;
+        POST when Value "action" "create" => CreateSnapshot [CreateSnapshot]
+            snapshots::by_name(SnapshotChange::Create);
+        POST when Value "action" "delete" => DeleteSnapshot [DeleteSnapshot]
+            snapshots::by_name(SnapshotChange::Delete);
+        POST when Value "action" "rollback" => BeginRollback [RollbackSnapshot]
+            snapshots::by_name(SnapshotChange::BeginRollback);
+        POST when Value "action" "link" => LinkSnapshot [LinkSnapshot]
+            snapshots::with_other(SnapshotChange::Link);
+        POST when Value "action" "clone" => BeginClone [CloneSnapshot]
+            snapshots::with_other(snapshots::begin_clone);
+        POST when Value "action" "finish-clone" => FinishClone [CloneSnapshot]
+            snapshots::with_other(SnapshotChange::FinishClone);
+        POST when Value "action" "schedule" => PutSnapshotSchedule [ScheduleSnapshots]
+            snapshots::schedule;
+        POST when Value "action" "unschedule" => DeleteSnapshotSchedule [ScheduleSnapshots]
+            snapshots::unschedule;
+    }
     Bucket "tagging" {
         GET => GetBucketTagging [GetBucketTagging] config::get(&TAGGING);
         PUT => PutBucketTagging [PutBucketTagging] config::put(&TAGGING);
@@ -538,7 +588,11 @@ const ROUTES: &[Route] = routes! {
         PUT => PutObjectLegalHold [PutObjectLegalHold] {Version} settings::put_legal_hold;
     }
     Object "renameObject" {
-        PUT => RenameObject [] not_built;
+        PUT => RenameObject
+            [(source GetObject) (source DeleteObject) PutObject (GetObject if ComparesEtag)
+             (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)]
+            {Condition Acl AsStored}
+            rename::rename_object;
     }
     Object "restore" {
         POST => RestoreObject [RestoreObject] not_built;
@@ -554,8 +608,21 @@ const ROUTES: &[Route] = routes! {
     Object "select" {
         POST => SelectObjectContent [GetObject] not_built;
     }
+    // S3 does not have these operations.
+    Object "snapshots" {
+        POST when Value "action" "restore" => RestoreFromSnapshot
+            [RollbackSnapshot (source GetObject) PutObject (PutObjectTagging if SetsTags)]
+            {Snapshot AsStored}
+            rollback::restore;
+        POST when Value "action" "remove" => RemoveForRollback [RollbackSnapshot DeleteObject]
+            rollback::remove;
+        POST when Value "action" "clone" => CloneObject
+            [(source CloneSnapshot) (source GetObject) PutObject (PutObjectTagging if SetsTags)]
+            {Snapshot AsStored}
+            rollback::clone;
+    }
     Object "tagging" {
-        GET => GetObjectTagging [GetObjectTagging] {Version} settings::get_tagging;
+        GET => GetObjectTagging [GetObjectTagging] {Version Snapshot} settings::get_tagging;
         PUT => PutObjectTagging [PutObjectTagging] {Version} settings::put_tagging;
         DELETE => DeleteObjectTagging [DeleteObjectTagging] {Version} settings::delete_tagging;
     }
@@ -619,6 +686,7 @@ const PARAMETERS: &[&str] = &[
     "partNumber",
     "prefix",
     "select-type",
+    SNAPSHOT_NAME,
     "start-after",
     "upload-id-marker",
     "version-id-marker",
@@ -747,7 +815,9 @@ pub(crate) fn every_permission(
                 .filter(|required| **required == RequiredAction::of(required.action))
                 .map(|required| required.action.name())
                 .collect();
-            (is_signed && !actions.is_empty()).then_some((method, uri, actions))
+            // No bucket policy can allow the operations on snapshots, or not with one action.
+            (is_signed && !actions.is_empty() && route.subresource != "snapshots")
+                .then_some((method, uri, actions))
         };
     requests.filter_map(required_actions).collect()
 }
@@ -825,12 +895,14 @@ mod tests {
             "an object's ETag is the MD5 of its content with SSE-C and SSE-KMS too",
         ),
         ("PutObject", "the storage classes GLACIER and DEEP_ARCHIVE are refused"),
+        ("RenameObject", "works in every bucket, with the permissions of a copy and a deletion"),
     ];
 
     /// Returns docs/s3-compatibility.md.
     fn compatibility() -> String {
         let mut operations = BTreeMap::new();
-        for route in ROUTES {
+        // Our operations on snapshots have a page of their own.
+        for route in ROUTES.iter().filter(|route| route.subresource != "snapshots") {
             let support = match route.handler_name.replace(' ', "").as_str() {
                 "not_built" => "no",
                 "config::default" | "config::missing" => "says that nothing is set",

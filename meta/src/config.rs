@@ -9,7 +9,7 @@ use wire::block::Replication;
 use wire::ids::ClusterId;
 use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};
-use wire::om::StorageClass;
+use wire::om::{SnapshotSchedule, StorageClass};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
@@ -58,6 +58,8 @@ pub struct OmConfig {
     pub journal_changes_max: u64,
     /// The length of a day in lifecycle rules and watches. Only tests shorten it.
     pub lifecycle_day: Day,
+    /// The schedule of snapshots that every new bucket gets.
+    pub new_bucket_snapshots: Option<SnapshotSchedule>,
     /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules
     /// move objects from one of them only to another, because nothing would make the replicas that
     /// other classes promise.
@@ -112,6 +114,7 @@ impl OmConfig {
             reconciliation_interval_ms: 7 * 24 * HOUR_MS,
             journal_changes_max: Self::JOURNAL_CHANGES_MAX,
             lifecycle_day: Day::REAL,
+            new_bucket_snapshots: None,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             default_replication: Replication::One,
             block_bytes_max: BLOCK_BYTES_MAX,

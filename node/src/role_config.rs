@@ -125,6 +125,7 @@ pub(crate) fn om_config(
         deletion_interval_ms: config.om.deletion_interval.as_ms(),
         journal_changes_max: config.om.journal_changes_max,
         lifecycle_day,
+        new_bucket_snapshots: config.om.new_bucket_snapshots.0,
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
         default_replication: replication.into(),

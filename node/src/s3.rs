@@ -143,7 +143,7 @@ async fn create_buckets(
             owner: owner.clone(),
             location: String::new(),
             authority: Authority::default(),
-            options: NewBucketOptions { lock: None, documents: documents.clone() },
+            options: NewBucketOptions { schedule: None, lock: None, documents: documents.clone() },
         };
 
         match session.command(make).await {

@@ -75,7 +75,8 @@ CASES = {
     ),
     "BucketNearQuota": (
         'ferrozone_bucket_upload_bytes{bucket="b"}',
-        *(11, 9, ('ferrozone_bucket_used_bytes{bucket="b"}', 80)),
+        *(11, 9, ('ferrozone_bucket_used_bytes{bucket="b"}', 70)),
+        ('ferrozone_bucket_snapshot_bytes{bucket="b"}', 10),
         ('ferrozone_bucket_quota_bytes{bucket="b"}', 100),
     ),
 }

@@ -20,6 +20,7 @@ from harness.clients import fresh_name, open_to_all
 from harness.forms import form, post
 from harness.iam import DENIED, OK, Caller, allow, built_in, deny, document, outcome, s3_arn, trust
 from harness.raw import Raw
+from harness.snapshots import Snapshots
 
 pytestmark = pytest.mark.slow
 
@@ -31,6 +32,25 @@ NOT_BUILT = (501, "NotImplemented")
 NOT_IN_MODEL = {"IdentityServices", "PostObject", "PreflightRequest", "WatchChanges"}
 # These are in test_minio_events.py.
 NOT_IN_MODEL |= {"ListenBucketNotification", "ListenNotification"}
+# The operations on snapshots in an order in which all succeed, each with the action that it needs,
+# its bucket and its parameters. `source` has the snapshots `a` and `b`, and `k` was renamed to
+# `moved` between them.
+SNAPSHOT_OPERATIONS = {
+    "ListSnapshots": ("snapshot:List", "source"),
+    "DiffSnapshot": ("s3:ListBucketVersions", "source action=diff name=a"),
+    "CreateSnapshot": ("snapshot:Create", "source action=create name=c"),
+    "LinkSnapshot": ("snapshot:Link", "source action=link name=a bucket=link"),
+    "PutSnapshotSchedule": ("snapshot:Schedule", "source action=schedule every=3600 keep=1"),
+    "DeleteSnapshotSchedule": ("snapshot:Schedule", "source action=unschedule"),
+    "BeginRollback": ("snapshot:Rollback", "source action=rollback name=a"),
+    "RestoreFromSnapshot": ("snapshot:Rollback", "source action=restore name=a key=k undo=b"),
+    "RemoveForRollback": ("snapshot:Rollback", "source action=remove name=a key=moved undo=b"),
+    "BeginClone": ("snapshot:Clone", "source action=clone name=a bucket=clone"),
+    "CloneObject": ("snapshot:Clone", "clone action=clone name=a key=k source=source"),
+    "FinishClone": ("snapshot:Clone", "source action=finish-clone name=a bucket=clone"),
+    "DeleteSnapshot": ("snapshot:Delete", "source action=delete name=a"),
+}
+NOT_IN_MODEL |= set(SNAPSHOT_OPERATIONS)
 
 
 @pytest.fixture(scope="module")
@@ -116,9 +136,10 @@ def in_harmless_order(requests):
 
 
 def s3_requests(root):
-    """Makes a bucket with an object and an upload, and returns requests about them."""
+    """Makes a bucket with objects and an upload, and returns requests about them."""
     bucket = root.new_bucket(ObjectLockEnabledForBucket=True, ObjectOwnership="ObjectWriter")
     where = {"Bucket": bucket, "Key": "k"}
+    root.s3.put_object(Bucket=bucket, Key="old")
     upload = root.s3.create_multipart_upload(**where)["UploadId"]
     part = root.s3.upload_part(**where, UploadId=upload, PartNumber=1, Body=b"part")
     rules = {"Rules": [{"Status": "Enabled", "Prefix": "old/", "Expiration": {"Days": 9}}]}
@@ -151,6 +172,7 @@ def s3_requests(root):
         "PutObjectLegalHold": {"LegalHold": {"Status": "ON"}},
         "PutObjectLockConfiguration": {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}},
         "PutObjectRetention": {"Retention": {"Mode": "GOVERNANCE", "RetainUntilDate": 2**32}},
+        "RenameObject": {"Key": "renamed", "RenameSource": "old"},
         "UploadPart": {"PartNumber": 2},
         "UploadPartCopy": {"PartNumber": 3},
     }
@@ -195,6 +217,47 @@ def test_every_operation_of_s3(root, limited, strangers):
         for (who, name), status in answers.items()
         if status != 403 and not (status == 501 and name in not_built)
     } == {}
+
+
+def test_each_operation_on_snapshots_needs_its_own_action(root, limited, strangers):
+    snapshots, user = Snapshots(root, "source"), root.new_user()
+    root.s3.create_bucket(Bucket="source")
+    root.s3.put_object(Bucket="source", Key="k")
+    snapshots.call("create", "a")
+    root.s3.rename_object(Bucket="source", Key="moved", RenameSource="k")
+    snapshots.call("create", "b")
+
+    def state():
+        return snapshots.call(), snapshots.diff("b"), root.s3.list_buckets()["Buckets"]
+
+    for name, (action, request) in SNAPSHOT_OPERATIONS.items():
+        bucket, *pairs = request.split()
+        query, before = dict(pair.split("=") for pair in pairs), state()
+        # The right to list versions would be enough to list snapshots too.
+        others = {
+            "Effect": "Allow",
+            "NotAction": [action, "s3:ListBucketVersions"],
+            "Resource": "*",
+        }
+        root.set_policy(user, others)
+        for who, caller in {**limited, **strangers, "a user with all others": user}.items():
+            assert Snapshots(caller, bucket).outcome(**query) == DENIED, (who, name)
+        assert state() == before, name
+
+        of_s3 = allow(["s3:*Object*", "s3:ListBucket", "s3:CreateBucket"])
+        root.set_policy(user, of_s3, allow(action, s3_arn("source")))
+        assert Snapshots(user, bucket).outcome(**query) == OK, name
+
+
+def test_no_operation_of_s3_changes_anything_through_a_link(root, strangers):
+    requests = s3_requests(root)
+    link = Snapshots(root, requests["GetObject"]["Bucket"]).take("a")
+    del requests["CreateBucket"], requests["ListBuckets"]
+
+    for name, arguments in requests.items():
+        callers = [*strangers.values()] + [root] * (not is_read(name) and name != "DeleteBucket")
+        for caller in callers:
+            assert send(caller.s3, name, arguments | {"Bucket": link})[0] in (403, 501), name
 
 
 def test_uploads_by_forms(root, limited, strangers):

@@ -108,7 +108,7 @@ impl ApiError {
             Rejection::VolumeExists => conflict(Reason::VolumeExists),
             Rejection::VolumeNotEmpty => conflict(Reason::VolumeNotEmpty),
             Rejection::BucketExists { .. } => conflict(Reason::BucketExists),
-            Rejection::BucketNotEmpty => conflict(Reason::BucketNotEmpty),
+            Rejection::BucketNotEmpty | Rejection::HasSnapshots => conflict(Reason::BucketNotEmpty),
             Rejection::TooManyBuckets => conflict(Reason::TooManyBuckets),
             Rejection::QuotaExceeded { .. } => conflict(Reason::QuotaExceeded),
             Rejection::Locked => conflict(Reason::Locked),

@@ -141,7 +141,8 @@ pub(crate) fn subtract_padding(stored: &mut [StoredData], om: &OmOverview) {
 
     let possible: u64 = stored.iter().map(padding_max).sum();
     let counted: u64 = stored.iter().map(|stored| stored.data_bytes).sum();
-    let padding = counted.saturating_sub(om.bytes + om.upload_bytes + om.deletion_bytes);
+    let known = om.bytes + om.upload_bytes + om.snapshot_bytes + om.deletion_bytes;
+    let padding = counted.saturating_sub(known);
     for stored in stored {
         let share = u128::from(padding.min(possible)) * u128::from(padding_max(stored));
         stored.data_bytes -= (share / u128::from(possible.max(1))) as u64;

@@ -672,8 +672,15 @@ fn free_space_advice(om: Option<&OmOverview>, paused: &BTreeSet<String>, now_ms:
         Some(om) if om.keys == 0 => "add disks or datanodes",
         _ => "add disks or datanodes, or delete objects",
     };
+    let advice = match om.map_or(0, |om| om.snapshot_bytes) {
+        0 => advice.to_owned(),
+        bytes => format!(
+            "{advice}, or delete snapshots, which hold {} (`ferrozone du` shows where)",
+            size(bytes)
+        ),
+    };
     let Some((om, newest_ms)) = om.and_then(|om| Some((om, om.deletion_newest_ms?))) else {
-        return advice.to_owned();
+        return advice;
     };
 
     let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
@@ -870,7 +877,7 @@ fn check_clock(om: &OmOverview, problems: &mut Vec<Problem>) {
         let what = format!(
             "{says}, but the last time known to be right is {}. It has jumped forward, or that \
              node was off for more than an hour: versions whose object lock ended in between \
-             cannot be deleted yet, and lifecycle rules act later",
+             cannot be deleted yet, snapshots expire later, and lifecycle rules act later",
             date(clock.judged_ms.unwrap_or(clock.now_ms))
         );
         problems.push(warning(ProblemCode::ClockJumped, what, action));
@@ -946,6 +953,7 @@ pub(crate) mod tests {
             deletion_bytes: 1600 << 20,
             deletion_newest_ms: Some(0),
             upload_bytes: 0,
+            snapshot_bytes: 0,
             is_clock_held: false,
             clock: Default::default(),
             gateways: Vec::new(),

@@ -173,6 +173,7 @@ fn key_blocks() -> KeyBlocks {
         part_checksums: Default::default(),
         settings: Default::default(),
         changed_index: 0,
+        renamed_by: None,
     };
     KeyBlocks { info, start: 0, entries: vec![entry(1), entry(2)] }
 }
@@ -228,6 +229,7 @@ impl OmService for FakeServices {
                 deletion_bytes: 0,
                 deletion_newest_ms: None,
                 upload_bytes: 0,
+                snapshot_bytes: 0,
                 is_clock_held: false,
                 clock: Default::default(),
                 gateways: self.gateways.lock().clone(),

@@ -76,7 +76,11 @@ fn key_table(keys: &[KeyRef]) -> String {
     let rows = keys.iter().map(|key| {
         [&key.bucket, &key.key].map(|name| name.clone().unwrap_or_else(|| "?".to_owned())).to_vec()
     });
-    table(&["bucket", "key"], rows)
+    let note = match keys.iter().flat_map(|key| &key.bucket).any(|name| name.contains('@')) {
+        true => "BUCKET@NAME is a snapshot. Its object is listed until the snapshot is deleted.\n",
+        false => "",
+    };
+    table(&["bucket", "key"], rows) + note
 }
 
 #[cfg(test)]

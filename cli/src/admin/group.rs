@@ -335,6 +335,7 @@ mod tests {
             deletion_bytes: 0,
             deletion_newest_ms: None,
             upload_bytes: 0,
+            snapshot_bytes: 0,
             is_clock_held: false,
             clock: Default::default(),
             gateways: Vec::new(),

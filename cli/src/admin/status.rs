@@ -158,6 +158,9 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
 
     if let Some(om) = &status.om {
+        if om.snapshot_bytes > 0 {
+            lines.push(("snapshots", format!("{} that only they hold", size(om.snapshot_bytes))));
+        }
         lines.push(("deletion", format!("{} waiting", count(om.deletion_backlog, "freed block"))));
         if let Some(judged_ms) = om.clock.judged_ms {
             let (now, judged) = (time(om.clock.now_ms), time(judged_ms));

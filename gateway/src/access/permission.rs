@@ -360,10 +360,19 @@ impl RequestContext {
     /// Checks an action on the service, or on a bucket that the request creates for the caller's
     /// account.
     pub(crate) fn authorize_own(&self, action: Action) -> Result<(), S3Error> {
+        self.authorize_own_on(action, self.target().ok())
+    }
+
+    /// Like [`Self::authorize_own`], for another bucket than the request's.
+    pub(crate) fn authorize_own_on(
+        &self,
+        action: Action,
+        subject: Option<AccessResource<'_>>,
+    ) -> Result<(), S3Error> {
         let owner = self.caller.identity().map(|identity| identity.user_id.as_str());
         let rules = AccessRules { owner, ..AccessRules::default() };
         let required = RequiredAction::of(action);
-        refuse_undecided(self.check_action(&required, self.target().ok(), None, true, &rules)?)
+        refuse_undecided(self.check_action(&required, subject, None, true, &rules)?)
     }
 
     /// Returns whether a caller who may not list all buckets gets those that it may use. AWS
@@ -543,7 +552,7 @@ impl RequestContext {
         &self,
         subject: AccessResource<'_>,
         info: Arc<BucketInfo>,
-        rules: Arc<BucketRules>,
+        mut rules: Arc<BucketRules>,
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
     ) -> Result<AuthorizedBucket, S3Error> {
@@ -558,6 +567,9 @@ impl RequestContext {
         };
         if !self.parts.method.is_safe() && info.settings.has_journal() {
             reference.changed_by = Some(Box::new(self.change_source(&info)));
+        }
+        if self.arguments.snapshot.is_some() && self.only_reads(subject) {
+            (reference.snapshot, rules) = (self.arguments.snapshot.clone(), rules.for_snapshot());
         }
         let owner = info.owner.id.0.as_str();
         let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;
@@ -588,6 +600,11 @@ impl RequestContext {
         Ok(AuthorizedBucket { info, reference, rules, judged: None, needs_object })
     }
 
+    /// Returns whether the request reads the subject, as opposed to writing to it.
+    fn only_reads(&self, subject: AccessResource<'_>) -> bool {
+        self.parts.method.is_safe() || subject.role == ResourceRole::Source
+    }
+
     /// Checks all of the operation's required actions on the subject. Returns whether the answer
     /// depends on the object, or refuses the request.
     fn evaluate(
@@ -597,6 +614,13 @@ impl RequestContext {
         is_final: bool,
         rules: &AccessRules<'_>,
     ) -> Result<bool, S3Error> {
+        if rules.is_snapshot_link
+            && !self.only_reads(subject)
+            && self.operation.name != "DeleteBucket"
+        {
+            return Err(Rejection::ReadOnly.into());
+        }
+
         let mut needs_object = false;
         let resolved = self.resolved_settings();
         let settings = resolved.as_deref().unwrap_or(&self.arguments.settings);

@@ -19,8 +19,8 @@ use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeySettings, PrincipalKind, RequestInfo,
-    StorageClass, UploadInfo, UserId, UserInfo, WATCHED,
+    BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeyInfo, KeySettings, PrincipalKind,
+    RequestInfo, StorageClass, UploadInfo, UserId, UserInfo, WATCHED,
 };
 
 use crate::access::authentication::{Caller, VerifiedUser};
@@ -336,7 +336,8 @@ impl RequestContext {
             writing.storage_class = Some(*class).filter(|class| *class != StorageClass::default());
             writing.encryption = encryption.as_ref();
         } else {
-            writing.is_upload_unknown = self.operation.has(Argument::Upload);
+            writing.is_upload_unknown =
+                self.operation.has(Argument::Upload) || self.operation.has(Argument::AsStored);
         }
 
         match (self.resolved.acl.get(), &self.arguments.acl) {
@@ -364,6 +365,18 @@ impl RequestContext {
         self.resolved
             .upload
             .get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
+    }
+
+    /// Tells the authorizer how the object is stored that the request moves. Fails if an earlier
+    /// attempt has moved one that was stored in another way.
+    pub(crate) fn resolve_stored(&self, object: &KeyInfo) -> Result<(), S3Error> {
+        let tags = object.settings.tags.clone();
+        self.resolve_settings(KeySettings { tags, ..KeySettings::default() });
+
+        let holder = object.attributes.encryption.as_ref().map(|it| it.holder.clone());
+        let stored = Some((object.head.storage_class, holder));
+        let is_same = *self.resolved.upload.get_or_init(|| stored.clone()) == stored;
+        if is_same { Ok(()) } else { Err(S3Error::conflict()) }
     }
 
     /// Tells the authorizer which ACL the request sets, once its body is read and its users are

@@ -42,7 +42,7 @@ pub(crate) const DEFAULT_ACCESS_BLOCK: PublicAccessBlock = PublicAccessBlock {
 };
 
 /// The rules of a bucket.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct BucketRules {
     /// Its policy.
     pub(crate) policy: Option<Policy>,
@@ -59,6 +59,10 @@ pub(crate) struct BucketRules {
     is_blocked: bool,
     /// The name of the bucket itself, if these are the rules of a link to it.
     source: Option<BucketName>,
+    /// Whether the request names one of the bucket's snapshots.
+    names_snapshot: bool,
+    /// Whether these are the rules of a link to a snapshot.
+    is_snapshot_link: bool,
     /// The caller's own policies, if these are the rules for the keys of one request.
     permissions: Option<Permissions>,
 }
@@ -73,6 +77,8 @@ static DEFAULT_RULES: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
         has_unknown_rule: false,
         is_blocked: false,
         source: None,
+        names_snapshot: false,
+        is_snapshot_link: false,
         permissions: None,
     })
 });
@@ -95,6 +101,11 @@ impl BucketRules {
             source: self.source.clone(),
             ..*self
         })
+    }
+
+    /// Returns the same rules for a request that reads a snapshot.
+    pub(super) fn for_snapshot(&self) -> Arc<Self> {
+        Arc::new(Self { names_snapshot: true, ..self.clone() })
     }
 
     /// Lets other tasks run if the last keys of a batch took much work.
@@ -121,6 +132,8 @@ impl BucketRules {
             has_unknown_rule: self.has_unknown_rule,
             is_blocked: self.is_blocked,
             source: self.source.as_ref().map(BucketName::as_str),
+            is_snapshot: self.names_snapshot || self.is_snapshot_link,
+            is_snapshot_link: self.is_snapshot_link,
             permissions: self.permissions.as_ref(),
         }
     }
@@ -247,6 +260,8 @@ fn parse(
         has_unknown_rule,
         is_blocked: info.settings.is_blocked(),
         source: info.source.clone(),
+        names_snapshot: false,
+        is_snapshot_link: info.settings.is_snapshot_link(),
         permissions: None,
     }
 }

@@ -46,10 +46,7 @@ pub(crate) async fn create_bucket(
     body: BodySource,
 ) -> HandlerResult {
     let name = context.bucket_name()?.clone();
-    // MinIO reserves its own name. Such a bucket would hide the paths of health checks.
-    if context.gateway.config.minio.is_some() && name.as_str() == "minio" {
-        return Err(S3Error::invalid_bucket_name("minio"));
-    }
+    check_new_name(context, &name)?;
 
     let owner = context.owner()?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
@@ -71,7 +68,7 @@ pub(crate) async fn create_bucket(
             documents.push((kind, document));
         }
     }
-    let options = NewBucketOptions { lock, documents };
+    let options = NewBucketOptions { lock, documents, schedule: None };
 
     let task_context = context.clone();
     let (bucket_name, id) = (name.clone(), owner.id.clone());
@@ -131,6 +128,14 @@ pub(crate) async fn create_bucket(
     response::set(response.headers_mut(), LOCATION, &shown_location);
     response::set(response.headers_mut(), BUCKET_ARN, &bucket_arn(&bucket_name));
     Ok(response)
+}
+
+/// Refuses the name that MinIO reserves. Such a bucket would hide the paths of health checks.
+pub(super) fn check_new_name(context: &RequestContext, name: &BucketName) -> Result<(), S3Error> {
+    if context.gateway.config.minio.is_some() && name.as_str() == "minio" {
+        return Err(S3Error::invalid_bucket_name("minio"));
+    }
+    Ok(())
 }
 
 /// Returns the ARN of a bucket.
@@ -323,6 +328,11 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
     response::set(headers, CONTENT_TYPE, "application/xml");
     response::set(headers, BUCKET_ARN, &bucket_arn(context.bucket_name()?));
     response::set(headers, HeaderName::from_static("x-amz-access-point-alias"), "false");
+    if bucket.info.settings.is_snapshot_link() {
+        let name = HeaderName::from_static("x-ferrozone-snapshot-of");
+        response::set(headers, name, bucket.info.source_name().as_str());
+        return Ok(response);
+    }
     if !context.headers().contains_key(ASKS_FOR_USAGE) {
         return Ok(response);
     }
@@ -337,6 +347,7 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
     let target = context.target()?;
     if context.authorize_extra_action(Action::ListBucketVersions, target, &bucket, None).is_ok() {
         set("x-ferrozone-noncurrent-bytes", usage.hidden.noncurrent_bytes);
+        set("x-ferrozone-snapshot-bytes", usage.hidden.snapshot_bytes);
     }
     Ok(response)
 }
@@ -363,7 +374,14 @@ pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: BodySource) 
         let delete = |bucket: AuthorizedBucket| {
             let task_context = task_context.clone();
             async move {
-                let make = |context| DeleteBucket { context, bucket: bucket.reference.clone() };
+                let (action, target) = (Action::DeleteSnapshot, task_context.target()?);
+                let may_delete_snapshots =
+                    task_context.authorize_extra_action(action, target, &bucket, None).is_ok();
+                let make = |context| DeleteBucket {
+                    context,
+                    bucket: bucket.reference.clone(),
+                    may_delete_snapshots,
+                };
                 match task_context.gateway.session.command(make).await {
                     Err(CallError::Rejected(Rejection::BucketNotEmpty)) => {
                         Err(not_empty(&bucket).into())

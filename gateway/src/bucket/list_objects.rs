@@ -23,6 +23,9 @@ use crate::protocol::xml::XmlWriter;
 /// Approximate size of an entry in the response in bytes. The buffer is allocated for all entries
 /// at once.
 pub(super) const ENTRY_BYTES: usize = 320;
+/// Number of calls to OM without a key after which ListObjectsV2 answers an empty page. They pass over
+/// half a million keys in a few seconds.
+const EMPTY_CALLS_MAX: usize = 256;
 
 /// The parameters that all three operations share.
 pub(super) struct ListingParameters {
@@ -75,6 +78,36 @@ impl ListingParameters {
     }
 }
 
+/// Asks OM for keys. A call for a snapshot may only pass over newer keys, and is then followed by the
+/// next, because many clients take an empty page for the end.
+pub(super) async fn list_keys(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    parameters: &ListingParameters,
+    after: &str,
+) -> Result<KeyPage, CallError> {
+    let (mut after, mut calls) = (after.to_owned(), 0);
+    loop {
+        let request = ListKeys {
+            bucket: bucket.reference.clone(),
+            prefix: parameters.prefix.clone(),
+            delimiter: parameters.delimiter.clone(),
+            after,
+            max: parameters.max,
+        };
+        let page = context.gateway.session.call(request).await?;
+        context.witness(page.read_index);
+
+        // Only the token of the second version can continue after a key that was not listed.
+        calls += 1;
+        let is_enough = calls == EMPTY_CALLS_MAX && context.operation.name == "ListObjectsV2";
+        match page.skipped_to {
+            Some(name) if page.items.is_empty() && !is_enough => after = name,
+            _ => return Ok(page),
+        }
+    }
+}
+
 /// Gets a page from OM. Also returns the details of its entries if they were asked for, and the
 /// bucket's configuration.
 async fn page(
@@ -85,21 +118,13 @@ async fn page(
     if parameters.max == 0 {
         // AWS answers an empty page that is not truncated, even if the bucket has keys.
         let bucket = context.fresh_bucket().await?;
-        let page = KeyPage { items: Vec::new(), is_truncated: false, read_index: 0 };
+        let page = KeyPage::default();
         return Ok((page, Vec::new(), bucket));
     }
 
     context
         .with_bucket(|bucket| async move {
-            let request = ListKeys {
-                bucket: bucket.reference.clone(),
-                prefix: parameters.prefix.clone(),
-                delimiter: parameters.delimiter.clone(),
-                after: after.to_owned(),
-                max: parameters.max,
-            };
-            let mut page = context.gateway.session.call(request).await?;
-            context.witness(page.read_index);
+            let mut page = list_keys(context, &bucket, parameters, after).await?;
 
             let mut details = Vec::new();
             if parameters.has_metadata {
@@ -133,7 +158,7 @@ fn last_name(page: &KeyPage) -> &str {
     match page.items.last() {
         Some(ListItem::Key(key, _)) => key.as_str(),
         Some(ListItem::Prefix(prefix)) => prefix,
-        None => "",
+        None => page.skipped_to.as_deref().unwrap_or(""),
     }
 }
 

@@ -5,13 +5,17 @@
 
 use std::sync::Arc;
 
-use wire::om::{KeyHead, ListVersions, ObjectDetails, VersionItem, VersionName, VersionPage};
+use wire::om::{
+    KeyHead, KeyPage, ListItem, ListVersions, ObjectDetails, VersionItem, VersionName, VersionPage,
+};
 
 use crate::access::acl::ObjectOwners;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
-use crate::bucket::list_objects::{ENTRY_BYTES, ListingParameters, write_head, write_time};
+use crate::bucket::list_objects::{
+    ENTRY_BYTES, ListingParameters, list_keys, write_head, write_time,
+};
 use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
@@ -115,6 +119,15 @@ fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &ObjectOwners) {
     xml.text("StorageClass", head.storage_class.name());
 }
 
+/// Shows the keys of a snapshot, each of which has one version.
+fn as_versions(KeyPage { items, is_truncated, read_index, .. }: KeyPage) -> VersionPage {
+    let items = items.into_iter().map(|item| match item {
+        ListItem::Key(key, head) => VersionItem::Object { key, head, is_latest: true },
+        ListItem::Prefix(prefix) => VersionItem::Prefix(prefix),
+    });
+    VersionPage { items: items.collect(), is_truncated, read_index }
+}
+
 async fn page(
     context: &RequestContext,
     parameters: &ListingParameters,
@@ -139,7 +152,10 @@ async fn page(
             version_after: version.filter(|_| after == key_marker),
             max: parameters.max,
         };
-        let mut page: VersionPage = context.gateway.session.call(request).await?;
+        let mut page = match bucket.info.settings.is_snapshot_link() {
+            true => as_versions(list_keys(context, &bucket, parameters, after).await?),
+            false => context.gateway.session.call(request).await?,
+        };
         context.witness(page.read_index);
         check_version_id(version_marker, &bucket.info.settings, "version-id-marker")?;
 

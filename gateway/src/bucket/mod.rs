@@ -11,4 +11,5 @@ pub(crate) mod list_objects;
 pub(crate) mod list_uploads;
 pub(crate) mod list_versions;
 pub(crate) mod minio;
+pub(crate) mod snapshots;
 pub(crate) mod watch;

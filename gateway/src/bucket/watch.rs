@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Action;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 use wire::om::{Change, WatchChanges, WatchPage};
@@ -22,7 +21,7 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::limits::budget::BudgetGrant;
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{HandlerResult, Response, iso_date_ms};
+use crate::protocol::response::{self, HandlerResult, iso_date_ms};
 
 /// How long a watch pauses after an empty page for which it has not waited at OM.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -116,9 +115,5 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
     let changes: Vec<_> = changes.iter().map(describe).collect();
     let body =
         json!({"changes": changes, "cursor": hex::encode(next), "is_truncated": is_truncated});
-    let body = body.to_string();
-
-    let mut response = Response::new(bytes::Bytes::from(body).into());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    Ok(response::json(&body))
 }

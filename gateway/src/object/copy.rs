@@ -162,8 +162,41 @@ impl CopySource {
     }
 
     /// The source, as a resource that the authorizer is asked about.
-    fn subject(&self) -> AccessResource<'_> {
+    pub(super) fn subject(&self) -> AccessResource<'_> {
         AccessResource::source(&self.bucket, self.key.as_str(), self.version.as_deref())
+    }
+
+    /// Looks the source up. Fails if the caller may not use it.
+    async fn look_up(
+        &self,
+        context: &RequestContext,
+        bucket: &AuthorizedBucket,
+        layout_from: Option<u64>,
+    ) -> Result<KeyFound, AttemptError> {
+        let version = version_name(self.version(), &bucket.info.settings)?;
+        let (reference, key) = (bucket.reference.clone(), self.key.clone());
+        let request = LookupKey { bucket: reference, key, layout_from, version };
+        let found = context.gateway.session.call(request).await;
+        let found = found.map_err(|error| self.refusal(bucket, error))?;
+        context.authorize_found_object(self.subject(), bucket, &found.info)?;
+        Ok(found)
+    }
+
+    /// Looks up a source that is moved as it is stored, and tells the authorizer what the new object
+    /// gets from it.
+    pub(super) async fn look_up_stored(
+        &self,
+        context: &RequestContext,
+        bucket: &AuthorizedBucket,
+    ) -> Result<KeyInfo, AttemptError> {
+        let info = self.look_up(context, bucket, None).await?.info;
+        context.update_log_fields(|log| log.size = Some(info.head.size));
+        context.resolve_stored(&info)?;
+        if !info.settings.tags.is_empty() {
+            let action = Action::GetObjectTagging;
+            context.authorize_extra_action(action, self.subject(), bucket, Some(&info))?;
+        }
+        Ok(info)
     }
 
     /// Says in an error of OM which key and version it is about.
@@ -198,22 +231,8 @@ pub(crate) async fn read_source(
     source: &CopySource,
     layout_from: Option<u64>,
 ) -> Result<(AuthorizedBucket, KeyFound), S3Error> {
-    let session = &context.gateway.session;
     let look_up = |bucket: AuthorizedBucket| async move {
-        let version = version_name(source.version.as_deref(), &bucket.info.settings)?;
-        let request = LookupKey {
-            bucket: bucket.reference.clone(),
-            key: source.key.clone(),
-            layout_from,
-            version,
-        };
-        match session.call(request).await {
-            Ok(found) => {
-                context.authorize_found_object(source.subject(), &bucket, &found.info)?;
-                Ok((bucket, found))
-            }
-            Err(error) => Err(source.refusal(&bucket, error)),
-        }
+        source.look_up(context, &bucket, layout_from).await.map(|found| (bucket, found))
     };
 
     let found = context.with_object_of(source.subject(), look_up).await;

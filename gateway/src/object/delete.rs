@@ -11,10 +11,7 @@ use client::service::CallError;
 use http::{HeaderValue, StatusCode};
 use wire::limits::DELETE_KEYS_MAX;
 use wire::names::KeyName;
-use wire::om::{
-    DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted,
-    Rejection, WriteCondition,
-};
+use wire::om::{DeleteKeys, DeletedVersion, KeysDeleted, Rejection, WriteCondition};
 
 use crate::access::documents::LOGGING;
 use crate::access::permission::{AttemptError, AuthorizedBucket, AuthorizedObject};
@@ -170,7 +167,7 @@ pub(crate) async fn delete_objects(
     }
 
     let mut outcomes: Vec<DeleteEntryResult> = Vec::with_capacity(entries.len());
-    for chunk in entries.chunks(keys_per_command(&bucket)) {
+    for chunk in entries.chunks(bucket.info.settings.keys_per_command()) {
         outcomes.extend(delete_chunk(context, chunk).await?);
     }
 
@@ -221,15 +218,8 @@ pub(crate) async fn delete_objects(
     Ok(response)
 }
 
-fn keys_per_command(bucket: &AuthorizedBucket) -> usize {
-    match bucket.info.settings.versioning {
-        Some(_) => DELETE_VERSIONS_PER_COMMAND,
-        None => DELETE_KEYS_PER_COMMAND,
-    }
-}
-
-/// Deletes those of the objects that the caller may delete, with one command. Returns the outcomes
-/// in the same order. If the command fails as a whole, each of its objects fails, so that the
+/// Deletes those of the objects that the caller may delete. Returns the outcomes
+/// in the same order. If a command fails as a whole, each of its objects fails, so that the
 /// client still learns which others are gone.
 async fn delete_chunk(
     context: &Arc<RequestContext>,
@@ -247,22 +237,25 @@ async fn delete_chunk(
 
     let task_context = context.clone();
     let done = detached(async move {
-        let (task_context, objects) = (&task_context, &objects);
-        let command = |bucket: AuthorizedBucket| delete_permitted(task_context, bucket, objects);
-        task_context.with_bucket(command).await
-    })
-    .await;
-
-    match done {
-        Ok(done) => {
-            valid.into_iter().zip(done).for_each(|(index, outcome)| outcomes[index] = outcome)
+        let mut done = Vec::with_capacity(objects.len());
+        while done.len() < objects.len() {
+            let rest = &objects[done.len()..];
+            let command = |bucket: AuthorizedBucket| delete_permitted(&task_context, bucket, rest);
+            match task_context.with_bucket(command).await {
+                Ok(outcomes) => done.extend(outcomes),
+                Err(refusal) if refusal.code == "NoSuchBucket" => return Err(refusal),
+                Err(refusal) => done.resize(objects.len(), Err(refusal)),
+            }
         }
-        Err(refusal) if refusal.code == "NoSuchBucket" => return Err(refusal),
-        Err(refusal) => valid.into_iter().for_each(|index| outcomes[index] = Err(refusal.clone())),
-    }
+        Ok(done)
+    })
+    .await?;
+
+    valid.into_iter().zip(done).for_each(|(index, outcome)| outcomes[index] = outcome);
     Ok(outcomes)
 }
 
+/// Deletes as many of the first objects as one command may, and returns their outcomes.
 async fn delete_permitted(
     context: &RequestContext,
     bucket: AuthorizedBucket,
@@ -273,10 +266,8 @@ async fn delete_permitted(
         .map(|((key, condition), version)| (key.as_str(), version.as_deref(), condition))
         .collect();
     let (bucket, verdicts) = context.authorize_keys(bucket, &names).await?;
-    if objects.len() > keys_per_command(&bucket) {
-        // Versioning was enabled since the request began.
-        return Err(S3Error::slow_down("the bucket's versioning has changed").into());
-    }
+    // The bucket may have got versioning or snapshots since the request began.
+    let objects = &objects[..objects.len().min(bucket.info.settings.keys_per_command())];
 
     let bypasses_governance = context.arguments.bypasses_governance;
     let mut outcomes: Vec<DeleteEntryResult> = Vec::with_capacity(objects.len());

@@ -14,6 +14,8 @@ pub(crate) mod list_parts;
 pub(crate) mod parts;
 pub(crate) mod post;
 pub(crate) mod put;
+pub(crate) mod rename;
+pub(crate) mod rollback;
 pub(crate) mod settings;
 pub(crate) mod uploads;
 mod version;

@@ -20,7 +20,8 @@ use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
 use wire::om::{
-    DataKeyHolder, GivenTime, KeySettings, REPLICA_HEADER, StorageClass, WriteCondition,
+    DataKeyHolder, GivenTime, KeySettings, REPLICA_HEADER, SnapshotName, StorageClass,
+    WriteCondition,
 };
 
 use crate::protocol::acl::{self, UnresolvedAcl};
@@ -36,6 +37,9 @@ use crate::protocol::{headers, lock, tags};
 /// Our own header, by which an admin or replication gives a new version its time in another store.
 /// It begins with `x-amz-`, so a signature must cover it and nobody can add it to a presigned URL.
 pub(crate) const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
+
+/// Our own query parameter, which names a snapshot of the bucket.
+pub(crate) const SNAPSHOT_NAME: &str = "snapshotName";
 
 /// A value, or a group of values, that an operation can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +77,11 @@ pub(crate) enum Argument {
     Modified,
     /// [`REPLICA_HEADER`].
     Replica,
+    /// [`SNAPSHOT_NAME`], if the operation reads that snapshot instead of the bucket.
+    Snapshot,
+    /// The storage class and encryption of an object that is moved as it is stored. The handler tells
+    /// the authorizer what they are.
+    AsStored,
 }
 
 /// The arguments of a request. Those that it or its operation does not have are empty.
@@ -98,6 +107,7 @@ pub(crate) struct Arguments {
     pub(crate) replaces_tags: bool,
     pub(crate) modified_ms: Option<UnixMs>,
     pub(crate) is_replica: bool,
+    pub(crate) snapshot: Option<SnapshotName>,
     /// Derived from `acl` for the authorizer.
     acl_arguments: Option<Box<AclArguments>>,
     /// Derived from `encryption` for the authorizer.
@@ -156,6 +166,8 @@ impl Arguments {
                 self.acl_arguments = self.acl.as_ref().map(|acl| Box::new(acl.arguments(&[])));
             }
             Argument::AclBody => {}
+            Argument::Snapshot => self.snapshot = snapshot_name(query, SNAPSHOT_NAME)?,
+            Argument::AsStored => refuse_changes(headers)?,
             Argument::Tags => self.settings.tags = tags::of_headers(headers)?,
             Argument::Lock => {
                 (self.settings.retention, self.settings.legal_hold) =
@@ -223,6 +235,37 @@ impl Arguments {
             is_upload_unknown: false,
         }
     }
+}
+
+/// Reads a query parameter that names a snapshot.
+pub(crate) fn snapshot_name(query: &Query, name: &str) -> Result<Option<SnapshotName>, S3Error> {
+    let parse = |text: &str| {
+        SnapshotName::try_from(text.to_owned())
+            .map_err(|why| S3Error::invalid_argument(why, name, text))
+    };
+    query.get(name).map(parse).transpose()
+}
+
+/// Returns the snapshot that an operation on snapshots is about.
+pub(crate) fn required_snapshot(query: &Query) -> Result<SnapshotName, S3Error> {
+    let missing = || S3Error::invalid_argument("The request names no snapshot.", SNAPSHOT_NAME, "");
+    snapshot_name(query, SNAPSHOT_NAME)?.ok_or_else(missing)
+}
+
+/// Refuses the headers that would change an object which is moved as it is stored.
+fn refuse_changes(headers: &HeaderMap) -> Result<(), S3Error> {
+    const PREFIXES: [&str; 4] = [
+        "x-amz-object-lock-",
+        "x-amz-server-side-encryption",
+        "x-amz-storage-class",
+        "x-amz-tagging",
+    ];
+    let changes = |name: &&str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    headers.keys().map(|name| name.as_str()).find(changes).map_or(Ok(()), |name| {
+        let message =
+            "This operation keeps the object as it is stored. Use CopyObject to change it.";
+        Err(S3Error::invalid_argument(message, name, ""))
+    })
 }
 
 /// Returns a header's value, or an empty text if that is not ASCII.

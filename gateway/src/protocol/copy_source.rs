@@ -1,13 +1,16 @@
-//! The header that names the source of a copy.
+//! The headers that name the source of a copy or a rename.
 //!
 //! Not here: its conditions (see `read_conditions`), the copy itself (`object::copy`).
 
+use http::HeaderMap;
 use percent_encoding::percent_decode_str;
 use wire::names::{BucketName, KeyName};
 
 use crate::protocol::error::S3Error;
+use crate::protocol::target::RequestTarget;
 
 pub(crate) const COPY_SOURCE_HEADER: &str = "x-amz-copy-source";
+pub(crate) const RENAME_SOURCE_HEADER: &str = "x-amz-rename-source";
 
 /// The object that a copy reads.
 #[derive(Clone)]
@@ -19,6 +22,34 @@ pub(crate) struct CopySource {
 }
 
 impl CopySource {
+    /// Reads `x-amz-rename-source`. Clients send `bucket/key` or only the key, each with or without a
+    /// leading slash. Also returns the other key that the text could mean.
+    pub(crate) fn parse_renamed(
+        headers: &HeaderMap,
+        target: &RequestTarget,
+    ) -> Result<(Self, Option<KeyName>), S3Error> {
+        let bucket = BucketName::new(target.bucket.as_deref().unwrap_or(""))?;
+        let text = headers.get(RENAME_SOURCE_HEADER).and_then(|it| it.to_str().ok()).unwrap_or("");
+        let decoded = percent_decode_str(text).collect::<Vec<u8>>();
+        let path = decoded.strip_prefix(b"/").unwrap_or(&decoded);
+        let below = path.strip_prefix(format!("{bucket}/").as_bytes());
+        let key = below.unwrap_or(path);
+        if key.is_empty()
+            || text.contains('\t')
+            || text.contains("  ")
+            || text.contains("?versionId=")
+        {
+            let message = "The source of a rename must be a URL-encoded key of the same bucket, \
+                           without a version.";
+            return Err(S3Error::invalid_argument(message, RENAME_SOURCE_HEADER, text));
+        }
+
+        // Only `/bucket/key` and a key that does not begin like it have one meaning.
+        let is_doubtful = below.is_some() != (path.len() < decoded.len());
+        let other = KeyName::from_bytes(&decoded).ok().filter(|_| is_doubtful);
+        Ok((Self { bucket, key: KeyName::from_bytes(key)?, version: None }, other))
+    }
+
     /// Reads `x-amz-copy-source`: `bucket/key`, with an optional leading slash and an optional
     /// `?versionId=`. It is encoded once, like a query, so a `+` is a space.
     pub(super) fn parse(text: &str) -> Result<Self, S3Error> {

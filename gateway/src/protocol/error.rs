@@ -16,7 +16,7 @@ use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use wire::names::NameError;
-use wire::om::{IamErrorKind, Rejection};
+use wire::om::{IamErrorKind, Rejection, SnapshotKind};
 use wire::status::{Failure, Status};
 
 /// Seconds after which a client should try again when the server is overloaded or starting.
@@ -486,6 +486,32 @@ impl From<Rejection> for S3Error {
                 "Versions in buckets with Object Lock cannot be deleted until the operator has \
                  confirmed a recovery.",
             ),
+            Rejection::NoSuchSnapshot(name) => {
+                Self::not_found("NoSuchSnapshot", format!("The bucket has no snapshot {name}."))
+            }
+            Rejection::SnapshotExists(name) => {
+                let message = format!("The bucket already has a snapshot {name}.");
+                Self::new("SnapshotAlreadyExists", StatusCode::CONFLICT, message)
+            }
+            Rejection::TooManySnapshots { kind, is_of_account, limit } => {
+                let whose = if is_of_account { "account" } else { "bucket" };
+                let what = match kind {
+                    SnapshotKind::Manual => "manual snapshots",
+                    SnapshotKind::Scheduled => "scheduled snapshots",
+                    SnapshotKind::Rollback => "snapshots of rollbacks (undo-...)",
+                };
+                let message = format!("The {whose} has {limit} {what} already. Delete one first.");
+                Self::bad_request("TooManySnapshots", message)
+            }
+            Rejection::HasSnapshots => Self::new(
+                "BucketNotEmpty",
+                StatusCode::CONFLICT,
+                "The bucket you tried to delete has snapshots or a schedule of them. Delete the \
+                 snapshots first, which needs the permission snapshot:Delete.",
+            ),
+            Rejection::ReadOnly => Self::access_denied_openly(
+                "Access Denied because the bucket is a read-only link to a snapshot.",
+            ),
             Rejection::NoObjectLock => {
                 Self::invalid_request("Bucket is missing Object Lock Configuration")
             }
@@ -534,6 +560,10 @@ impl From<Rejection> for S3Error {
     }
 }
 
+/// The message of a write that finds no space.
+pub(crate) const DISKS_FULL: &str =
+    "The server's disks are full: nothing was stored. Reading and deleting still work.";
+
 impl From<Failure> for S3Error {
     fn from(failure: Failure) -> Self {
         match failure.status {
@@ -547,9 +577,7 @@ impl From<Failure> for S3Error {
                 "The outcome of the request is not known. Please look whether it took effect, or \
                  repeat it.",
             ),
-            Status::DiskFull => Self::unavailable(
-                "The server's disks are full: nothing was stored. Reading and deleting still work.",
-            ),
+            Status::DiskFull => Self::unavailable(DISKS_FULL),
             Status::Invalid => Self::invalid_request(failure.message),
             Status::Corrupt => Self::internal(
                 "Stored bytes of this object are damaged and no whole replica is left. \

@@ -43,10 +43,9 @@ const OTHER_CLASSES: [&str; 8] = [
 ];
 
 /// Names or prefixes of headers that ask for features that are not implemented.
-const UNIMPLEMENTED_PREFIXES: [&str; 5] = [
+const UNIMPLEMENTED_PREFIXES: [&str; 4] = [
     "x-amz-mfa",
     "x-amz-write-offset-bytes",
-    "x-amz-rename-source",
     "x-amz-if-match-last-modified-time",
     "x-amz-if-match-size",
 ];
@@ -250,7 +249,7 @@ mod tests {
         for (name, value, code) in [
             ("x-amz-storage-class", "GLACIER", "NotImplemented"),
             ("x-amz-storage-class", "FAST", "InvalidStorageClass"),
-            ("x-amz-rename-source", "a", "NotImplemented"),
+            ("x-amz-mfa", "a", "NotImplemented"),
         ] {
             assert_eq!(
                 refuse_unimplemented(&map(&[(name, value)])).unwrap_err().code,

@@ -42,7 +42,20 @@ pub(crate) const COPY_SOURCE: ConditionHeaders = ConditionHeaders {
     if_unmodified_since: "x-amz-copy-source-if-unmodified-since",
 };
 
+/// The headers of RenameObject that concern the source.
+pub(crate) const RENAME_SOURCE: ConditionHeaders = ConditionHeaders {
+    if_match: "x-amz-rename-source-if-match",
+    if_none_match: "x-amz-rename-source-if-none-match",
+    if_modified_since: "x-amz-rename-source-if-modified-since",
+    if_unmodified_since: "x-amz-rename-source-if-unmodified-since",
+};
+
 impl ConditionHeaders {
+    /// Returns the names of the headers.
+    pub(crate) const fn names(&self) -> [&'static str; 4] {
+        [self.if_match, self.if_none_match, self.if_modified_since, self.if_unmodified_since]
+    }
+
     /// Checks the conditions by RFC 9110 section 13.2.2, as S3 documents it. If-Match takes
     /// precedence over If-Unmodified-Since, and If-None-Match over If-Modified-Since. Malformed
     /// dates and dates in the future are ignored.

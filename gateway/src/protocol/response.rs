@@ -193,6 +193,13 @@ pub(crate) fn empty(status: StatusCode) -> Response {
     response
 }
 
+/// Returns a response with a JSON document, for the operations that S3 does not have.
+pub(crate) fn json(document: &serde_json::Value) -> Response {
+    let mut response = Response::new(Bytes::from(document.to_string()).into());
+    set(response.headers_mut(), CONTENT_TYPE, "application/json");
+    response
+}
+
 /// 200 with an XML body.
 pub(crate) fn xml(writer: XmlWriter) -> Response {
     let mut response = Response::new(ResponseBody::Whole(writer.finish()));

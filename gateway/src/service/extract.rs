@@ -22,6 +22,7 @@ use crate::body::request_body::BodySource;
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::payer::Payer;
 use crate::protocol::arguments::Arguments;
+use crate::protocol::copy_source::CopySource;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::query::Query;
 use crate::protocol::target::RequestTarget;
@@ -110,7 +111,11 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
         drop(state);
 
         let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
-        let arguments = Arguments::parse(operation.arguments, headers, &query, received_ms);
+        let mut arguments = Arguments::parse(operation.arguments, headers, &query, received_ms);
+        if operation.name == "RenameObject" {
+            // Policies and logs see it as the source of a copy. Its handler refuses an invalid one.
+            arguments.copy_source = CopySource::parse_renamed(headers, &target).ok().map(|it| it.0);
+        }
         let head = take_head(parts);
         let context = Arc::new(RequestContext {
             received_ms,

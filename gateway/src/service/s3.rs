@@ -14,8 +14,9 @@ use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::bucket::snapshots;
 use crate::limits::payer::Payer;
-use crate::protocol::error::{S3Error, clip};
+use crate::protocol::error::{DISKS_FULL, S3Error, clip};
 use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
 use crate::protocol::{headers, minio_extensions};
 use crate::routes::{Route, RouteScope};
@@ -117,12 +118,18 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource)
     }
 
     headers::refuse_unimplemented(context.headers())?;
+    route.refuse_misplaced(&context.query, context.headers())?;
     headers::refuse_undecodable(context.headers(), context.caller.payload().is_chunked())?;
     let (name, is_drop_in) = (route.operation.name, context.gateway.config.minio.is_some());
     minio_extensions::refuse_in_head(name, context.headers(), &context.query, is_drop_in)?;
 
-    let outcome =
+    let mut outcome =
         (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
+    if let Err(refusal) = &mut outcome
+        && (refusal.code == "QuotaExceeded" || refusal.message == DISKS_FULL)
+    {
+        refusal.message += &Box::pin(snapshots::held_space(context)).await.unwrap_or_default();
+    }
     let outcome = with_witness(outcome, context);
     if route.scope == RouteScope::Bucket {
         return with_region(outcome, context);

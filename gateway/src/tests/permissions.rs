@@ -106,6 +106,7 @@ async fn every_operation_is_open_to_those_who_have_its_permission() {
                 TestRequest::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
             let needs_signature = uri.ends_with("?ownershipControls")
                 || uri.ends_with("?changes")
+                || uri.ends_with("?renameObject")
                 || (method == "PUT" && uri.ends_with("?acl"));
             let is_refused = needs_signature && signing == Signing::None;
             assert_eq!(

@@ -15,7 +15,7 @@ pub enum ActionScope {
 
 /// Declares the actions by scope. A variant has the same name as in S3.
 macro_rules! actions {
-    ($($scope:ident { $($action:ident)* })*) => {
+    ($($scope:ident { $($action:ident)* })*; $($own:ident $name:literal)*) => {
         /// The actions of S3, with the names that policies use.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Action {
@@ -23,16 +23,23 @@ macro_rules! actions {
                 #[doc = concat!("`s3:", stringify!($action), "`")]
                 $action,
             )*)*
+            $(
+                #[doc = concat!("`snapshot:", $name, "`")]
+                $own,
+            )*
         }
 
         impl Action {
-            /// All actions.
+            /// All actions of S3.
             pub const ALL: &'static [Action] = &[$($(Action::$action,)*)*];
+            /// The actions on the snapshots of a bucket, which `s3:*` does not include.
+            pub const ON_SNAPSHOTS: &'static [Action] = &[$(Action::$own,)*];
 
             /// Returns the name in policies, such as `s3:GetObject`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $($(Action::$action => concat!("s3:", stringify!($action)),)*)*
+                    $(Action::$own => concat!("snapshot:", $name),)*
                 }
             }
 
@@ -40,6 +47,7 @@ macro_rules! actions {
             pub const fn scope(self) -> ActionScope {
                 match self {
                     $($(Action::$action => ActionScope::$scope,)*)*
+                    $(Action::$own => ActionScope::Bucket,)*
                 }
             }
         }
@@ -162,7 +170,14 @@ actions! {
         ReplicateTags
         RestoreObject
         UpdateObjectEncryption
-    }
+    };
+    CloneSnapshot "Clone"
+    CreateSnapshot "Create"
+    DeleteSnapshot "Delete"
+    LinkSnapshot "Link"
+    ListSnapshots "List"
+    RollbackSnapshot "Rollback"
+    ScheduleSnapshots "Schedule"
 }
 
 /// The other actions in AWS's Service Authorization Reference for S3, with blanks between them.
@@ -222,7 +237,23 @@ pub(crate) const CONTROL_ACTIONS: &str = "AssociateAccessGrantsIdentityCenter Cr
 impl Action {
     /// Returns the action with this name, in any case.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|action| action.name().eq_ignore_ascii_case(name)).copied()
+        let mut all = Self::ALL.iter().chain(Self::ON_SNAPSHOTS);
+        all.find(|action| action.name().eq_ignore_ascii_case(name)).copied()
+    }
+
+    /// Returns whether it is one of [`Self::ON_SNAPSHOTS`].
+    pub const fn is_on_snapshots(self) -> bool {
+        self as usize >= Self::ALL.len()
+    }
+
+    /// Returns the two actions that this one needs in a snapshot: the ordinary one and its
+    /// counterpart for versions. They are the same if it has none.
+    pub(crate) fn in_snapshot(self) -> [Self; 2] {
+        if matches!(self, Self::ListBucket | Self::ListBucketVersions) {
+            return [Self::ListBucket, Self::ListBucketVersions];
+        }
+        let ordinary = Self::ALL.iter().find(|other| **other != self && other.on_version() == self);
+        [*ordinary.unwrap_or(&self), self.on_version()]
     }
 
     /// Returns the action to check if the request names a version, such as
@@ -247,10 +278,13 @@ impl Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ActionSet(u128);
 
-const _: () = assert!(Action::ALL.len() <= 128, "an ActionSet has a bit for each action");
+const _: () = assert!(
+    Action::ALL.len() + Action::ON_SNAPSHOTS.len() <= 128,
+    "an ActionSet has a bit for each action"
+);
 
 impl ActionSet {
-    /// Returns the set of all actions for which `is_wanted` holds.
+    /// Returns the set of all actions of S3 for which `is_wanted` holds.
     pub(crate) fn of(is_wanted: impl Fn(Action) -> bool) -> Self {
         let wanted = Action::ALL.iter().filter(|action| is_wanted(**action));
         Self(wanted.fold(0, |bits, action| bits | bit(*action)))

@@ -22,6 +22,10 @@
 //! policy can open them, but the policy can still deny. All other actions on the object remain a
 //! matter of the bucket's owner.
 //!
+//! Snapshots have stricter rules, because they keep what was deleted. Only the owner's root and the
+//! policies of its users decide who manages them. A reader also needs the action for versions, and
+//! gets nothing from an ACL or a statement for everybody.
+//!
 //! The gateway asks before it has looked the object up. If the answer depends on the object, it is
 //! [`AccessVerdict::NeedsObject`], and the gateway asks again with the object.
 //!
@@ -39,6 +43,7 @@
 
 use crate::acl::{Ownership, PublicAccessBlock};
 use crate::action::{Action, ActionScope};
+use crate::identity::UserIdentity;
 use crate::permissions::{OwnVerdict, Permissions};
 use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
 use crate::question::{AccessQuery, ListingArguments, Requester};
@@ -65,6 +70,10 @@ pub struct AccessRules<'a> {
     pub is_blocked: bool,
     /// The name of the bucket itself, if the question names a link to it.
     pub source: Option<&'a str>,
+    /// Whether the question is about a snapshot of the bucket.
+    pub is_snapshot: bool,
+    /// Whether it names a link to that snapshot, which has no permissions of its own.
+    pub is_snapshot_link: bool,
     /// The policies of the requester. An IAM user or role without them is allowed nothing.
     pub permissions: Option<&'a Permissions>,
 }
@@ -78,6 +87,74 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
         return AccessVerdict::Denied(VerdictReason::Blocked);
     }
 
+    if let Some(source) = rules.source.filter(|_| rules.is_snapshot_link) {
+        let rules = AccessRules { source: question.bucket, is_snapshot_link: false, ..*rules };
+        // Deleting the link does nothing to the source.
+        let is_unlink = question.action == Action::DeleteBucket;
+        let action = if is_unlink { Action::LinkSnapshot } else { question.action };
+        authorize(&AccessQuery { bucket: Some(source), action, ..*question }, &rules)
+    } else if question.action.is_on_snapshots() {
+        authorize_snapshot_action(question, rules)
+    } else if rules.is_snapshot {
+        authorize_in_snapshot(question, rules)
+    } else {
+        authorize_action(question, rules)
+    }
+}
+
+/// Decides one of [`Action::ON_SNAPSHOTS`]. The bucket's rules have no say, because an application's
+/// key may be able to change them.
+fn authorize_snapshot_action(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
+    let AccessRules { owner, source, permissions, .. } = *rules;
+    let own = AccessRules { owner, source, permissions, ..AccessRules::default() };
+    match authorize_action(question, &own) {
+        // Who may list what is in snapshots may also learn their names.
+        AccessVerdict::Denied(
+            VerdictReason::NoRule
+            | VerdictReason::NoIdentityPolicy
+            | VerdictReason::NoSessionPolicy,
+        ) if question.action == Action::ListSnapshots => authorize_in_snapshot(
+            &AccessQuery { action: Action::ListBucket, ..*question },
+            &AccessRules { is_snapshot: true, ..*rules },
+        ),
+        // A service account of MinIO is an application's key, even one of the root.
+        AccessVerdict::Allowed(_)
+            if question.action != Action::ListSnapshots
+                && question.requester.user().is_some_and(|user| user.is_s3_only()) =>
+        {
+            AccessVerdict::Denied(VerdictReason::NoIdentityPolicy)
+        }
+        verdict => verdict,
+    }
+}
+
+/// Decides an action of S3 in a snapshot.
+fn authorize_in_snapshot(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
+    // An object of another owner stays closed, but not to the root, who can turn ACLs off anyway.
+    let without_acls = AccessRules { ownership: Ownership::BucketOwnerEnforced, ..*rules };
+    let is_owner =
+        |user: &UserIdentity| user.iam().is_none() && Some(&*user.user_id) == rules.owner;
+    let with_acls = Some(rules).filter(|rules| {
+        rules.ownership != without_acls.ownership
+            && !question.requester.user().is_some_and(is_owner)
+    });
+
+    let versions = [None, question.key.map(|_| AccessQuery::ANY_VERSION)];
+    let mut verdict = AccessVerdict::Denied(VerdictReason::NoRule);
+    for rules in std::iter::once(&without_acls).chain(with_acls) {
+        for (action, version_id) in question.action.in_snapshot().into_iter().zip(versions) {
+            match authorize_action(&AccessQuery { action, version_id, ..*question }, rules) {
+                denied @ AccessVerdict::Denied(_) => return denied,
+                _ if verdict == AccessVerdict::NeedsObject => {}
+                other => verdict = other,
+            }
+        }
+    }
+    verdict
+}
+
+/// Decides one action for the requester's account, and then for its user or role.
+fn authorize_action(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     let of_account = authorize_account(question, rules);
     match question.requester {
         Requester::User(user) if user.iam().is_some() => {
@@ -120,7 +197,11 @@ fn authorize_member(
         && question.requester.user_id() == rules.owner
     {
         let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
-        let context = PolicyContext { is_direct: true, ..PolicyContext::new(question, owner) };
+        let context = PolicyContext {
+            is_direct: true,
+            skips_everybody: rules.is_snapshot,
+            ..PolicyContext::new(question, owner)
+        };
         match policy.find(Effect::Allow, &context) {
             PolicyMatch::Statement(position) => {
                 (allowed_by, may_be_allowed) = (Some(VerdictReason::Statement(position)), true);
@@ -257,7 +338,9 @@ fn find_permission(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> Acces
         let is_restricted = rules.block.restrict_public_buckets
             && policy.is_public()
             && question.requester.service().is_none();
-        match policy.find(Effect::Allow, &PolicyContext::new(question, rules.owner)) {
+        let context = PolicyContext::new(question, rules.owner);
+        let context = PolicyContext { skips_everybody: rules.is_snapshot, ..context };
+        match policy.find(Effect::Allow, &context) {
             PolicyMatch::Statement(position) if is_about_policy(question.action) => {
                 return AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(position));
             }

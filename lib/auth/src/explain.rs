@@ -31,6 +31,12 @@ pub fn explain(
         }
     };
 
+    let what = match question.action.in_snapshot().map(Action::name) {
+        [one, other] if rules.is_snapshot && one != other => {
+            format!("{what} (a snapshot needs {one} and {other} on its bucket)")
+        }
+        _ => what,
+    };
     sentence(who, &what, rules, "the bucket policy", verdict)
         + &own_warnings(rules.permissions, verdict, Some(question.action))
 }

@@ -69,7 +69,7 @@ const SIGNED_SUBRESOURCES: [&str; 35] = [
 ];
 
 /// Sub-resources that are newer than SigV2, so no client signs them with it.
-const UNCOVERED_SUBRESOURCES: [&str; 20] = [
+const UNCOVERED_SUBRESOURCES: [&str; 22] = [
     "attributes",
     "changes",
     "encryption",
@@ -83,6 +83,8 @@ const UNCOVERED_SUBRESOURCES: [&str; 20] = [
     "renameObject",
     "retention",
     "session",
+    "snapshotName",
+    "snapshots",
     "abac",
     "annotation",
     "append",

@@ -73,6 +73,10 @@ number_id!(
     BucketId
 );
 number_id!(
+    /// A snapshot of a bucket. It is the Raft index of the command that took it.
+    SnapshotId
+);
+number_id!(
     /// A bucket's subscription to a target.
     SubscriptionId
 );

@@ -516,6 +516,9 @@ pub struct OmOverview {
     /// an end, under this leader. None if no bucket waits.
     #[serde(default)]
     pub lifecycle_pass_ms: Option<u64>,
+    /// The bytes that only snapshots hold. They count for quotas too.
+    #[serde(default)]
+    pub snapshot_bytes: u64,
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.
@@ -781,6 +784,9 @@ pub struct HiddenUsage {
     pub uploads: u64,
     /// The total size of their parts in bytes. Uploads and parts count for the quota.
     pub upload_bytes: u64,
+    /// The bytes that only snapshots hold. They count for quotas too.
+    #[serde(default)]
+    pub snapshot_bytes: u64,
 }
 
 /// Lists the buckets of a volume in byte order.

@@ -1,15 +1,22 @@
-//! Reads of a bucket, its configurations and its quota.
+//! Creates a bucket, and reads it, its configurations and its quota.
 
 use client::service::CallError;
 use consensus::ReadView;
 use serde_bytes::ByteBuf;
-use wire::om::{BucketInfo, CheckQuota, GetBucket, GetBucketConfig};
+use wire::om::{BucketInfo, CheckQuota, CreateBucket, GetBucket, GetBucketConfig};
 
-use super::{Handle, check_bucket};
+use super::{Handle, check_bucket, check_reader};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::schema::{PART, PartRow, UsageRow, part_row_key};
 use crate::state::{RowsExt, StateError, bucket, bucket_config, usage, version};
+
+impl Handle for CreateBucket {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<BucketInfo, CallError> {
+        self.options.schedule = om.config().new_bucket_snapshots;
+        om.propose(self).await
+    }
+}
 
 impl Handle for GetBucket {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<BucketInfo, CallError> {
@@ -20,7 +27,7 @@ impl Handle for GetBucket {
 impl Handle for GetBucketConfig {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<ByteBuf>, CallError> {
         om.read(|view| {
-            Ok(bucket_config::get(view, check_bucket(view, &self.bucket)?.id, &self.kind)?)
+            Ok(bucket_config::get(view, check_reader(view, &self.bucket)?.id, &self.kind)?)
         })
         .await
     }

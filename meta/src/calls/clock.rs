@@ -32,7 +32,7 @@ use crate::state::schema::{
     BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
     decode,
 };
-use crate::state::{RowsExt, bucket_config, end_of};
+use crate::state::{RowsExt, bucket_config, end_of, snapshot_schedule};
 
 /// Maximum number of rows that are read in the search. Status is asked often.
 const ROWS_MAX: usize = 10_000;
@@ -89,7 +89,8 @@ pub(crate) fn report(
     })
 }
 
-/// Whether a confirmation of the time would end a retention or let a lifecycle rule act.
+/// Whether a confirmation of the time would end a retention or a snapshot, or let a lifecycle
+/// rule act.
 pub(crate) fn awaits_confirmation(
     view: &ReadView,
     config: &OmConfig,
@@ -98,9 +99,11 @@ pub(crate) fn awaits_confirmation(
     let Some(judged_ms) = clock.judged_ms else { return Ok(false) };
     let (now_ms, deadline) = (clock.now_ms, StepDeadline::after(SEARCH_TIME_MAX));
     let mut search = DueSearch { view, config, judged_ms, now_ms, rows_left: ROWS_MAX, deadline };
-    any_bucket(view, |BucketRow { id, settings, .. }| {
+    any_bucket(view, |row| {
+        let (id, settings) = (row.id, &row.settings);
         Ok((settings.lock.is_some() && search.finds_retention(id)?)
-            || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?))
+            || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?)
+            || (row.snapshots.newest.is_some() && search.finds_snapshot(&row)?))
     })
 }
 
@@ -131,6 +134,13 @@ struct DueSearch<'a> {
 }
 
 impl DueSearch<'_> {
+    fn finds_snapshot(&mut self, bucket: &BucketRow) -> Result<bool, StoreError> {
+        let due = |judged_ms| snapshot_schedule::due(self.view, bucket, self.now_ms, judged_ms);
+        let (believed, held) = (due(self.now_ms)?, due(self.judged_ms)?);
+        self.rows_left = self.rows_left.saturating_sub(2 * held.count);
+        Ok(believed.expired != held.expired || self.rows_left == 0)
+    }
+
     fn is_in_doubt(&self, time_ms: UnixMs) -> bool {
         self.judged_ms < time_ms && time_ms <= self.now_ms
     }

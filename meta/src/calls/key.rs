@@ -13,7 +13,7 @@ use wire::om::{
 use wire::segments::Segments;
 use wire::status::{Failure, Status};
 
-use super::{Handle, check_bucket};
+use super::{Handle, check_bucket, check_reader};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::subscription::StatusUse;
@@ -91,7 +91,7 @@ impl Handle for GetUpload {
 impl Handle for LookupKey {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<KeyFound, CallError> {
         let view = om.view().await?;
-        let bucket = check_bucket(&view, &self.bucket).map_err(|error| om.state_error(error))?;
+        let bucket = check_reader(&view, &self.bucket).map_err(|error| om.state_error(error))?;
         let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
         let (_, row) = found.map_err(|error| om.state_error(error))?;
         let replication_status = subscription::replication_status(

@@ -20,6 +20,7 @@ mod loan;
 mod operations;
 mod operator;
 mod reconcile;
+mod snapshot;
 mod user;
 mod validate;
 
@@ -117,4 +118,9 @@ fn is_listed_by_followers(request: &OmRequest) -> bool {
 /// Returns the bucket of a call, unless the gateway authorized the call with outdated data.
 fn check_bucket(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, StateError> {
     state::bucket::check(view, view.current()?, bucket)
+}
+
+/// Like [`check_bucket`], for a call that can also read a snapshot.
+fn check_reader(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, StateError> {
+    Ok(state::bucket::check_reader(view, view.current()?, bucket)?.0)
 }

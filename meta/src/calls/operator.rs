@@ -25,8 +25,8 @@ use crate::calls::clock;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::schema::{
-    LOAN, META, META_LIFECYCLE_PAUSED, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow,
-    VOLUME, WORK, decode,
+    HOLDER, LOAN, META, META_LIFECYCLE_PAUSED, PAST, SESSION, SessionRow, TABLES, UPLOAD_ORDER,
+    USAGE, UsageRow, VOLUME, WORK, decode,
 };
 use crate::state::usage::volume_usage_key;
 use crate::state::{
@@ -143,7 +143,11 @@ impl Handle for DeleteDamagedKey {
         let freed = om.propose(command).await?;
 
         let memory = om.leading()?;
-        for (table, row_key) in rows {
+        // A sweep may have been waiting for one of these rows.
+        let is_of_sweep = rows.iter().any(|(table, _)| [PAST, HOLDER].contains(table));
+        let waiting = memory.damaged_rows().into_iter();
+        let waiting = waiting.filter(|(table, _)| is_of_sweep && *table == WORK.name());
+        for (table, row_key) in waiting.map(|(_, row_key)| (WORK, row_key)).chain(rows) {
             memory.unmark_damaged(table.name(), &row_key);
         }
         om.metrics().damaged_rows.set(memory.damaged_count() as f64);
@@ -159,7 +163,7 @@ impl Handle for DeleteDamagedKey {
 }
 
 fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, StateError> {
-    let (found, _) = bucket::resolve(view, bucket::s3_volume(), request.bucket)?;
+    let (found, _) = bucket::resolve_reader(view, bucket::s3_volume(), request.bucket)?;
     let name = match request.version_id.as_deref() {
         None => None,
         Some("null") => Some(VersionName::Null),
@@ -216,6 +220,7 @@ fn overview(
         keys: used.keys.max(0) as u64,
         bytes: used.object_bytes().max(0) as u64,
         upload_bytes: used.uploads.bytes.max(0) as u64,
+        snapshot_bytes: used.snapshot_bytes.max(0) as u64,
         sessions,
         loans: view.count_rows(LOAN)?,
         uploads: view.count_rows(UPLOAD_ORDER)?,

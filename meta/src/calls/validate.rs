@@ -33,6 +33,7 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         OmRequest::ListBuckets(list) => list.max = list.max.min(10 * LIST_ENTRIES_MAX),
         OmRequest::ListVersions(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
         OmRequest::ListUploads(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
+        OmRequest::DiffSnapshot(diff) => diff.max = diff.max.clamp(1, LIST_ENTRIES_MAX),
         OmRequest::ListParts(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
         OmRequest::TakeLoan(take) => {
             at_most(take.avoid.len(), AVOID_MAX, "containers to avoid")?;

@@ -4,6 +4,8 @@
 //! the link's name acts on the bucket that the link leads to: on its keys, quota, usage and
 //! configuration. Only a deletion acts on the link itself.
 //!
+//! A link to a snapshot is read-only. Only [`resolve_reader`] and [`check_reader`] accept it.
+//!
 //! Every call about a bucket contains the versions of the configuration and access key that its
 //! caller used. [`check`] refuses outdated ones, so that permission is never decided from old
 //! configuration.
@@ -21,23 +23,25 @@ use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
-    BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket,
-    ListBuckets, NewBucketOptions, ObjectLock, QuotaUnit, REPLICATION, Rejection,
-    SetBucketVersioning, SetObjectLock, UserId, Versioning, WriteContext,
+    BucketInfo, BucketPage, BucketRef, BucketSettings, CLONE_OF, CreateBucket, DeleteBucket,
+    GetBucket, HAS_SNAPSHOTS, LIFECYCLE, ListBuckets, NOTIFICATION, NewBucketOptions, ObjectLock,
+    QuotaUnit, REPLICATION, Rejection, SNAPSHOT_LINK, SetBucketVersioning, SetObjectLock, UserId,
+    Versioning, WATCHED, WriteContext,
 };
-use wire::operator::{Quota, SetDefaultReplication};
+use wire::operator::SetDefaultReplication;
+use wire::upgrade::FeatureLevel;
 use wire::version_id::VersionIdKey;
 
 use crate::state::command::{Apply, DirectCall, InitDefaults};
 use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
-    OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, encode,
-    owner_row_key,
+    OWNER, SCHEDULE, SNAPSHOT, SnapshotRow, UPLOAD, VERSION, Work, bucket_of_row_key,
+    bucket_row_key, corrupt, encode, owner_row_key, pair,
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
-    subscription, upload_usage, usage, volume, work_queue,
+    snapshot, subscription, upload_usage, usage, volume, work_queue,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -57,19 +61,47 @@ pub(crate) fn row(
     rows.row(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))
 }
 
-/// Follows links, and returns the bucket that they lead to.
+/// Follows links, and returns the bucket that they lead to. Refuses a link to a snapshot.
 pub(crate) fn resolve(
     rows: &impl Rows,
     volume: VolumeName,
     name: BucketName,
 ) -> Result<(Bucket, BucketRow), StateError> {
-    let (mut volume, mut name) = (volume, name);
+    resolve_reader(rows, volume, name).and_then(unless_snapshot)
+}
+
+fn unless_snapshot(found: (Bucket, BucketRow)) -> Result<(Bucket, BucketRow), StateError> {
+    if found.0.snapshots.shown.is_some() { Err(Rejection::ReadOnly.into()) } else { Ok(found) }
+}
+
+/// Changes the row of a bucket into what callers see through a link to one of its snapshots. It has
+/// the id of the link, so that no gateway's cache takes one for the other.
+fn show_as_link(row: &mut BucketRow, link: &BucketRow) {
+    (row.id, row.created_ms, row.snapshots) = (link.id, link.created_ms, link.snapshots);
+    let acting = [&LIFECYCLE, &NOTIFICATION, &REPLICATION, &WATCHED, &HAS_SNAPSHOTS, &CLONE_OF];
+    let mut documents = std::mem::take(&mut row.settings).documents;
+    documents.retain(|kind| !acting.contains(&kind));
+    documents.push(SNAPSHOT_LINK.clone());
+    documents.sort();
+    row.settings.documents = documents;
+}
+
+/// Like [`resolve`], but also follows a link to a snapshot.
+pub(crate) fn resolve_reader(
+    rows: &impl Rows,
+    volume: VolumeName,
+    name: BucketName,
+) -> Result<(Bucket, BucketRow), StateError> {
+    let (mut volume, mut name, mut link) = (volume, name, None);
     for _ in 0..=LINKS_MAX {
-        let row = row(rows, &volume, &name)?.ok_or(Rejection::NoSuchBucket)?;
-        match row.source {
+        let mut row = row(rows, &volume, &name)?.ok_or(Rejection::NoSuchBucket)?;
+        match row.source.take() {
             None => {
-                let BucketSettings { versioning, lock, .. } = row.settings;
                 let (id, owner, quota) = (row.id, row.owner.id.clone(), row.quota);
+                if let Some(link) = &link {
+                    show_as_link(&mut row, link);
+                }
+                let BucketSettings { versioning, lock, .. } = row.settings;
                 let bucket = Bucket {
                     id,
                     volume,
@@ -81,10 +113,14 @@ pub(crate) fn resolve(
                     has_journal: row.settings.has_journal(),
                     is_replicated: row.settings.documents.contains(&REPLICATION),
                     changed_by: None,
+                    snapshots: row.snapshots,
                 };
                 return Ok((bucket, row));
             }
-            Some(source) => (volume, name) = source,
+            Some(source) => {
+                (volume, name) = source;
+                link = row.snapshots.shown.is_some().then_some(row);
+            }
         }
     }
     Err(Rejection::NoSuchBucket.into())
@@ -144,8 +180,17 @@ pub(crate) fn check_row(
     current: ClusterSettings,
     bucket: &BucketRef,
 ) -> Result<(Bucket, BucketRow), StateError> {
+    check_reader(rows, current, bucket).and_then(unless_snapshot)
+}
+
+/// Like [`check_row`], for a call that can also read a snapshot.
+pub(crate) fn check_reader(
+    rows: &impl Rows,
+    current: ClusterSettings,
+    bucket: &BucketRef,
+) -> Result<(Bucket, BucketRow), StateError> {
     access::check_reader(rows, current, &bucket.access_key, bucket.access_version)?;
-    let (found, row) = resolve(rows, s3_volume(), bucket.name.clone())?;
+    let (mut found, row) = resolve_reader(rows, s3_volume(), bucket.name.clone())?;
 
     let config_version = row.config_version + current.defaults.version;
     if row.id != bucket.id || config_version != bucket.config_version {
@@ -153,6 +198,11 @@ pub(crate) fn check_row(
             row.info(bucket.name.clone(), current.defaults),
         ))
         .into());
+    }
+
+    if let Some(name) = &bucket.snapshot {
+        // A link has no snapshots of its own, so none is found under its id.
+        found.snapshots.shown = Some(snapshot::find(rows, row.id, name)?.0);
     }
     Ok((Bucket { changed_by: bucket.changed_by.clone(), ..found }, row))
 }
@@ -165,7 +215,7 @@ pub(crate) fn get(
 ) -> Result<BucketInfo, StateError> {
     let GetBucket { name, authority } = request;
     access::check_reader(rows, current, &authority.access_key, authority.access_version)?;
-    let (found, row) = resolve(rows, s3_volume(), name.clone())?;
+    let (found, row) = resolve_reader(rows, s3_volume(), name.clone())?;
     let source = Some(found.name).filter(|source| source != name);
     Ok(BucketInfo { source, ..row.info(name.clone(), current.defaults) })
 }
@@ -184,7 +234,7 @@ impl Apply for CreateBucket {
         }
 
         let mut settings = BucketSettings::default();
-        let NewBucketOptions { lock, documents } = self.options;
+        let NewBucketOptions { lock, documents, schedule } = self.options;
         if let Some(id_key) = lock {
             settings.versioning =
                 Some(Versioning { is_enabled: true, id_key: version_id_key(txn, id_key)? });
@@ -194,23 +244,15 @@ impl Apply for CreateBucket {
             bucket_config::add(txn, BucketId(txn.index), &mut settings, kind, document)?;
         }
 
-        let row = BucketRow {
-            id: BucketId(txn.index),
-            owner: self.owner,
-            created_ms: txn.now_ms,
-            location: self.location,
-            config_version: 1,
-            replication: None,
-            quota: Quota::default(),
-            source: None,
-            settings,
-        };
+        let row = BucketRow::new(BucketId(txn.index), self.owner, txn.now_ms, self.location);
+        let row = BucketRow { settings, ..row };
         add(txn, &s3_volume(), &self.name, &row)?;
+        if let Some(schedule) = schedule {
+            txn.put(SCHEDULE, &row.id.to_be_bytes(), &schedule)?;
+        }
         Ok(row.info(self.name, txn.current.defaults))
     }
 }
-
-impl DirectCall for CreateBucket {}
 
 /// Returns the cluster's key of version ids, which is `drawn` if there was none yet.
 fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionIdKey, StoreError> {
@@ -316,9 +358,9 @@ impl Apply for DeleteBucket {
     }
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
-        check(txn, txn.current, &self.bucket)?;
+        check_reader(txn, txn.current, &self.bucket)?;
         let row = row(txn, &s3_volume(), &self.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
-        remove(txn, &s3_volume(), &self.bucket.name, &row)
+        remove(txn, &s3_volume(), &self.bucket.name, &row, self.may_delete_snapshots)
     }
 }
 
@@ -331,11 +373,16 @@ pub(crate) fn remove(
     volume: &VolumeName,
     name: &BucketName,
     row: &BucketRow,
+    may_delete_snapshots: bool,
 ) -> Result<(), StateError> {
     let prefix = row.id.to_be_bytes();
     if row.source.is_none() {
         if !is_empty_range(txn, KEY, &prefix)? || !is_empty_range(txn, VERSION, &prefix)? {
             return Err(Rejection::BucketNotEmpty.into());
+        }
+        let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
+        if txn.level >= FeatureLevel::FIRST_RELEASE {
+            snapshot::end_all(txn, &bucket, may_delete_snapshots)?;
         }
         txn.delete(BUCKET_ID, &prefix)?;
         bucket_config::delete_all(txn, row)?;
@@ -343,9 +390,14 @@ pub(crate) fn remove(
             subscription::end_all(txn, row.id)?;
         }
         if !is_empty_range(txn, UPLOAD, &prefix)? {
-            let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
             upload_usage::end_all(txn, &bucket)?;
             work_queue::queue(txn, Work::Uploads { bucket: row.id })?;
+        }
+    } else if let Some(id) = row.snapshots.shown {
+        let row_key = pair(resolve_reader(txn, volume.clone(), name.clone())?.0.id.0, id.0);
+        if let Some(mut snapshot) = txn.row::<SnapshotRow>(SNAPSHOT, &row_key)? {
+            snapshot.info.links.retain(|link| link != name);
+            txn.put(SNAPSHOT, &row_key, &snapshot)?;
         }
     }
 
@@ -446,7 +498,7 @@ pub(crate) fn list(
 
     let mut buckets = Vec::with_capacity(names.len());
     for name in names {
-        let own = match resolve(rows, s3_volume(), name.clone()) {
+        let own = match resolve_reader(rows, s3_volume(), name.clone()) {
             Ok((_, row)) => Some(row),
             Err(StateError::Reject(_)) => row(rows, &s3_volume(), &name)?,
             Err(fault) => return Err(fault),

@@ -17,18 +17,19 @@ use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, SubscriptionId, VersionOrder,
-    WriteId,
+    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, SnapshotId, SubscriptionId,
+    VersionOrder, WriteId,
 };
 use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     AbortUpload, AdvanceCursor, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings,
-    ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket, CreateUpload,
-    DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion, EncryptionKeyChange,
-    InterveneInBucket, KeyOrigin, NoteAlerts, NoteKeyUse, OmCall, PutBucketConfig, PutJoinTokens,
-    PutRateLimits, ReleaseBlocks, SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks,
-    StorageClass, TargetSettings, UserInfo, VersionName, WriteCondition, WriteContext,
+    ChangeSnapshots, ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket,
+    CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
+    EncryptionKeyChange, InterveneInBucket, KeyOrigin, NoteAlerts, NoteKeyUse, OmCall,
+    PutBucketConfig, PutJoinTokens, PutRateLimits, ReleaseBlocks, RenameKey, RestoreKey,
+    SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks, StorageClass, TargetSettings,
+    UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -239,6 +240,17 @@ pub(crate) struct DamagedVersions {
     pub(crate) counts: Vec<(WriteId, u64)>,
     /// The version to delete if everything above can be read. None: the visible one.
     pub(crate) deleted: Option<DeletedVersion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) past: Option<DamagedPast>,
+}
+
+/// What is damaged of a key's rows in `past`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct DamagedPast {
+    /// The unreadable rows. Their snapshots lose the key, and their blocks are kept.
+    pub(crate) lost: Vec<SnapshotId>,
+    /// Writes whose count of the key's saved rows is unreadable, with the right counts.
+    pub(crate) counts: Vec<(WriteId, u64)>,
 }
 
 impl DamagedVersions {
@@ -377,6 +389,14 @@ pub(crate) enum JournalAction {
     DropFailures(SubscriptionId, u64),
 }
 
+/// Take a snapshot and expire one, as far as the bucket's schedule asks for that.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunSchedule {
+    pub(crate) bucket: BucketId,
+    /// The time by which snapshots expire.
+    pub(crate) judged_ms: UnixMs,
+}
+
 /// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].
 macro_rules! commands {
     ($($kind:literal => $name:ident,)+) => {
@@ -491,6 +511,10 @@ commands! {
     63 => PutRateLimits,
     64 => NoteAlerts,
     65 => PutJoinTokens,
+    66 => RenameKey,
+    67 => ChangeSnapshots,
+    68 => RestoreKey,
+    69 => RunSchedule,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written
@@ -546,6 +570,9 @@ impl Command {
                 | Self::StageBlocks(_)
                 | Self::CommitKey(_)
                 | Self::CopyKey(_)
+                | Self::RenameKey(_)
+                | Self::RestoreKey(_)
+                | Self::ChangeSnapshots(_)
                 | Self::DeleteKeys(_)
                 | Self::DropDamagedKey(_)
                 | Self::CreateUpload(_)
@@ -575,6 +602,8 @@ impl Command {
         let bucket = match self {
             Self::CommitKey(body) => &body.bucket,
             Self::CopyKey(body) => &body.bucket,
+            Self::RenameKey(body) => &body.bucket,
+            Self::RestoreKey(body) => &body.bucket,
             Self::CompleteUpload(body) => &body.bucket,
             Self::DeleteKeys(body) => &body.bucket,
             Self::ChangeSettings(body) => &body.bucket,
@@ -586,6 +615,13 @@ impl Command {
 
     /// Whether it makes an object.
     pub(crate) const fn commits_key(&self) -> bool {
-        matches!(self, Self::CommitKey(_) | Self::CopyKey(_) | Self::CompleteUpload(_))
+        matches!(
+            self,
+            Self::CommitKey(_)
+                | Self::CopyKey(_)
+                | Self::CompleteUpload(_)
+                | Self::RenameKey(_)
+                | Self::RestoreKey(_)
+        )
     }
 }

@@ -6,15 +6,19 @@
 //!
 //! Not here: copies that cannot share (the gateway reads and writes the bytes).
 
+use consensus::StoreError;
 use wire::ids::WriteId;
-use wire::om::{CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection, WriteContext};
+use wire::names::KeyName;
+use wire::om::{
+    CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection, WriteContext, is_copy_mark,
+};
 use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::holder::KeyPath;
 use crate::state::schema::{Data, KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, ChangeCause};
-use crate::state::{StateError, Txn, block, bucket, holder, layout, lock};
+use crate::state::{Bucket, StateError, Txn, block, bucket, holder, layout, lock};
 
 /// Maximum number of blocks that a copy of 0.3.0 shares with its source.
 const SHARED_BLOCKS_MAX: usize = 200;
@@ -27,7 +31,7 @@ impl Apply for CopyKey {
     }
 
     fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, StateError> {
-        let source_bucket = bucket::check(txn, txn.current, &self.source_bucket)?;
+        let (source_bucket, _) = bucket::check_reader(txn, txn.current, &self.source_bucket)?;
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
         let CopyOptions { checksum, version: source_name, tags, retention, legal_hold, acl } =
             self.options;
@@ -94,13 +98,7 @@ impl Apply for CopyKey {
 
             let (write_id, path) = (row.rest.write_id, (bucket.id, &self.key));
             if txn.level >= FeatureLevel::FIRST_RELEASE {
-                // A copy that replaces a key's only version with the same write takes its place.
-                let takes_place = bucket.versioning.is_none()
-                    && version::current(txn, bucket.id, &self.key)?
-                        .is_some_and(|old| old.rest.write_id == write_id);
-                if !takes_place {
-                    holder::share(txn, write_id, (source_bucket.id, &self.source_key), path)?;
-                }
+                share(txn, &row, (source_bucket.id, &self.source_key), &bucket, &self.key)?;
             } else if !is_itself {
                 share_blocks(txn, &mut row.rest, self.context.write_id(), path)?;
             } else if bucket.versioning.is_some() {
@@ -114,6 +112,43 @@ impl Apply for CopyKey {
 }
 
 impl DirectCall for CopyKey {}
+
+/// Makes the next version of a key a holder of the write that `source` holds.
+pub(super) fn share(
+    txn: &mut Txn<'_, '_>,
+    copy: &KeyRow,
+    source: KeyPath<'_>,
+    bucket: &Bucket,
+    key: &KeyName,
+) -> Result<(), StoreError> {
+    // A copy that replaces a key's only version with the same write takes its place.
+    let write_id = copy.rest.write_id;
+    if bucket.versioning.is_none()
+        && version::current(txn, bucket.id, key)?.is_some_and(|old| old.rest.write_id == write_id)
+    {
+        return Ok(());
+    }
+
+    if holder::is_only_saved(txn, write_id, bucket.id)? {
+        holder::count_saved(txn, bucket, -(copy.head.size as i64));
+    }
+    holder::share(txn, write_id, source, (bucket.id, key))
+}
+
+/// Returns a new version that is stored like `source`. It has its tags, owner and ACL, but only the
+/// lock that the bucket gives to every new version.
+pub(super) fn as_stored(txn: &Txn, bucket: &Bucket, source: KeyRow) -> Result<KeyRow, StateError> {
+    let KeyRow { head, mut rest } = source;
+    rest.attributes.user_metadata.retain(|(name, value)| !is_copy_mark(name, value));
+    let settings = KeySettings { retention: None, legal_hold: None, ..rest.state.settings };
+    let settings = lock::settings_of_new(bucket, settings, txn.retention_ms)?;
+
+    let state = KeyState { settings, ..KeyState::default() };
+    Ok(KeyRow {
+        head: KeyHead { modified_ms: txn.modified_ms, version: None, arrived_ms: None, ..head },
+        rest: KeyRest { version: txn.key_version(bucket), state, ..rest },
+    })
+}
 
 /// Makes a copy of 0.3.0 a further owner of each block of its source.
 fn share_blocks(

@@ -9,6 +9,8 @@
 //!                   become visible.
 //!   null_version    An unreadable row is written anew.
 //!   holder          The versions are counted anew. So are those in `shared_write`.
+//!   past            An unreadable row becomes "absent", so its snapshots lose the key. So does one
+//!                   whose blocks have an unreadable row.
 //!   block           If all of these can be read, the latest version whose blocks have an
 //!                   unreadable row is deleted.
 //! ```
@@ -31,21 +33,23 @@ use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError, Table};
 use wire::clock::UnixMs;
-use wire::ids::{BlockId, BucketId, VersionOrder, WriteId};
+use wire::ids::{BlockId, BucketId, SnapshotId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
 use wire::upgrade::FeatureLevel;
 
-use crate::state::command::{Apply, DamagedVersions, DropDamagedKey};
+use crate::state::command::{Apply, DamagedPast, DamagedVersions, DropDamagedKey};
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, HOLDER, KEY, KeyRow, LAYOUT,
-    NULL_VERSION, SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK,
-    Work, WorkRow, corrupt, decode, holder_of_row_key, holder_row_key, key_row_key, upload_row_key,
-    version_order_of, version_row_key, versions_prefix,
+    NULL_VERSION, PAST, SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow,
+    WORK, Work, WorkRow, corrupt, decode, holder_of_row_key, holder_row_key, key_row_key,
+    past_row_key, snapshot_of_row_key, upload_row_key, version_order_of, version_row_key,
+    versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, block, bucket, deletion, end_of, holder, staging, version,
+    Bucket, RowsExt, StateError, Txn, after, block, bucket, deletion, end_of, holder, past,
+    staging, version,
 };
 
 /// Maximum number of blocks that one command releases. Each takes two rows.
@@ -100,7 +104,8 @@ pub(crate) fn diagnose(
         Ok(ControlFlow::Continue(()))
     })?;
 
-    if matches!(current, Some(None)) && !has_versions && unreadable.is_empty() {
+    let past = diagnose_past(rows, bucket.id, &key, &mut damaged)?;
+    if matches!(current, Some(None)) && !has_versions && unreadable.is_empty() && past.is_none() {
         return Err(Rejection::NoSuchKey.into());
     }
 
@@ -124,6 +129,7 @@ pub(crate) fn diagnose(
             lost,
             resets_null: pointer != Some(null),
             null,
+            past,
             ..Default::default()
         },
     };
@@ -135,8 +141,10 @@ pub(crate) fn diagnose(
         let counted = unless_damaged(rows.row::<UsageRow>(USAGE, &bucket_usage_key(bucket.id)))?;
         let counted = counted.map(Option::unwrap_or_default);
         let actual = version::count_readable(rows, bucket.id)?;
-        command.versions.usage =
-            counted.map(|counted| UsageRow { uploads: counted.uploads, ..actual }.minus(&counted));
+        command.versions.usage = counted.map(|counted| {
+            let UsageRow { uploads, snapshot_bytes, .. } = counted;
+            UsageRow { uploads, snapshot_bytes, ..actual }.minus(&counted)
+        });
     }
 
     // Correct the counts of shared writes.
@@ -174,6 +182,84 @@ pub(crate) fn diagnose(
     Ok(KeyDamage { command, rows: damaged, kept_blocks })
 }
 
+/// Finds the unreadable saved rows of a key and their unreadable counts, and adds them to `damaged`.
+fn diagnose_past(
+    rows: &impl Rows,
+    bucket: BucketId,
+    key: &KeyName,
+    damaged: &mut Vec<(Table, Vec<u8>)>,
+) -> Result<Option<DamagedPast>, StoreError> {
+    let (from, end) = past::range(bucket, key, SnapshotId(0));
+    let mut writes: BTreeMap<WriteId, u64> = BTreeMap::new();
+    let unreadable = rows.scan_readable(PAST, &from, Some(&end), &mut |row_key, value| {
+        if let Some(row) = past::decode(row_key, value)? {
+            // Such a row would stop the sweep, which cannot release it.
+            if !damaged_blocks(rows, &row)?.is_empty() {
+                return Err(corrupt(PAST, row_key));
+            }
+            *writes.entry(row.rest.write_id).or_default() += 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+
+    let mut found = DamagedPast::default();
+    for row_key in unreadable.into_iter().take(COUNTS_MAX) {
+        found.lost.push(snapshot_of_row_key(&row_key));
+        damaged.push((PAST, row_key));
+    }
+    for (write_id, count) in writes {
+        let row_key = holder_row_key(write_id, (holder::saved(bucket), key));
+        if found.counts.len() < COUNTS_MAX && unless_damaged(rows.get(HOLDER, &row_key))?.is_none()
+        {
+            found.counts.push((write_id, count));
+            damaged.push((HOLDER, row_key));
+        }
+    }
+    Ok(Some(found).filter(|found| *found != DamagedPast::default()))
+}
+
+/// Writes anew what is damaged of a key's saved rows.
+fn mend_past(
+    txn: &mut Txn<'_, '_>,
+    bucket: BucketId,
+    key: &KeyName,
+    damage: &DamagedPast,
+) -> Result<(), StoreError> {
+    for snapshot in &damage.lost {
+        let row_key = past_row_key(bucket, key.as_bytes(), *snapshot);
+        if txn.discard(PAST, &row_key)? {
+            txn.put_bytes(PAST, &row_key, &[])?;
+        }
+    }
+    for (write_id, count) in &damage.counts {
+        let path = (holder::saved(bucket), key);
+        if txn.discard(HOLDER, &holder_row_key(*write_id, path))? {
+            holder::set(txn, *write_id, path, *count)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the size of a write if only the snapshots of a bucket hold it, and else 0.
+fn bytes_only_saved(
+    rows: &impl Rows,
+    write_id: WriteId,
+    bucket: BucketId,
+) -> Result<i64, StoreError> {
+    if holder::is_only_saved(rows, write_id, bucket)?
+        && let Some(key) = holder::first_in(rows, write_id, holder::saved(bucket))?
+    {
+        let (mut from, end) = past::range(bucket, &key, SnapshotId(0));
+        while let Some((row_key, value)) = rows.seek(PAST, &from, Some(&end))? {
+            match past::decode(&row_key, &value)? {
+                Some(row) if row.rest.write_id == write_id => return Ok(row.head.size as i64),
+                _ => from = after(&row_key),
+            }
+        }
+    }
+    Ok(0)
+}
+
 /// Returns `None` for what cannot be read because a row is damaged.
 fn unless_damaged<T>(outcome: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match outcome {
@@ -207,13 +293,7 @@ fn with_damaged_block(
 ) -> Result<(VersionName, Vec<BlockId>), StateError> {
     let mut found = None;
     let mut check = |row: KeyRow| -> Result<ControlFlow<()>, StoreError> {
-        let Data::Blocks(entries) = &row.rest.data else { return Ok(ControlFlow::Continue(())) };
-        let mut damaged = Vec::new();
-        for entry in entries {
-            if unless_damaged(rows.get(BLOCK, &entry.block.to_row_key()))?.is_none() {
-                damaged.push(entry.block);
-            }
-        }
+        let damaged = damaged_blocks(rows, &row)?;
         if damaged.is_empty() {
             return Ok(ControlFlow::Continue(()));
         }
@@ -231,6 +311,18 @@ fn with_damaged_block(
 
     let message = "nothing is damaged that keeps this key from being deleted: delete it as usual";
     found.ok_or_else(|| Rejection::Invalid(message.to_owned()).into())
+}
+
+/// Returns those blocks in the row of a version whose own row is unreadable.
+fn damaged_blocks(rows: &impl Rows, row: &KeyRow) -> Result<Vec<BlockId>, StoreError> {
+    let Data::Blocks(entries) = &row.rest.data else { return Ok(Vec::new()) };
+    let mut damaged = Vec::new();
+    for entry in entries {
+        if unless_damaged(rows.get(BLOCK, &entry.block.to_row_key()))?.is_none() {
+            damaged.push(entry.block);
+        }
+    }
+    Ok(damaged)
 }
 
 /// The blocks of one write that name the key.
@@ -322,7 +414,8 @@ fn find_blocks(
             | Work::Session { .. }
             | Work::Changes { .. }
             | Work::Failures { .. }
-            | Work::Journal { .. } => {}
+            | Work::Journal { .. }
+            | Work::Sweep { .. } => {}
         }
         Ok(ControlFlow::Continue(()))
     })?;
@@ -398,8 +491,13 @@ impl Apply for DropDamagedKey {
             return Err(Rejection::NoSuchKey.into());
         }
 
+        if let Some(past) = &self.versions.past {
+            mend_past(txn, bucket.id, &self.key, past)?;
+        }
         if self.is_row_damaged || *resets_null || !lost.is_empty() || !counts.is_empty() {
             drop_unreadable(txn, &bucket, &self)
+        } else if self.versions.past.is_some() {
+            Ok(0)
         } else {
             delete_readable(txn, &bucket, &self, current)
         }
@@ -458,12 +556,14 @@ fn drop_unreadable(
         txn.discard(SHARED_WRITE, &row_key)?;
         if txn.level >= FeatureLevel::FIRST_RELEASE {
             let path = (bucket.id, &command.key);
+            let before = bytes_only_saved(txn, *write_id, bucket.id)?;
             if is_held(txn, *write_id)? {
                 txn.discard(HOLDER, &holder_row_key(*write_id, path))?;
             }
             if *count > 0 {
                 holder::set(txn, *write_id, path, *count)?;
             }
+            holder::count_saved(txn, bucket, bytes_only_saved(txn, *write_id, bucket.id)? - before);
         } else if *count > 1 {
             txn.put(SHARED_WRITE, &row_key, count)?;
         }

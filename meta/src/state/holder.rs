@@ -4,6 +4,9 @@
 //! `holder` has a count for each key with versions of such a write. A write without rows there is
 //! held once, by the key that its blocks name.
 //!
+//! The rows that snapshots have saved are holders too. They are counted under another bucket id (see
+//! [`saved`]), so two seeks tell whether only the snapshots of a bucket hold a write.
+//!
 //! Invariants:
 //! * If a write has rows, their counts are the numbers of versions that have its data.
 //! * Its rows stay until it is released, because its last holder may have another name than its
@@ -19,13 +22,54 @@ use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::upgrade::FeatureLevel;
 
-use crate::state::schema::{HOLDER, SHARED_WRITE, holder_of_row_key, holder_row_key};
+use crate::state::schema::{
+    HOLDER, KeyRow, SHARED_WRITE, UsageRow, holder_of_row_key, holder_row_key,
+};
 use crate::state::{Bucket, RowsExt, Txn, end_of};
 
 /// A bucket and a key.
 pub(crate) type KeyPath<'a> = (BucketId, &'a KeyName);
 
-/// Adds a version of the key `copy` to the holders of a write that the key `source` holds.
+/// The bit of a bucket id that marks the counts of saved rows. No Raft index is so high.
+const SAVED_BIT: u64 = 1 << 63;
+
+/// Returns the id under which the saved rows of a bucket are counted.
+pub(crate) const fn saved(bucket: BucketId) -> BucketId {
+    BucketId(bucket.0 | SAVED_BIT)
+}
+
+/// Returns the bucket that an id in `holder` means, and whether it counts saved rows.
+pub(crate) const fn bucket_of(id: BucketId) -> (BucketId, bool) {
+    (BucketId(id.0 & !SAVED_BIT), id.0 & SAVED_BIT != 0)
+}
+
+/// Returns the first key that holds a write under this bucket id, even if its count is unreadable.
+pub(crate) fn first_in(
+    rows: &impl Rows,
+    write_id: WriteId,
+    bucket: BucketId,
+) -> Result<Option<KeyName>, StoreError> {
+    let prefix = [&write_id.to_row_key()[..], &bucket.to_be_bytes()].concat();
+    let row_key = rows.first_row_key(HOLDER, &prefix, &end_of(&prefix))?;
+    Ok(row_key.and_then(|row_key| holder_of_row_key(&row_key)).map(|(_, _, key)| key))
+}
+
+/// Returns whether saved rows of a bucket hold a write, and none of its versions does.
+pub(crate) fn is_only_saved(
+    rows: &impl Rows,
+    write_id: WriteId,
+    bucket: BucketId,
+) -> Result<bool, StoreError> {
+    Ok(first_in(rows, write_id, saved(bucket))?.is_some()
+        && first_in(rows, write_id, bucket)?.is_none())
+}
+
+/// Adds to the bytes that only the snapshots of a bucket hold.
+pub(crate) fn count_saved(txn: &mut Txn<'_, '_>, bucket: &Bucket, snapshot_bytes: i64) {
+    txn.usage.add(bucket, UsageRow { snapshot_bytes, ..UsageRow::default() });
+}
+
+/// Adds a version or saved row of the key `copy` to the holders of a write that `source` holds.
 pub(crate) fn share(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -43,10 +87,11 @@ pub(crate) fn share(
 /// Removes a version of a key from the holders of a write. Returns whether it was the last one.
 pub(crate) fn release(
     txn: &mut Txn<'_, '_>,
-    write_id: WriteId,
+    row: &KeyRow,
     bucket: &Bucket,
     key: &KeyName,
 ) -> Result<bool, StoreError> {
+    let write_id = row.rest.write_id;
     if txn.level < FeatureLevel::FIRST_RELEASE {
         return Ok(bucket.versioning.is_none() || release_as_in_0_3(txn, write_id)?);
     }
@@ -60,6 +105,41 @@ pub(crate) fn release(
             count => Some(count),
         },
     };
+    let is_last = decrease(txn, write_id, path, count)?;
+    if !is_last && count == Some(1) && is_only_saved(txn, write_id, bucket.id)? {
+        count_saved(txn, bucket, row.head.size as i64);
+    }
+    Ok(is_last)
+}
+
+/// Like [`release`] for a saved row. `bucket` is the one in `path`, unless that was deleted.
+pub(crate) fn release_saved(
+    txn: &mut Txn<'_, '_>,
+    row: &KeyRow,
+    bucket: Option<&Bucket>,
+    (id, key): KeyPath<'_>,
+) -> Result<bool, StoreError> {
+    let (write_id, path) = (row.rest.write_id, (saved(id), key));
+    let was_counted = is_only_saved(txn, write_id, id)?;
+    let count = txn.row(HOLDER, &holder_row_key(write_id, path))?;
+    let is_last = decrease(txn, write_id, path, count)?;
+
+    if let Some(bucket) = bucket
+        && was_counted
+        && (is_last || !is_only_saved(txn, write_id, id)?)
+    {
+        count_saved(txn, bucket, -(row.head.size as i64));
+    }
+    Ok(is_last)
+}
+
+/// Takes one from the `count` of a key. Returns whether the write has no holder left.
+fn decrease(
+    txn: &mut Txn<'_, '_>,
+    write_id: WriteId,
+    path: KeyPath<'_>,
+    count: Option<u64>,
+) -> Result<bool, StoreError> {
     let Some(count) = count else {
         // Only damage or a bug leads here, so the data is kept.
         tracing::error!(%write_id, "a version is not among the holders of its write");

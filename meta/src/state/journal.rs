@@ -157,7 +157,9 @@ fn trim_before(
     let needed = cursors.chain(journal.watch.map(|watch| watch.first)).min();
 
     let first = needed.unwrap_or(journal.next).max(before).clamp(journal.first, journal.next);
-    if first - journal.first > TRIMMED_AT_ONCE_MAX {
+    // The deletion of a bucket may have written a row for each of its snapshots.
+    let written = if txn.level >= FeatureLevel::FIRST_RELEASE { txn.rows_written() } else { 0 };
+    if first - journal.first > TRIMMED_AT_ONCE_MAX.saturating_sub(written as u64) {
         work_queue::queue(txn, Work::Changes { bucket, before: first })?;
     } else {
         for sequence in journal.first..first {

@@ -13,8 +13,7 @@ use wire::ids::{SessionId, WriteId};
 use wire::limits::COMMIT_BLOCKS_MAX;
 use wire::names::KeyName;
 use wire::om::{
-    CommitKey, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, Encryption,
-    KeyCommitted, KeyHead, KeysDeleted, Rejection, WriteContext,
+    CommitKey, DeleteKeys, Encryption, KeyCommitted, KeyHead, KeysDeleted, Rejection, WriteContext,
 };
 use wire::segments::stored_bytes;
 
@@ -209,11 +208,7 @@ impl Apply for DeleteKeys {
 
     fn apply(self, txn: &mut Txn) -> Result<KeysDeleted, StateError> {
         let (bucket, row) = bucket::check_row(txn, txn.current, &self.bucket)?;
-        let count_max = if bucket.versioning.is_some() {
-            DELETE_VERSIONS_PER_COMMAND
-        } else {
-            DELETE_KEYS_PER_COMMAND
-        };
+        let count_max = row.settings.keys_per_command();
         if self.keys.len() > count_max {
             return Err(
                 Rejection::Invalid(format!("more than {count_max} keys in one command")).into()
@@ -228,12 +223,7 @@ impl Apply for DeleteKeys {
                 Some(Some(version)) => {
                     version::remove(txn, &bucket, key, version, condition.clone(), &[])
                 }
-                _ => {
-                    let cause = ChangeCause::Delete { by: row.owner.id.clone() };
-                    version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| {
-                        Ok(None)
-                    })
-                }
+                _ => version::delete(txn, &bucket, key, condition.clone()),
             };
 
             let (outcome, marker) = match deleted {

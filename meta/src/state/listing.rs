@@ -60,7 +60,7 @@ pub(crate) fn list_keys(
     bucket: BucketId,
     request: &ListKeys,
 ) -> Result<KeyPage, StoreError> {
-    let mut page = KeyPage { items: Vec::new(), is_truncated: false, read_index: 0 };
+    let mut page = KeyPage::default();
     let max = request.max as usize;
     if max == 0 {
         return Ok(page);

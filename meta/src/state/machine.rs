@@ -50,6 +50,7 @@ impl StateMachine for OmState {
             current: self.current,
             pending: &self.usage,
             usage: UsageDeltas::default(),
+            ignores_quotas: false,
             ordinal: 0,
             rows_written: 0,
         };

@@ -46,15 +46,23 @@ pub(crate) mod multipart;
 pub(crate) mod namespace;
 mod operations;
 pub(crate) mod orphan;
+pub(crate) mod past;
+pub(crate) mod past_listing;
+mod rename;
 mod reply;
 pub(crate) mod restored;
+mod rollback;
 pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod settings;
 mod short_row;
+pub(crate) mod snapshot;
+mod snapshot_change;
+pub(crate) mod snapshot_schedule;
 pub(crate) mod staging;
 pub(crate) mod subscription;
 mod summary;
+mod sweep;
 pub(crate) mod time;
 pub(crate) mod upload_usage;
 pub(crate) mod usage;
@@ -75,14 +83,17 @@ use serde::de::DeserializeOwned;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
-use wire::om::{ChangeSource, GivenTime, KeyAttributes, ObjectLock, Rejection, UserId, Versioning};
+use wire::om::{
+    ChangeSource, GivenTime, KeyAttributes, KeyHead, ObjectLock, Rejection, UserId, Versioning,
+};
 use wire::operator::Quota;
 use wire::upgrade::FeatureLevel;
 
 pub(crate) use self::machine::OmState;
 pub(crate) use self::reply::{Lent, Output, Reply};
 use crate::state::schema::{
-    DefaultsRow, KEY, META, META_ACCESS_VERSION, META_DEFAULTS, VERSION, decode, encode,
+    BucketSnapshots, DefaultsRow, KEY, META, META_ACCESS_VERSION, META_DEFAULTS, VERSION, decode,
+    encode,
 };
 use crate::state::usage::UsageDeltas;
 
@@ -148,9 +159,18 @@ pub(crate) struct Bucket {
     pub(crate) is_replicated: bool,
     /// Who causes the changes of this call, for the journal.
     pub(crate) changed_by: Option<Box<ChangeSource>>,
+    pub(crate) snapshots: BucketSnapshots,
 }
 
 impl Bucket {
+    /// Takes the version id from a snapshot's object if it is read through a link, which has no
+    /// versioning.
+    pub(crate) fn hide_version(&self, head: &mut KeyHead) {
+        if self.versioning.is_none() {
+            (head.version, head.arrived_ms) = (None, None);
+        }
+    }
+
     /// Whether each write of a key adds a version with an id.
     pub(crate) fn is_versioning_enabled(&self) -> bool {
         self.versioning.is_some_and(|versioning| versioning.is_enabled)
@@ -266,6 +286,19 @@ pub(crate) trait RowsExt: Rows {
         Ok(ReadableRows { rows, damaged, next })
     }
 
+    /// Returns the first row key of `[from, to)`, even if its row is unreadable.
+    fn first_row_key(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        match self.seek(table, from, Some(to)) {
+            Err(StoreError::Corrupt { row_key, .. }) => Ok(Some(row_key)),
+            found => Ok(found?.map(|(row_key, _)| row_key)),
+        }
+    }
+
     /// Counts the readable rows of a table, up to `COUNTED_MAX`.
     fn count_rows(&self, table: Table) -> Result<u64, StoreError> {
         let mut count = 0;
@@ -315,6 +348,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) pending: &'a UsageDeltas,
     /// Changes of the counters, kept only if the command succeeds.
     pub(crate) usage: UsageDeltas,
+    /// Whether quotas refuse nothing of what the command does from now on.
+    pub(crate) ignores_quotas: bool,
     ordinal: u32,
     rows_written: usize,
 }

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
 use wire::names::{BucketName, KeyName, VolumeName};
-use wire::om::{BucketSettings, Rejection, UserId, UserInfo};
+use wire::om::{Rejection, UserId, UserInfo};
 use wire::operator::{
     ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket, HiddenUsage,
     KeyOfBlock, ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX, Quota,
@@ -21,11 +21,13 @@ use wire::operator::{
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
-    BlockState, BucketRow, HOLDER, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
-    access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
+    BlockState, BucketRow, HOLDER, KEY, NULL_VERSION, PAST, SNAPSHOT, UPLOAD, UPLOAD_ORDER,
+    UserRow, VERSION, access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
-use crate::state::{RowsExt, StateError, Txn, after, bucket, end_of, holder, listing, volume};
+use crate::state::{
+    RowsExt, StateError, Txn, after, bucket, end_of, holder, listing, past, snapshot, volume,
+};
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a
 /// block.
@@ -57,17 +59,8 @@ impl Apply for CreateNamespaceBucket {
             bucket::check_link(txn, &volume, &name, source)?;
         }
 
-        let row = BucketRow {
-            id: BucketId(txn.index),
-            owner: user(txn, owner)?,
-            created_ms: txn.now_ms,
-            location: String::new(),
-            config_version: 1,
-            replication: None,
-            quota,
-            source,
-            settings: BucketSettings::default(),
-        };
+        let row = BucketRow::new(BucketId(txn.index), user(txn, owner)?, txn.now_ms, String::new());
+        let row = BucketRow { quota, source, ..row };
         bucket::add(txn, &volume, &name, &row)?;
         Ok(())
     }
@@ -106,7 +99,7 @@ impl Apply for DeleteNamespaceBucket {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let row = bucket::row(txn, &self.volume, &self.name)?.ok_or(Rejection::NoSuchBucket)?;
-        bucket::remove(txn, &self.volume, &self.name, &row)
+        bucket::remove(txn, &self.volume, &self.name, &row, true)
     }
 }
 
@@ -157,6 +150,7 @@ fn describe(
         delete_markers: used.versions.markers.max(0) as u64,
         uploads: used.uploads.count.max(0) as u64,
         upload_bytes: used.uploads.bytes.max(0) as u64,
+        snapshot_bytes: used.snapshot_bytes.max(0) as u64,
     };
 
     Ok(NamespaceBucket {
@@ -249,7 +243,7 @@ pub(crate) fn names_in(
     // Leave out a bucket's name that cannot be read. This happens only if a second row is damaged.
     let bucket_at = |row_key: &[u8]| {
         let id = row_key.first_chunk().map(|id| BucketId(u64::from_be_bytes(*id)))?;
-        name_of(rows, id).ok().flatten()
+        name_of(rows, holder::bucket_of(id).0).ok().flatten()
     };
 
     match table {
@@ -257,7 +251,7 @@ pub(crate) fn names_in(
             let key = row_key.get(8..).map(|key| String::from_utf8_lossy(key).into_owned());
             (bucket_at(row_key), key)
         }
-        VERSION => {
+        VERSION | PAST => {
             let key = row_key.get(8..).and_then(listing::unescaped);
             (bucket_at(row_key), key.map(|key| String::from_utf8_lossy(&key).into_owned()))
         }
@@ -266,7 +260,7 @@ pub(crate) fn names_in(
             (bucket_at(row_key), key)
         }
         HOLDER => names_in(rows, KEY, row_key.get(16..).unwrap_or_default()),
-        UPLOAD | UPLOAD_ORDER | BUCKET_ID | BUCKET_CONFIG => (bucket_at(row_key), None),
+        UPLOAD | UPLOAD_ORDER | BUCKET_ID | BUCKET_CONFIG | SNAPSHOT => (bucket_at(row_key), None),
         BUCKET => (bucket_of_row_key(row_key).map(|(_, name)| name.as_str().to_owned()), None),
         _ => (None, None),
     }
@@ -310,10 +304,34 @@ fn push_owners(
             continue;
         }
         for (bucket, key) in holders {
-            out.push(describe(write_id, name_of(rows, bucket)?, Some(key)));
+            let (bucket, is_saved) = holder::bucket_of(bucket);
+            let mut name = name_of(rows, bucket)?;
+            if is_saved {
+                let snapshots = snapshots_with(rows, write_id, bucket, &key)?;
+                name = name.map(|name| format!("{name}@{snapshots}"));
+            }
+            out.push(describe(write_id, name, Some(key)));
         }
     }
     Ok(())
+}
+
+/// Names the snapshots in which a key has this write: `NAME`, or `OLDEST..NEWEST`.
+fn snapshots_with(
+    rows: &impl Rows,
+    write_id: WriteId,
+    bucket: BucketId,
+    key: &KeyName,
+) -> Result<String, StoreError> {
+    // Damaged rows have a report of their own.
+    let mut showing = snapshot::list(rows, bucket)?.into_iter().filter(|(id, _)| {
+        matches!(past::shown(rows, bucket, key, *id), Ok(Some(row)) if row.rest.write_id == write_id)
+    });
+    Ok(match [showing.next(), showing.next_back()].map(|it| it.map(|(_, row)| row.info.name)) {
+        [Some(oldest), Some(newest)] => format!("{oldest}..{newest}"),
+        [Some(only), None] => only.to_string(),
+        [None, _] => "?".to_owned(),
+    })
 }
 
 /// Returns `BUCKET` for a bucket of volume `s3v`, and `VOLUME/BUCKET` for any other. None if it is

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use wire::block::Pipeline;
 use wire::ids::{ContainerId, Generation, LoanId, LocalId, SessionId, WriteId};
 use wire::om::{
-    BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, UploadCompleted,
+    BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, SnapshotInfo,
+    UploadCompleted,
 };
 
 use crate::state::schema::HandoverRow;
@@ -57,6 +58,8 @@ pub(crate) enum Reply {
     Moved(Vec<bool>),
     /// See `EditEntities`.
     Entity(Option<Box<Entity>>),
+    /// See `ChangeSnapshots`.
+    Snapshot(Option<SnapshotInfo>),
 }
 
 impl Reply {
@@ -145,4 +148,5 @@ outputs! {
     SettingsChanged(SettingsChanged),
     Moved(Vec<bool>),
     Entity(Option<Box<Entity>>),
+    Snapshot(Option<SnapshotInfo>),
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use consensus::{StoreError, Table};
 use serde::de::DeserializeOwned;
+use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use wire::block::{BlockEntry, Pipeline, Replication};
@@ -22,7 +23,7 @@ use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId,
+    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, SnapshotId,
     SubscriptionId, VersionId, VersionOrder, WriteId,
 };
 use wire::message_pack;
@@ -30,8 +31,8 @@ use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{
     AccountQuota, BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Entity, EntityCounts,
     KeyAttributes, KeyHead, KeyInfo, KeyOrigin, KeySettings, ObservedVersion, PartInfo, PartRun,
-    StorageClass, Subscription, SubscriptionRules, TargetSettings, UploadCompleted, UploadInfo,
-    UploadOptions, UserId, UserInfo, VersionName,
+    RenameReceipt, SnapshotInfo, StorageClass, Subscription, SubscriptionRules, TargetSettings,
+    UploadCompleted, UploadInfo, UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
 use wire::reconcile::ReconciliationPass;
@@ -117,9 +118,21 @@ pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLev
 /// The ids of leaders and eras, which consensus keeps.
 pub(crate) const HISTORY: Table = Table::new(35, "history").since(FeatureLevel::FIRST_RELEASE);
 /// write id, bucket id, key -> how many versions of the key have the data of a shared write.
+/// With the highest bit of the bucket id set, it counts the key's rows in `past`.
 pub(crate) const HOLDER: Table = Table::new(36, "holder").since(FeatureLevel::FIRST_RELEASE);
 /// write id -> [`StagedRow`].
 pub(crate) const STAGED: Table = Table::new(37, "staged").since(FeatureLevel::FIRST_RELEASE);
+/// bucket id, snapshot id -> [`SnapshotRow`].
+pub(crate) const SNAPSHOT: Table = Table::new(38, "snapshot").since(FeatureLevel::FIRST_RELEASE);
+/// bucket id, escaped key, snapshot id -> the [`KeyRow`] that the key had then, or nothing.
+pub(crate) const PAST: Table = Table::new(39, "past").since(FeatureLevel::FIRST_RELEASE);
+/// bucket id -> [`SnapshotSchedule`](wire::om::SnapshotSchedule).
+pub(crate) const SCHEDULE: Table = Table::new(40, "schedule").since(FeatureLevel::FIRST_RELEASE);
+/// bucket id -> [`SweepRow`].
+pub(crate) const SWEEP: Table = Table::new(41, "sweep").since(FeatureLevel::FIRST_RELEASE);
+/// canonical id -> the number of the account's manual snapshots.
+pub(crate) const SNAPSHOT_COUNT: Table =
+    Table::new(42, "snapshot_count").since(FeatureLevel::FIRST_RELEASE);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -161,6 +174,11 @@ pub(crate) const TABLES: &[Table] = &[
     HISTORY,
     HOLDER,
     STAGED,
+    SNAPSHOT,
+    PAST,
+    SCHEDULE,
+    SWEEP,
+    SNAPSHOT_COUNT,
 ];
 
 /// [`ClockRow`].
@@ -247,7 +265,7 @@ pub(crate) struct VolumeRow {
 }
 
 /// A bucket, or a link to one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct BucketRow {
     pub(crate) id: BucketId,
     pub(crate) owner: UserInfo,
@@ -264,10 +282,70 @@ pub(crate) struct BucketRow {
     /// own.
     #[serde(default)]
     pub(crate) source: Option<(VolumeName, BucketName)>,
-    /// What was set on it. The default is not written, so that the bytes are the same as from
-    /// former versions. Replicas compare them.
-    #[serde(default, skip_serializing_if = "BucketSettings::is_default")]
+    /// What was set on it.
+    #[serde(default)]
     pub(crate) settings: BucketSettings,
+    /// Gateways do not know this, so it changes without `config_version`.
+    #[serde(default)]
+    pub(crate) snapshots: BucketSnapshots,
+}
+
+/// Leaves out defaults at the end, so that the bytes are the same as from former versions.
+impl Serialize for BucketRow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_snapshots = self.snapshots != BucketSnapshots::default();
+        let has_settings = has_snapshots || !self.settings.is_default();
+        let length = 8 + usize::from(has_settings) + usize::from(has_snapshots);
+
+        let mut row = serializer.serialize_tuple(length)?;
+        row.serialize_element(&self.id)?;
+        row.serialize_element(&self.owner)?;
+        row.serialize_element(&self.created_ms)?;
+        row.serialize_element(&self.location)?;
+        row.serialize_element(&self.config_version)?;
+        row.serialize_element(&self.replication)?;
+        row.serialize_element(&self.quota)?;
+        row.serialize_element(&self.source)?;
+        if has_settings {
+            row.serialize_element(&self.settings)?;
+        }
+        if has_snapshots {
+            row.serialize_element(&self.snapshots)?;
+        }
+        row.end()
+    }
+}
+
+/// What every call about a bucket must know of its snapshots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketSnapshots {
+    /// The snapshot under which the rows of changing keys are saved.
+    pub(crate) newest: Option<SnapshotId>,
+    /// Whether no key has changed since the newest scheduled snapshot.
+    pub(crate) is_unchanged: bool,
+    /// The snapshot that a link shows, or that a call reads.
+    pub(crate) shown: Option<SnapshotId>,
+}
+
+/// A snapshot of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SnapshotRow {
+    pub(crate) info: SnapshotInfo,
+    /// The time from which its age counts. It is later than its date if the clock was behind.
+    pub(crate) aged_from_ms: UnixMs,
+    /// The account in whose limit it counts, if it is a manual one.
+    pub(crate) counted_for: Option<UserId>,
+    /// It does not expire before this time, because somebody is about to use it.
+    pub(crate) kept_until_ms: UnixMs,
+}
+
+/// The progress of the search for a bucket's saved rows that no snapshot reads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SweepRow {
+    /// The row key in `past` at which it continues.
+    pub(crate) from: ByteBuf,
+    /// Whether another pass must follow, because a snapshot was deleted during this one.
+    pub(crate) repeats: bool,
 }
 
 /// A document of a bucket's configuration. Only gateways interpret its bytes.
@@ -277,6 +355,22 @@ pub(crate) struct DocumentRow {
 }
 
 impl BucketRow {
+    /// Returns the row of a bucket on which nothing is set.
+    pub(crate) fn new(id: BucketId, owner: UserInfo, created_ms: UnixMs, location: String) -> Self {
+        Self {
+            id,
+            owner,
+            created_ms,
+            location,
+            config_version: 1,
+            replication: None,
+            quota: Quota::default(),
+            source: None,
+            settings: BucketSettings::default(),
+            snapshots: BucketSnapshots::default(),
+        }
+    }
+
     pub(crate) fn info(self, name: BucketName, defaults: DefaultsRow) -> BucketInfo {
         BucketInfo {
             id: self.id,
@@ -310,13 +404,18 @@ pub(crate) struct UsageRow {
     pub(crate) versions: VersionUsage,
     #[serde(default)]
     pub(crate) uploads: UploadUsage,
+    /// The bytes of the writes that saved rows hold, and no version in their bucket does.
+    #[serde(default)]
+    pub(crate) snapshot_bytes: i64,
 }
 
 /// Leaves out groups of zeros at the end, so that the bytes are the same as from former versions.
 impl Serialize for UsageRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { keys, bytes, versions, uploads } = *self;
-        if uploads != UploadUsage::default() {
+        let Self { keys, bytes, versions, uploads, snapshot_bytes } = *self;
+        if snapshot_bytes != 0 {
+            (keys, bytes, versions, uploads, snapshot_bytes).serialize(serializer)
+        } else if uploads != UploadUsage::default() {
             (keys, bytes, versions, uploads).serialize(serializer)
         } else if versions != VersionUsage::default() {
             (keys, bytes, versions).serialize(serializer)
@@ -354,6 +453,7 @@ impl UsageRow {
         self.versions.markers += delta.versions.markers;
         self.uploads.count += delta.uploads.count;
         self.uploads.bytes += delta.uploads.bytes;
+        self.snapshot_bytes += delta.snapshot_bytes;
     }
 
     /// Returns what must be added to `other` to get this.
@@ -362,6 +462,7 @@ impl UsageRow {
         Self {
             keys: self.keys - other.keys,
             bytes: self.bytes - other.bytes,
+            snapshot_bytes: self.snapshot_bytes - other.snapshot_bytes,
             versions: VersionUsage {
                 noncurrent: mine.noncurrent - its.noncurrent,
                 noncurrent_bytes: mine.noncurrent_bytes - its.noncurrent_bytes,
@@ -387,7 +488,7 @@ impl UsageRow {
 
     /// Returns how many bytes count for a quota.
     pub(crate) fn charged_bytes(&self) -> i64 {
-        self.object_bytes() + self.uploads.bytes
+        self.object_bytes() + self.uploads.bytes + self.snapshot_bytes
     }
 
     /// Returns the number of objects, visible or not.
@@ -488,6 +589,9 @@ pub(crate) struct KeyState {
     pub(crate) changed_index: u64,
     /// Since when it is not the current version. A new tag of a replica sets it anew.
     pub(crate) noncurrent_ms: Option<UnixMs>,
+    /// See [`KeyInfo::renamed_by`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) renamed_by: Option<RenameReceipt>,
 }
 
 impl KeyState {
@@ -557,6 +661,7 @@ impl KeyRow {
                 part_checksums,
                 settings: state.settings,
                 changed_index: state.changed_index,
+                renamed_by: state.renamed_by,
             },
             data,
         )
@@ -943,6 +1048,11 @@ pub(crate) enum Work {
         /// The write.
         write_id: WriteId,
     },
+    /// Drop the saved rows of a bucket that no snapshot reads.
+    Sweep {
+        /// The bucket.
+        bucket: BucketId,
+    },
 }
 
 /// The journal of a bucket.
@@ -1198,6 +1308,18 @@ pub(crate) fn versions_prefix(bucket: BucketId, key: &[u8]) -> Vec<u8> {
 /// The place of the version that a row key of `version` names.
 pub(crate) fn version_order_of(row_key: &[u8]) -> Option<VersionOrder> {
     row_key.last_chunk().map(|bytes| VersionOrder::from_be_bytes(bytes.map(|byte| !byte)))
+}
+
+/// Row key of a saved row.
+pub(crate) fn past_row_key(bucket: BucketId, key: &[u8], snapshot: SnapshotId) -> Vec<u8> {
+    let mut row_key = versions_prefix(bucket, key);
+    row_key.extend(snapshot.to_be_bytes());
+    row_key
+}
+
+/// Returns the snapshot that a row key of `past` or `snapshot` names.
+pub(crate) fn snapshot_of_row_key(row_key: &[u8]) -> SnapshotId {
+    SnapshotId(row_key.last_chunk().map_or(0, |id| u64::from_be_bytes(*id)))
 }
 
 /// Row key of a `layout` row.

@@ -28,6 +28,15 @@ fn change_of(command: Command) -> Option<String> {
     Some(match command {
         Command::CommitKey(body) => format!("write of s3://{}/{}", body.bucket.name, body.key),
         Command::CopyKey(body) => format!("copy to s3://{}/{}", body.bucket.name, body.key),
+        Command::RenameKey(body) => {
+            format!("rename of s3://{}/{} to {}", body.bucket.name, body.source_key, body.key)
+        }
+        Command::RestoreKey(body) => {
+            format!("rollback or clone of s3://{}/{}", body.bucket.name, body.key)
+        }
+        Command::ChangeSnapshots(body) => {
+            format!("change of the snapshots of bucket {}", body.bucket.name)
+        }
         Command::CompleteUpload(body) => {
             format!("multipart upload of s3://{}/{}", body.bucket.name, body.key)
         }

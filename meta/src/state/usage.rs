@@ -96,7 +96,7 @@ impl UsageDeltas {
         Ok(())
     }
 
-    fn of(&self, row_key: &[u8]) -> UsageRow {
+    pub(super) fn of(&self, row_key: &[u8]) -> UsageRow {
         self.deltas.get(row_key).copied().unwrap_or_default()
     }
 }
@@ -114,6 +114,9 @@ pub(crate) fn check_quota(
     bucket: &Bucket,
     mut delta: UsageRow,
 ) -> Result<(), StateError> {
+    if txn.ignores_quotas {
+        return Ok(());
+    }
     if !txn.usage.deltas.is_empty() {
         delta.add(&txn.usage.of(&bucket_usage_key(bucket.id)));
     }

@@ -17,6 +17,7 @@
 //!   where.
 //! * A readable object version disappears only through [`RemovableVersion`], which asks the object
 //!   lock.
+//! * Only [`write_current`] changes a readable row of `key`, and it saves what snapshots need.
 //! * Every change of a version is written to the bucket's journal here, if it has one.
 //! * Several versions may have the data of one write. `holder` counts them, and the last one releases
 //!   it.
@@ -42,7 +43,7 @@ use crate::state::schema::{
 };
 use crate::state::subscription::StatusUse;
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, lock,
+    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, lock, past,
     subscription, usage,
 };
 
@@ -130,6 +131,16 @@ pub(crate) fn object(
     key: &KeyName,
     name: Option<VersionName>,
 ) -> Result<(VersionLocation, KeyRow), StateError> {
+    if let Some(snapshot) = bucket.snapshots.shown {
+        let missing = name.map_or(Rejection::NoSuchKey, |_| Rejection::NoSuchVersion);
+        let mut row = past::shown(rows, bucket.id, key, snapshot)?.ok_or(missing.clone())?;
+        bucket.hide_version(&mut row.head);
+        return match name {
+            Some(name) if name != row.head.name() => Err(missing.into()),
+            _ => Ok((VersionLocation::Current, row)),
+        };
+    }
+
     let found = match name {
         Some(name) => find(rows, bucket.id, key, name)?.ok_or(Rejection::NoSuchVersion)?,
         None => match current(rows, bucket.id, key)? {
@@ -154,10 +165,7 @@ pub(crate) fn latest_noncurrent(
     key: &KeyName,
 ) -> Result<Option<VersionOrder>, StoreError> {
     let prefix = versions_prefix(bucket, key.as_bytes());
-    let row_key = match rows.seek(VERSION, &prefix, Some(&end_of(&prefix))) {
-        Err(StoreError::Corrupt { row_key, .. }) => Some(row_key),
-        found => found?.map(|(row_key, _)| row_key),
-    };
+    let row_key = rows.first_row_key(VERSION, &prefix, &end_of(&prefix))?;
     Ok(row_key.and_then(|row_key| version_order_of(&row_key)))
 }
 
@@ -193,7 +201,7 @@ impl RemovableVersion {
         key: &KeyName,
     ) -> Result<(), StoreError> {
         let Self(row) = self;
-        if holder::release(txn, row.rest.write_id, bucket, key)? {
+        if holder::release(txn, &row, bucket, key)? {
             deletion::retire_version(txn, row.rest.write_id, &row.rest.data)?;
         }
         Ok(())
@@ -217,6 +225,7 @@ pub(crate) fn replace_current(
     condition::check(&condition, old.as_ref())?;
 
     let new = build(txn)?;
+    let is_write = new.is_some();
     let head = new.as_ref().filter(|_| bucket.has_journal).map(|new| new.head.clone());
     let details = new.as_ref().and_then(|new| journal::details(bucket, new));
     let (event, by) = match cause {
@@ -238,8 +247,39 @@ pub(crate) fn replace_current(
             add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by })?
         }
     };
+    // Only now is it known whether the old version's bytes were freed or went to a snapshot.
+    if is_write && bucket.snapshots.newest.is_some() {
+        usage::check_quota(txn, bucket, UsageRow::default())?;
+    }
     journal::record(txn, bucket, key, event, (name, head.as_ref()), details)?;
     Ok((event == EventType::DeleteMarkerCreated).then_some(name))
+}
+
+/// Deletes a key. Returns the delete marker that was added, if any.
+pub(crate) fn delete(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    key: &KeyName,
+    condition: WriteCondition,
+) -> Result<Option<VersionName>, StateError> {
+    let cause = ChangeCause::Delete { by: bucket.owner.clone() };
+    replace_current(txn, bucket, key, cause, condition, |_| Ok(None))
+}
+
+/// Writes or deletes the row in `key`. The caller releases the old object only afterwards, because a
+/// snapshot may become one of its holders here.
+fn write_current(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    key: &KeyName,
+    new: Option<&KeyRow>,
+) -> Result<(), StoreError> {
+    past::save(txn, bucket, key, new.is_none())?;
+    let row_key = key_row_key(bucket.id, key.as_bytes());
+    match new {
+        Some(new) => txn.put_bytes(KEY, &row_key, &new.encode()),
+        None => txn.delete(KEY, &row_key).map(drop),
+    }
 }
 
 /// Replaces or removes the only version of a key.
@@ -259,21 +299,12 @@ fn replace_only(
     // A copy with the same write takes the place of the old version among its holders.
     let is_kept =
         |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
-    let existed = old.is_some();
     let removable = match old.filter(|old| !is_kept(old)) {
         Some(old) => Some(RemovableVersion::check(old, txn.now_ms, false)?),
         None => None,
     };
 
-    let row_key = key_row_key(bucket.id, key.as_bytes());
-    match &new {
-        Some(new) => txn.put_bytes(KEY, &row_key, &new.encode())?,
-        None if existed => {
-            txn.delete(KEY, &row_key)?;
-        }
-        None => {}
-    }
-
+    write_current(txn, bucket, key, new.as_ref())?;
     if let Some(removable) = removable {
         removable.release(txn, bucket, key)?;
     }
@@ -296,7 +327,6 @@ fn add_version(
     old: Option<KeyRow>,
     new: NewVersion,
 ) -> Result<VersionName, StateError> {
-    let row_key = key_row_key(bucket.id, key.as_bytes());
     let was_visible = old.is_some();
     let mut delta = old.as_ref().map(|old| current_usage(old, -1)).unwrap_or_default();
 
@@ -340,12 +370,12 @@ fn add_version(
             new.head.version = versioning.is_enabled.then_some(new.rest.version);
             new.head.arrived_ms = arrived_ms;
             delta.add(&current_usage(&new, 1));
-            txn.put_bytes(KEY, &row_key, &new.encode())?;
+            write_current(txn, bucket, key, Some(&new))?;
             new.head.name()
         }
         NewVersion::Marker { by } => {
             if was_visible {
-                txn.delete(KEY, &row_key)?;
+                write_current(txn, bucket, key, None)?;
             }
             // Several markers of one command differ in their ordinals.
             let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
@@ -448,9 +478,7 @@ pub(crate) fn remove(
     };
 
     match location {
-        VersionLocation::Current => {
-            txn.delete(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
-        }
+        VersionLocation::Current => write_current(txn, bucket, key, None)?,
         VersionLocation::Noncurrent(order) => {
             remove_noncurrent(txn, bucket.id, key, order, version.name)?
         }
@@ -523,7 +551,7 @@ fn promote_newest(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Resu
     remove_noncurrent(txn, bucket.id, key, order, row.head.name())?;
     row.rest.state.noncurrent_ms = None;
     delta.add(&current_usage(&row, 1));
-    txn.put_bytes(KEY, &row_key, &row.encode())?;
+    write_current(txn, bucket, key, Some(&row))?;
     count(txn, bucket, delta)
 }
 
@@ -559,13 +587,10 @@ pub(crate) fn put_back(
 ) -> Result<(), StoreError> {
     let details = journal::details(bucket, &row);
     journal::record(txn, bucket, key, event, (row.head.name(), Some(&row.head)), details)?;
-    let bucket = bucket.id;
     match location {
-        VersionLocation::Current => {
-            txn.put_bytes(KEY, &key_row_key(bucket, key.as_bytes()), &row.encode())
-        }
+        VersionLocation::Current => write_current(txn, bucket, key, Some(&row)),
         VersionLocation::Noncurrent(order) => {
-            let row_key = version_row_key(bucket, key.as_bytes(), order);
+            let row_key = version_row_key(bucket.id, key.as_bytes(), order);
             txn.put_bytes(VERSION, &row_key, &VersionRow::Object(row).encode())
         }
     }

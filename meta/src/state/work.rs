@@ -24,7 +24,7 @@ use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
     RowsExt, StateError, Txn, after, block, deletion, end_of, journal, layout, lease, loan,
-    multipart, session, staging, work_queue,
+    multipart, session, staging, sweep, work_queue,
 };
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
@@ -103,6 +103,7 @@ impl Apply for WorkOff {
                 drop_rows(txn, FAILURE, &prefix, &end_of(&prefix))?
                     .then_some(Work::Failures { subscription })
             }
+            Work::Sweep { bucket } => sweep::step(txn, bucket).map(|()| None)?,
             Work::Journal { bucket } => {
                 journal::get(txn, bucket)?
                     .map(|row| journal::trim(txn, bucket, row))

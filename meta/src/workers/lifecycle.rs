@@ -43,9 +43,8 @@ use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
-    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSource, DELETE_KEYS_PER_COMMAND,
-    DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, Rejection,
-    WriteContext,
+    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSource, DeleteKeys, DeletedVersion,
+    KeysDeleted, LIFECYCLE, Rejection, WriteContext,
 };
 use wire::operator::{
     LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
@@ -420,7 +419,7 @@ async fn run_actions(
         found.class.is_none()
             && !(is_versioned && matches!(found.target, LifecycleTarget::Current(_)))
     };
-    let step = if is_versioned { DELETE_VERSIONS_PER_COMMAND } else { DELETE_KEYS_PER_COMMAND };
+    let step = info.settings.keys_per_command();
     let mut left = [(versions.as_slice(), step), (uploads.as_slice(), 1), (moves.as_slice(), step)];
 
     let mut round_size = BUSY_ROUND;

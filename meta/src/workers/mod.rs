@@ -22,6 +22,7 @@ mod lifecycle;
 mod reclaim;
 mod reconciliation;
 mod retire;
+mod snapshot_schedule;
 mod watch_expiry;
 
 use std::sync::Arc;
@@ -60,6 +61,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, reclaim::UploadExpiry::default()),
         workers.start(om, retire::ContainerRetirement::default()),
         workers.start(om, lifecycle::LifecycleWorker),
+        workers.start(om, snapshot_schedule::ScheduleWorker::default()),
         workers.start(om, watch_expiry::WatchExpiry),
         workers.start(om, journal_quota::JournalQuota),
         workers.start(om, inspection::BlockLists::new(memory.clone())),

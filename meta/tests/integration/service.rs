@@ -97,7 +97,10 @@ async fn a_key_lives_through_restart_and_goes_when_deleted() {
     let block = entry(&loan, 0, 100).block;
     until("scm has logged the deletion", || scm.state.lock().deleted.contains(&block)).await;
     let context = fixture.context();
-    fixture.call(DeleteBucket { context, bucket: bucket.clone() }).await.unwrap();
+    fixture
+        .call(DeleteBucket { context, bucket: bucket.clone(), may_delete_snapshots: false })
+        .await
+        .unwrap();
     assert_eq!(
         rejected(
             fixture.call(GetBucket { name: bucket.name, authority: Default::default() }).await
@@ -417,7 +420,10 @@ async fn documents_of_a_bucket_are_bounded_and_outlive_a_restart() {
         (found.config_version + 1, BUCKET_DOCUMENTS_MAX - 1)
     );
     let context = fixture.context();
-    fixture.call(DeleteBucket { context, bucket: bucket_ref(*now) }).await.unwrap();
+    fixture
+        .call(DeleteBucket { context, bucket: bucket_ref(*now), may_delete_snapshots: false })
+        .await
+        .unwrap();
     fixture.om.shutdown().await;
 }
 

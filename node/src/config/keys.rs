@@ -241,6 +241,10 @@ pub(super) const KEYS: &[(&str, &str)] = &[
         "om.lifecycle_day_in_cluster",
         "allow a shorter om.lifecycle_day in a cluster of several hosts too",
     ),
+    (
+        "om.new_bucket_snapshots",
+        "schedule of snapshots for every new bucket, as INTERVAL:KEEP; 1d:7 is daily for a week",
+    ),
     ("om.log_segment", "size up to which segments of the Raft logs of OM and SCM grow"),
     (
         "om.state_scrub_interval",

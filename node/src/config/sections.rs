@@ -26,7 +26,7 @@ use wire::om::StorageClass;
 
 use super::joined::JoinedNode;
 use super::topology::{Group, MetaNode, Role};
-use super::units::{Size, Span};
+use super::units::{Schedule, Size, Span};
 use crate::files::credentials_file;
 use crate::hooks::SharedHooks;
 
@@ -447,6 +447,7 @@ pub struct Om {
     pub journal_changes_max: u64,
     pub lifecycle_day: Span,
     pub lifecycle_day_in_cluster: bool,
+    pub new_bucket_snapshots: Schedule,
     pub log_segment: Size,
     pub state_scrub_interval: Span,
 }
@@ -466,6 +467,7 @@ impl Default for Om {
             journal_changes_max: OmConfig::JOURNAL_CHANGES_MAX,
             lifecycle_day: span(Day::REAL.ms()),
             lifecycle_day_in_cluster: false,
+            new_bucket_snapshots: Schedule(None),
             log_segment: Size(GroupConfig::LOG_SEGMENT_BYTES),
             state_scrub_interval: Span(GroupConfig::SCRUB_INTERVAL),
         }

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use wire::om::SnapshotSchedule;
 
 /// Bytes, written as `64MiB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,5 +92,31 @@ impl Span {
     /// Whole milliseconds.
     pub fn as_ms(self) -> u64 {
         self.0.as_millis() as u64
+    }
+}
+
+/// A schedule of snapshots, written as `1d:7` or `off`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Schedule(pub Option<SnapshotSchedule>);
+
+impl TryFrom<String> for Schedule {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if text == "off" {
+            return Ok(Self(None));
+        }
+        let refuse = || format!("{text:?} is no schedule; write off, or INTERVAL:KEEP as in 1d:7");
+        let (every, keep) = text.split_once(':').ok_or_else(refuse)?;
+        let (Span(every), keep) = (every.parse()?, keep.parse().map_err(|_| refuse())?);
+        SnapshotSchedule::new(every.as_secs(), keep).map(|schedule| Self(Some(schedule)))
+    }
+}
+
+impl From<Schedule> for String {
+    fn from(Schedule(schedule): Schedule) -> String {
+        let Some(SnapshotSchedule { every_seconds, keep }) = schedule else { return "off".into() };
+        format!("{}:{keep}", String::from(Span(Duration::from_secs(every_seconds.into()))))
     }
 }

@@ -60,6 +60,7 @@ fn largest(mut buckets: Vec<NamespaceBucket>, are_all: bool) -> Samples {
         samples.set("bucket_used_bytes", &labels, bucket.used_bytes);
         samples.set("bucket_noncurrent_bytes", &labels, bucket.hidden.noncurrent_bytes);
         samples.set("bucket_upload_bytes", &labels, bucket.hidden.upload_bytes);
+        samples.set("bucket_snapshot_bytes", &labels, bucket.hidden.snapshot_bytes);
         if let Some(bytes) = bucket.quota.bytes {
             samples.set("bucket_quota_bytes", &labels, bytes);
         }

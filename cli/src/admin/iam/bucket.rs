@@ -95,7 +95,7 @@ async fn list(context: &CliContext, account: Option<String>) -> anyhow::Result<(
             bucket.name.to_string(),
             names.get(&bucket.owner).cloned().unwrap_or_else(|| account_id(&bucket.owner.0)),
             bucket.keys.to_string(),
-            size(bucket.used_bytes + bucket.hidden.upload_bytes),
+            size(bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes),
             if bucket.is_blocked { "blocked" } else { "" }.to_owned(),
         ]
     };

@@ -140,7 +140,11 @@ impl TestOm {
     async fn create_again(&self, name: &str, owner: &str, location: &str) {
         let bucket = self.bucket(name).await;
         self.session
-            .command(|context| DeleteBucket { context, bucket: bucket.clone() })
+            .command(|context| DeleteBucket {
+                context,
+                bucket: bucket.clone(),
+                may_delete_snapshots: false,
+            })
             .await
             .unwrap();
 

@@ -158,6 +158,8 @@ pub(crate) struct PolicyContext<'a> {
     pub(crate) is_bucket_denial: bool,
     /// Whether the policy is the requester's own, and not that of a bucket or a trust policy.
     pub(crate) is_own_policy: bool,
+    /// Whether statements that allow something to everybody are passed over.
+    pub(crate) skips_everybody: bool,
 }
 
 impl<'a> PolicyContext<'a> {
@@ -170,7 +172,14 @@ impl<'a> PolicyContext<'a> {
             is_denial: false,
             is_bucket_denial: false,
             is_own_policy: false,
+            skips_everybody: false,
         }
+    }
+
+    /// Returns whether MinIO's reading of a policy counts. MinIO has no snapshots, so it can only
+    /// deny their actions.
+    pub(crate) fn has_minio_reading(&self) -> bool {
+        self.call.is_none() && (self.is_denial || !self.question.action.is_on_snapshots())
     }
 
     pub(crate) fn of_call(
@@ -412,6 +421,11 @@ impl ConditionKey {
                 is_origin: false,
             })
         })
+    }
+
+    /// Returns whether it is `s3:VersionId`.
+    pub(super) fn is_version_id(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::VersionId)
     }
 
     /// Returns its name if it is not known here.

@@ -286,7 +286,7 @@ impl Policy {
         let mut alone = PolicyMatch::Nothing;
         if let Some(minio) = &self.minio
             && self.is_minio_only
-            && context.call.is_none()
+            && context.has_minio_reading()
             && !is_bucket_denial
         {
             alone = minio::find(minio, &self.statements, effect, context, work);
@@ -342,7 +342,8 @@ impl Policy {
             Effect::Allow => found == PolicyMatch::Nothing,
             Effect::Deny => matches!(found, PolicyMatch::Statement(_)),
         };
-        let Some(minio) = self.minio.as_ref().filter(|_| !is_decided && context.call.is_none())
+        let Some(minio) =
+            self.minio.as_ref().filter(|_| !is_decided && context.has_minio_reading())
         else {
             return found;
         };

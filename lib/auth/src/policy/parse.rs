@@ -266,6 +266,14 @@ fn complete_for_iam(
                 None => return Err(invalid()),
             }
         }
+        if matches!(service, None | Some("snapshot")) {
+            let is_named = like(&wanted);
+            for action in Action::ON_SNAPSHOTS {
+                if is_named(&action.name().to_ascii_lowercase()) {
+                    statement.actions = statement.actions.union(ActionSet::only(*action));
+                }
+            }
+        }
         if service != Some("s3") {
             let pattern =
                 Pattern::parse(&wanted, MatchStyle::Wildcards, false).ok_or_else(invalid)?;
@@ -278,6 +286,10 @@ fn complete_for_iam(
     if actions.is_negated {
         statement.actions = statement.actions.complement();
         statement.calls.is_negated = true;
+        // Whoever allows "all but these" has not thought of snapshots.
+        if statement.effect == Effect::Allow {
+            statement.actions = statement.actions.intersection(ActionSet::of(|_| true));
+        }
     }
     limit_listening(statement, &actions.list, actions.is_negated);
 
@@ -393,10 +405,10 @@ fn limit_listening(statement: &mut Statement, texts: &[&str], is_negated: bool) 
         text.starts_with("s3:listen") || text == "s3:*" || text == "*"
     };
     if statement.effect == Effect::Allow && (is_negated || !texts.iter().any(is_meant)) {
-        let others = ActionSet::of(|action| {
-            !matches!(action, Action::ListenBucketNotification | Action::ListenNotification)
+        let listening = ActionSet::of(|action| {
+            matches!(action, Action::ListenBucketNotification | Action::ListenNotification)
         });
-        statement.actions = statement.actions.intersection(others);
+        statement.actions = statement.actions.intersection(listening.complement());
     }
 }
 

@@ -10,6 +10,7 @@ use super::pattern::Pattern;
 use super::work::WorkBudget;
 use crate::action::{ActionScope, ActionSet};
 use crate::identity::UserIdentity;
+use crate::question::AccessQuery;
 
 /// The beginning of the ARNs of buckets and objects.
 pub(super) const S3_ARN: &str = "arn:aws:s3:::";
@@ -152,6 +153,9 @@ impl Statement {
 
     /// Returns whether its principals include the requester.
     pub(super) fn names_requester(&self, context: &PolicyContext<'_>) -> bool {
+        if context.skips_everybody && self.is_for_everybody() {
+            return false;
+        }
         // `NotPrincipal` with an account exempts its root, and none of its users. An exemption is a
         // grant, so it is not for a new holder of the name either.
         let is_direct = context.is_direct || self.principals.is_negated;
@@ -186,7 +190,13 @@ impl Statement {
         for condition in
             self.conditions.iter().filter(|condition| condition.dependence == dependence)
         {
-            if condition.is_unknown(context) {
+            if context.question.version_id == Some(AccessQuery::ANY_VERSION)
+                && condition.keys().any(ConditionKey::is_version_id)
+            {
+                if self.effect == Effect::Allow {
+                    return ConditionMatch::No;
+                }
+            } else if condition.is_unknown(context) {
                 is_unknown = true;
             } else if !condition.holds(context, work) {
                 return ConditionMatch::No;

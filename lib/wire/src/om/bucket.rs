@@ -2,11 +2,12 @@
 //!
 //! Not here: volumes, and buckets of other volumes ([`crate::operator`]).
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 
 use super::{
-    Authority, BLOCKED, ChangeSource, ConfigKind, NOTIFICATION, ObjectLock, REPLICATION, UserId,
+    Authority, BLOCKED, ChangeSource, ConfigKind, DELETE_KEYS_PER_COMMAND, HAS_SNAPSHOTS,
+    NOTIFICATION, ObjectLock, REPLICATION, SNAPSHOT_LINK, SnapshotName, SnapshotSchedule, UserId,
     UserInfo, Versioning, WATCHED, WriteContext,
 };
 use crate::block::Replication;
@@ -16,7 +17,7 @@ use crate::names::BucketName;
 use crate::version_id::VersionIdKey;
 
 /// The bucket that a call is about. The versions tell OM whether the caller has current data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct BucketRef {
     /// Its name, in volume `s3v`.
     pub name: BucketName,
@@ -32,8 +33,24 @@ pub struct BucketRef {
     pub access_key: String,
     /// Who causes the changes of this call. Only buckets with a journal get it, so it is not
     /// encoded below that feature level.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub changed_by: Option<Box<ChangeSource>>,
+    /// The snapshot that the call reads. A link to a snapshot needs none.
+    #[serde(default)]
+    pub snapshot: Option<SnapshotName>,
+}
+
+/// Leaves out the empty fields at the end, which most calls have.
+impl Serialize for BucketRef {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { name, id, config_version: config, access_version: access, access_key, .. } =
+            self;
+        match (&self.changed_by, &self.snapshot) {
+            (None, None) => (name, id, config, access, access_key).serialize(serializer),
+            (by, None) => (name, id, config, access, access_key, by).serialize(serializer),
+            (by, at) => (name, id, config, access, access_key, by, at).serialize(serializer),
+        }
+    }
 }
 
 /// A bucket.
@@ -82,6 +99,7 @@ impl BucketInfo {
             access_version,
             access_key,
             changed_by: None,
+            snapshot: None,
         }
     }
 }
@@ -119,6 +137,18 @@ impl BucketSettings {
     /// all rules are disabled.
     pub fn has_journal(&self) -> bool {
         self.documents.iter().any(|kind| [&NOTIFICATION, &REPLICATION, &WATCHED].contains(&kind))
+    }
+
+    /// Whether it is a read-only link to a snapshot.
+    pub fn is_snapshot_link(&self) -> bool {
+        self.documents.contains(&SNAPSHOT_LINK)
+    }
+
+    /// Returns the maximum number of its keys that one command may change.
+    pub fn keys_per_command(&self) -> usize {
+        // Versions and snapshots each add rows to the change of a key.
+        let doublings = [self.versioning.is_some(), self.documents.contains(&HAS_SNAPSHOTS)];
+        DELETE_KEYS_PER_COMMAND >> doublings.into_iter().map(u32::from).sum::<u32>()
     }
 
     /// Whether each write of a key adds a version.
@@ -195,6 +225,9 @@ pub struct NewBucketOptions {
     pub lock: Option<VersionIdKey>,
     /// The documents of its first configuration, such as its tags.
     pub documents: Vec<(ConfigKind, ByteBuf)>,
+    /// Its schedule of snapshots. OM's leader sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<SnapshotSchedule>,
 }
 
 impl NewBucketOptions {
@@ -221,6 +254,9 @@ pub struct DeleteBucket {
     pub context: WriteContext,
     /// The bucket.
     pub bucket: BucketRef,
+    /// Whether the caller may delete the bucket's schedule and the snapshots that it took.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_delete_snapshots: bool,
 }
 
 /// Lists the buckets of an owner in byte order (ListBuckets).

@@ -144,6 +144,9 @@ pub struct KeyInfo {
     /// The Raft index of the last change of the settings, or 0.
     #[serde(default)]
     pub changed_index: u64,
+    /// The rename that has made this version, if it had a client token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renamed_by: Option<RenameReceipt>,
 }
 
 impl KeyInfo {
@@ -374,10 +377,9 @@ pub struct KeysDeleted {
 }
 
 /// The maximum number of keys in a [`DeleteKeys`]. Each key may need several of the 512 rows that a
-/// command can write. Callers divide larger requests.
+/// command can write. Some buckets allow
+/// [fewer](super::BucketSettings::keys_per_command). Callers divide larger requests.
 pub const DELETE_KEYS_PER_COMMAND: usize = 64;
-/// The same in a bucket that was ever versioned, where a deletion changes more rows.
-pub const DELETE_VERSIONS_PER_COMMAND: usize = 32;
 
 /// Copies a key without copying its data, or replaces its metadata (CopyObject).
 /// Both keys then share the blocks.
@@ -494,6 +496,40 @@ impl CopyOptions {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// Gives an object another key in its bucket, without copying data (RenameObject).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenameKey {
+    /// The session and number of this command.
+    pub context: WriteContext,
+    /// The bucket.
+    pub bucket: BucketRef,
+    /// The old key.
+    pub source_key: KeyName,
+    /// The object that the gateway has checked. If it has changed, the call fails with
+    /// `SourceChanged`.
+    pub source: ObservedVersion,
+    /// The new key.
+    pub key: KeyName,
+    /// The condition for replacing the object that has the new key.
+    pub condition: WriteCondition,
+    /// The new owner.
+    pub owner: UserId,
+    /// The new access control list.
+    pub acl: Option<Acl>,
+    /// What tells a repeated request. If the new key has this token, the call fails with
+    /// `SourceChanged`.
+    pub receipt: Option<RenameReceipt>,
+}
+
+/// What a renamed object remembers of a request that had a client token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenameReceipt {
+    /// A hash of the caller and the token.
+    pub token: u64,
+    /// A hash of the other parameters.
+    pub parameters: u64,
 }
 
 /// Asks whether a body of this length would exceed a quota of the bucket or its volume. Gateways

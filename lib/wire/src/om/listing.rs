@@ -32,7 +32,7 @@ pub enum ListItem {
 }
 
 /// A page of a listing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPage {
     /// The keys and common prefixes in byte order.
     pub items: Vec<ListItem>,
@@ -41,4 +41,8 @@ pub struct KeyPage {
     /// See [`KeyFound::read_index`](super::KeyFound::read_index).
     #[serde(default)]
     pub read_index: u64,
+    /// The name after which to continue, if the listing of a snapshot ended early because it had
+    /// passed over many newer keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped_to: Option<String>,
 }

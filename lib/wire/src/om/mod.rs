@@ -22,6 +22,7 @@ mod operations;
 mod policy;
 mod rejection;
 mod session;
+mod snapshot;
 mod target;
 mod token;
 mod user;
@@ -42,6 +43,7 @@ pub use operations::*;
 pub use policy::*;
 pub use rejection::*;
 pub use session::*;
+pub use snapshot::*;
 pub use target::*;
 pub use token::*;
 pub use user::*;
@@ -188,6 +190,12 @@ service_calls! {
     read ListJoinTokens => JoinTokens,
     change PutJoinTokens => (),
     read CheckRootKey => RootKeyState,
+
+    write RenameKey => KeyCommitted,
+    write ChangeSnapshots => Option<SnapshotInfo>,
+    write RestoreKey => bool,
+    read ListSnapshots => SnapshotList,
+    read DiffSnapshot => DiffPage,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BucketInfo, DeleteMarker, IamErrorKind, UserId};
+use super::{BucketInfo, DeleteMarker, IamErrorKind, SnapshotKind, SnapshotName, UserId};
 use crate::checksum::{ChecksumAlgorithm, Etag};
 use crate::ids::BlockId;
 
@@ -170,6 +170,28 @@ pub enum Rejection {
     /// A version in a bucket with object lock must stay, because its lock may have been lost.
     #[error("no version of this bucket is deleted until `ferrozone recover --confirm`")]
     Unconfirmed,
+    /// The bucket has no snapshot with this name.
+    #[error("the snapshot {0} does not exist")]
+    NoSuchSnapshot(SnapshotName),
+    /// The bucket has a snapshot with this name.
+    #[error("the snapshot {0} exists already")]
+    SnapshotExists(SnapshotName),
+    /// The bucket or its account has as many snapshots of this kind as it may have.
+    #[error("there are {limit} snapshots of this kind already")]
+    TooManySnapshots {
+        /// The kind of the new snapshot.
+        kind: SnapshotKind,
+        /// Whether the limit is the account's.
+        is_of_account: bool,
+        /// The limit.
+        limit: u64,
+    },
+    /// The bucket has snapshots or a schedule that must not be deleted with it.
+    #[error("the bucket has snapshots; `ferrozone snapshot list` shows them")]
+    HasSnapshots,
+    /// The call is not one that reads a snapshot.
+    #[error("the bucket is a read-only link to a snapshot")]
+    ReadOnly,
 }
 
 /// What a quota limits.

@@ -10,9 +10,9 @@ use wire::message_pack;
 use wire::names::BucketName;
 use wire::om::{
     ACCESS_DOCUMENTS, ANONYMOUS_ID, Account, AccountEdit, AccountQuota, BLOCKED,
-    BucketIntervention, ChangeAccount, ENCRYPTION, EntityCounts, IamErrorKind, InterveneInBucket,
-    ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS, TAKEN_OVER, UserId,
-    UserInfo, WATCHED, account_id,
+    BucketIntervention, ChangeAccount, ENCRYPTION, EntityCounts, HAS_SNAPSHOTS, IamErrorKind,
+    InterveneInBucket, ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS,
+    TAKEN_OVER, UserId, UserInfo, WATCHED, account_id,
 };
 use wire::upgrade::FeatureLevel;
 
@@ -21,12 +21,13 @@ use super::rows::{self, account_key, id_key, no_such, refuse};
 use super::rules::{check_name, invalid};
 use crate::state::command::Apply;
 use crate::state::schema::{
-    ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, USAGE, UsageRow, UserRow, access_row_key,
-    owner_row_key,
+    ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, SCHEDULE, USAGE, UsageRow, UserRow,
+    access_row_key, owner_row_key,
 };
 use crate::state::usage::{self, account_usage_key, bucket_usage_key};
 use crate::state::{
-    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, subscription,
+    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, snapshot,
+    snapshot_change, subscription,
 };
 
 /// Maximum length in bytes of an imported canonical id, display name or e-mail address.
@@ -259,12 +260,17 @@ impl Apply for InterveneInBucket {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (found, mut row) = bucket::resolve(txn, bucket::s3_volume(), self.bucket.clone())?;
+        let snapshots = found.snapshots.newest.map(|_| snapshot::list(txn, row.id));
+        let snapshots = snapshots.transpose()?.unwrap_or_default();
         match self.intervention {
             BucketIntervention::SetBlocked(true) => {
                 bucket_config::add(txn, row.id, &mut row.settings, BLOCKED.clone(), ByteBuf::new())?
             }
             BucketIntervention::SetBlocked(false) => {
-                bucket_config::remove(txn, row.id, &mut row.settings, &BLOCKED)?;
+                // Nobody could roll back during the block, so the snapshots must not expire now.
+                if bucket_config::remove(txn, row.id, &mut row.settings, &BLOCKED)? {
+                    snapshots.into_iter().try_for_each(|it| snapshot::reserve(txn, row.id, it))?;
+                }
             }
             BucketIntervention::TakeOver(owner) => {
                 if (&found.volume, &found.name) != (&bucket::s3_volume(), &self.bucket) {
@@ -281,9 +287,14 @@ impl Apply for InterveneInBucket {
                 }
                 if txn.level >= FeatureLevel::FIRST_RELEASE {
                     for kind in row.settings.documents.clone() {
-                        if ![&BLOCKED, &ENCRYPTION, &TAGS].contains(&&kind) {
+                        if ![&BLOCKED, &ENCRYPTION, &HAS_SNAPSHOTS, &TAGS].contains(&&kind) {
                             bucket_config::remove(txn, row.id, &mut row.settings, &kind)?;
                         }
+                    }
+                    // The former owner's schedule would expire the snapshots.
+                    txn.delete(SCHEDULE, &row.id.to_be_bytes())?;
+                    for (_, snapshot) in &snapshots {
+                        snapshot_change::remove_links(txn, &snapshot.info)?;
                     }
                     let time = ByteBuf::from(message_pack::encode(&txn.now_ms));
                     bucket_config::add(txn, row.id, &mut row.settings, TAKEN_OVER.clone(), time)?;

@@ -203,7 +203,8 @@ fn commands() -> Vec<Command> {
         .into(),
         command::FinishHandover { batch: 77, ..Default::default() }.into(),
         command::WorkOff { row_key: ByteBuf::from(schema::work_row_key(0, 1, 2)) }.into(),
-        DeleteBucket { context: context(20), bucket: bucket.clone() }.into(),
+        DeleteBucket { context: context(20), bucket: bucket.clone(), may_delete_snapshots: false }
+            .into(),
         PutBucketConfig {
             context: context(21),
             bucket: bucket.clone(),
@@ -364,6 +365,10 @@ fn commands() -> Vec<Command> {
                 null: Some(VersionOrder { time_ms: 1, index: 2, ordinal: 3 }),
                 counts: vec![(upload, 2)],
                 deleted: None,
+                past: Some(command::DamagedPast {
+                    lost: vec![wire::ids::SnapshotId(9)],
+                    counts: vec![(upload, 1)],
+                }),
             },
         }
         .into(),
@@ -408,7 +413,7 @@ fn commands() -> Vec<Command> {
     .collect()
 }
 
-/// Returns [`commands`], and those of the journal, which depend on their indexes.
+/// Returns [`commands`], and those of the journal and of snapshots, which depend on their indexes.
 fn all_commands() -> Vec<Command> {
     let mut core = TestState::new();
     commands().into_iter().for_each(|command| drop(core.apply(command)));
@@ -440,7 +445,9 @@ fn all_commands() -> Vec<Command> {
         wire::om::PutJoinTokens([("a".to_owned(), Some(7)), ("b".to_owned(), None)].into()).into(),
     ];
     let of_journal = super::journal::apply_samples(&mut core);
-    [commands(), of_journal, last, of_replicas(&core)].concat()
+    let last = [last, of_replicas(&core)].concat();
+    last.iter().for_each(|command| drop(core.apply(command.clone())));
+    [commands(), of_journal, last, super::snapshots::apply_samples(&mut core)].concat()
 }
 
 /// Returns commands with the fields that only replicas have.

@@ -1,15 +1,15 @@
 //! Checks what must hold for all rows after any command. The scripts and the model test use it.
 //!
-//! Versions, parts and queued work tell who holds a block. This is compared with the `block` table.
+//! Versions, saved rows, parts and queued work tell who holds a block. `block` must say the same.
 //! No id may be lent, owned or freed twice, and no id that was lent may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{ReadView, Rows};
 use serde::de::DeserializeOwned;
-use wire::ids::{BlockId, BucketId, LocalId, VersionOrder, WriteId};
+use wire::ids::{BlockId, BucketId, LocalId, SnapshotId, VersionOrder, WriteId};
 use wire::names::KeyName;
-use wire::om::VersionName;
+use wire::om::{HAS_SNAPSHOTS, SnapshotKind, SnapshotSchedule, VersionName};
 
 use crate::state::layout;
 use crate::state::lease;
@@ -19,14 +19,15 @@ use crate::state::multipart::runs_contain;
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
     BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, HOLDER, KEY,
-    KeyRow, LOAN, LoanRow, NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE,
-    STAGED, SessionRow, StagedRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow,
-    VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key, holder_of_row_key,
+    KeyRow, LOAN, LoanRow, NULL_VERSION, PART, PAST, PartRow, SCHEDULE, SESSION, SESSION_NONCE,
+    SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP, SessionRow, SnapshotRow, StagedRow,
+    SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK,
+    Work, WorkRow, bucket_of_row_key, document_row_key, holder_of_row_key, snapshot_of_row_key,
     version_order_of,
 };
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
-use crate::state::{RowsExt, end_of};
+use crate::state::{RowsExt, bucket, end_of, holder, past, snapshot};
 
 fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Vec<u8>, T)> {
     view.rows(table, &[], None, usize::MAX).unwrap()
@@ -76,6 +77,29 @@ pub(super) fn objects(view: &ReadView) -> Vec<((BucketId, KeyName), KeyRow)> {
     visible.chain(others).collect()
 }
 
+fn bucket_at(row_key: &[u8]) -> BucketId {
+    BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()))
+}
+
+/// The rows of `past`, with bucket, key and snapshot.
+fn saved_rows(view: &ReadView) -> Vec<((BucketId, KeyName), SnapshotId, Option<KeyRow>)> {
+    let mut rows = Vec::new();
+    view.scan(PAST, &[], None, &mut |row_key, value| {
+        let name = (bucket_at(row_key), past::key_of(row_key).unwrap());
+        rows.push((name, snapshot_of_row_key(row_key), past::decode(row_key, value).unwrap()));
+        std::ops::ControlFlow::Continue(())
+    })
+    .unwrap();
+    rows
+}
+
+/// Like [`objects`], and the saved ones under the bucket id that they have in `holder`.
+fn objects_and_saved(view: &ReadView) -> Vec<((BucketId, KeyName), KeyRow)> {
+    let saved = saved_rows(view).into_iter();
+    let saved = saved.filter_map(|((id, key), _, row)| Some(((holder::saved(id), key), row?)));
+    saved.chain(objects(view)).collect()
+}
+
 /// Returns who holds which block, according to versions, parts and queued work.
 fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
     let mut holders: BTreeMap<BlockId, BTreeSet<WriteId>> = BTreeMap::new();
@@ -87,7 +111,7 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
     };
 
     let mut sharers: BTreeMap<WriteId, u64> = BTreeMap::new();
-    for (_, row) in objects(view) {
+    for (_, row) in objects_and_saved(view) {
         // Several versions can have the data of one write, which holds its blocks once.
         let sharers = sharers.entry(row.rest.write_id).or_default();
         *sharers += 1;
@@ -145,6 +169,7 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
             | Work::Session { .. }
             | Work::Changes { .. }
             | Work::Failures { .. }
+            | Work::Sweep { .. }
             | Work::Journal { .. } => {}
         }
     }
@@ -183,7 +208,7 @@ fn holder_rows(view: &ReadView) -> HolderCounts {
 /// Checks that each write with several versions is counted, in exactly one table.
 fn check_counts(view: &ReadView) {
     let mut actual = HolderCounts::new();
-    for (name, row) in objects(view) {
+    for (name, row) in objects_and_saved(view) {
         *actual.entry(row.rest.write_id).or_default().entry(name).or_default() += 1;
     }
 
@@ -195,6 +220,7 @@ fn check_counts(view: &ReadView) {
         assert_eq!(versions.unwrap().into_values().collect::<Vec<_>>(), [count]);
     }
     for (write_id, counts) in actual {
+        assert!(counts.keys().all(|(id, _)| !holder::bucket_of(*id).1), "a saved row has a count");
         assert_eq!(counts.into_values().sum::<u64>(), 1, "{write_id} is shared without a count");
     }
 }
@@ -319,6 +345,61 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
 
     check_versions(view);
     check_usage(view);
+    check_snapshots(view);
+    check_sweeps(view);
+}
+
+/// Checks that buckets, links and accounts agree with the rows of snapshots.
+fn check_snapshots(view: &ReadView) {
+    let (mut newest, mut links, mut counts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for (row_key, row) in all::<SnapshotRow>(view, SNAPSHOT) {
+        let (bucket, id) = (bucket_at(&row_key), snapshot_of_row_key(&row_key));
+        newest.insert(bucket, id);
+        for link in row.info.links {
+            assert_eq!(links.insert(link, (bucket, id)), None, "a link is listed once");
+        }
+        assert_eq!(row.counted_for.is_some(), row.info.kind == SnapshotKind::Manual);
+        if let Some(account) = row.counted_for {
+            *counts.entry(account.0.into_bytes()).or_default() += 1;
+        }
+    }
+    assert_eq!(all::<u64>(view, SNAPSHOT_COUNT), Vec::from_iter(counts), "accounts count them");
+
+    for (row_key, row) in all::<BucketRow>(view, BUCKET) {
+        assert_eq!(row.snapshots.newest, newest.remove(&row.id), "a bucket names its newest");
+        assert_eq!(row.snapshots.newest.is_some(), row.settings.documents.contains(&HAS_SNAPSHOTS));
+        assert!(row.snapshots.newest.is_some() || !row.snapshots.is_unchanged);
+        if let Some(id) = row.snapshots.shown {
+            let (volume, name) = row.source.unwrap();
+            let source = bucket::row(view, &volume, &name).unwrap().unwrap();
+            let listed = links.remove(&bucket_of_row_key(&row_key).unwrap().1);
+            assert_eq!(listed, Some((source.id, id)), "a snapshot lists its links");
+        }
+    }
+    assert!(newest.is_empty() && links.is_empty(), "without a bucket: {newest:?}, {links:?}");
+    for (row_key, _) in all::<SnapshotSchedule>(view, SCHEDULE) {
+        assert!(view.contains(BUCKET_ID, &row_key).unwrap(), "a schedule has a bucket");
+    }
+}
+
+/// Checks that a snapshot reads each saved row, unless a sweep of its bucket is queued.
+fn check_sweeps(view: &ReadView) {
+    let queued = all::<WorkRow>(view, WORK).into_iter().filter_map(|(_, row)| match row.work {
+        Work::Sweep { bucket } => Some(bucket),
+        _ => None,
+    });
+    let mut queued: Vec<_> = queued.collect();
+    queued.sort();
+    let sweeps = all::<SweepRow>(view, SWEEP).into_iter().map(|(row_key, _)| bucket_at(&row_key));
+    assert_eq!(queued, sweeps.collect::<Vec<_>>(), "each sweep is queued once");
+
+    for rows in saved_rows(view).chunk_by(|one, next| one.0 == next.0) {
+        let (bucket, key) = &rows[0].0;
+        let snapshots = snapshot::list(view, *bucket).unwrap().into_iter();
+        let read = snapshots.filter_map(|(id, _)| rows.iter().position(|row| row.1 >= id));
+        let unread = rows.len() - read.collect::<BTreeSet<_>>().len();
+        assert!(unread == 0 || queued.contains(bucket), "{key:?} has a saved row without reader");
+    }
 }
 
 /// Checks that visible objects are the newest versions, that only delete markers hide a key, and
@@ -421,7 +502,7 @@ pub(super) fn check_usage(view: &ReadView) {
 
     let mut expected: BTreeMap<Vec<u8>, UsageRow> = BTreeMap::new();
     for (row_key, row) in keys(view) {
-        let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
+        let bucket = bucket_at(&row_key);
         let usage = expected.entry(bucket_usage_key(bucket)).or_default();
         usage.add(&UsageRow { keys: 1, bytes: row.head.size as i64, ..UsageRow::default() });
     }
@@ -437,10 +518,22 @@ pub(super) fn check_usage(view: &ReadView) {
         }
     }
 
+    let held = objects_and_saved(view).into_iter();
+    let sizes: BTreeMap<_, _> =
+        held.map(|((id, _), row)| ((id, row.rest.write_id), row.head.size)).collect();
+    for (&(id, write_id), size) in &sizes {
+        let (bucket, _) = holder::bucket_of(id);
+        if !sizes.contains_key(&(bucket, write_id))
+            && view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap()
+        {
+            expected.entry(bucket_usage_key(bucket)).or_default().snapshot_bytes += *size as i64;
+        }
+    }
+
     for (row_key, _) in
         all::<UploadRow>(view, UPLOAD).into_iter().filter(|(_, row)| row.completed.is_none())
     {
-        let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
+        let bucket = bucket_at(&row_key);
         let upload = WriteId::from_row_key(*row_key.last_chunk().unwrap());
         let parts = all::<PartRow>(view, PART).into_iter();
         let own = parts.filter(|(row_key, _)| row_key.starts_with(&upload.to_row_key()));

@@ -313,7 +313,11 @@ fn only_what_changes_is_recorded_and_only_until_it_is_delivered() {
     // The last events outlive the rules and the bucket.
     fixture.advance("hook", 1, Vec::new());
     fixture.delete(vec![unconditional("before")], Vec::new());
-    let command = DeleteBucket { context: fixture.context(), bucket: fixture.bucket() };
+    let command = DeleteBucket {
+        context: fixture.context(),
+        bucket: fixture.bucket(),
+        may_delete_snapshots: false,
+    };
     assert_eq!(fixture.core.apply(command), Reply::Done);
     assert_eq!(fixture.changes(), ["Delete a", "Delete before"]);
     fixture.advance("hook", 2, Vec::new());

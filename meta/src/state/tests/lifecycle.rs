@@ -44,6 +44,7 @@ impl TestBucket {
             options: NewBucketOptions {
                 lock: Some(VersionIdKey::from_bytes([7; 16])),
                 documents: Vec::new(),
+                schedule: None,
             },
         });
         let Reply::Bucket(bucket) = made else { panic!("{made:?}") };

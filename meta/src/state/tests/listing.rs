@@ -57,7 +57,7 @@ fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (TestState, BucketRef)
 
 /// Returns the items of a whole listing as text. The first value says whether an item is a common
 /// prefix.
-fn model(
+pub(super) fn model(
     keys: &BTreeSet<String>,
     prefix: &str,
     delimiter: &str,
@@ -79,7 +79,7 @@ fn model(
     items
 }
 
-fn text(item: &ListItem) -> (bool, String) {
+pub(super) fn text(item: &ListItem) -> (bool, String) {
     match item {
         ListItem::Key(key, _) => (false, key.as_str().to_owned()),
         ListItem::Prefix(prefix) => (true, prefix.clone()),

@@ -19,8 +19,9 @@ use wire::ids::{ContainerId, LeaseId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     BucketRef, ConfigKind, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
-    EncryptionKeyChange, KeyOrigin, KeySettings, PutBucketConfig, Rejection, RetentionMode,
-    SettingsChange, UploadOptions, UserId, VersionName, WriteCondition,
+    EncryptionKeyChange, KeyOrigin, KeySettings, ObjectLock, PutBucketConfig, Rejection,
+    RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange, UploadOptions, UserId,
+    VersionName, WriteCondition,
 };
 use wire::operator::{
     CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
@@ -28,6 +29,7 @@ use wire::operator::{
 };
 
 use super::model::{self, KEYS, key_name};
+use super::staging::Gateway;
 use super::versions::{self, ModelHarness, Op};
 use super::{invariants, user};
 use crate::state::bucket::s3_volume;
@@ -84,8 +86,9 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
     let root = || UserId("root".into());
 
     vec![
-        DeleteBucket { context: context(), bucket: bucket.clone() }.into(),
-        DeleteBucket { context: context(), bucket: by_link }.into(),
+        DeleteBucket { context: context(), bucket: bucket.clone(), may_delete_snapshots: false }
+            .into(),
+        DeleteBucket { context: context(), bucket: by_link, may_delete_snapshots: false }.into(),
         DeleteNamespaceBucket { volume: s3_volume(), name: bucket.name.clone() }.into(),
         DeleteNamespaceBucket { volume: s3_volume(), name: link.clone() }.into(),
         CreateNamespaceBucket {
@@ -264,7 +267,11 @@ fn ends_legal_hold(command: &Command) -> bool {
 type Objects = Vec<((KeyName, VersionName), KeyRow)>;
 
 fn objects(harness: &ModelHarness) -> Objects {
-    let objects = invariants::objects(&harness.workload.core.view()).into_iter();
+    objects_of(&harness.workload.core)
+}
+
+fn objects_of(core: &super::TestState) -> Objects {
+    let objects = invariants::objects(&core.view()).into_iter();
     objects.map(|((_, key), row)| ((key, row.head.name()), row)).collect()
 }
 
@@ -305,6 +312,38 @@ fn check_kept(
     }
 }
 
+/// Renames and rolls back locked keys, and deletes their snapshots. Returns the kinds of the
+/// commands. They add versions that the model does not know, so they are tried apart.
+fn attack_with_snapshots() -> Vec<u8> {
+    let mut gateway = Gateway::new();
+    gateway.set_versioning(true);
+    let (context, bucket) = (gateway.context(), gateway.bucket.clone());
+    let default_retention = Some((RetentionMode::Compliance, RetentionPeriod::Days(100)));
+    gateway.configure(SetObjectLock { context, bucket, lock: ObjectLock { default_retention } });
+    gateway.put("a", 2);
+    gateway.take("old");
+    gateway.schedule_daily(1);
+    ["a", "b", "c"].iter().for_each(|name| gateway.put(name, 2));
+    let before = objects_of(&gateway.core);
+
+    gateway.rename("b", "a");
+    gateway.take("undo");
+    for name in ["a", "c"] {
+        let restore = gateway.restore("old", Some("undo"), name);
+        gateway.run(restore);
+    }
+    gateway.pass_days(5);
+    gateway.delete_snapshots();
+    gateway.core.work_off(true);
+
+    let after = objects_of(&gateway.core);
+    check_kept(&before, &after, &[], gateway.core.now_ms);
+    assert!(after.iter().all(|(_, row)| row.rest.state.settings.retention.is_some()));
+    assert_eq!((after.len(), gateway.core.hand_over()), (6, 0));
+    gateway.check();
+    gateway.core.history.iter().map(|(_, command, _)| command.kind()).collect()
+}
+
 #[test]
 fn locked_versions_outlast_every_command() {
     let tried = RefCell::new(BTreeSet::new());
@@ -338,6 +377,8 @@ fn locked_versions_outlast_every_command() {
     let put = Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: Some(true) };
     let others = (0..other_commands(&mut ModelHarness::new()).len()).map(|at| Attack::Other { at });
     try_attacks(std::iter::once(Attack::Usual(put)).chain(others).collect()).unwrap();
+
+    tried.borrow_mut().extend(attack_with_snapshots());
 
     // A new kind of command has to be tried, too.
     assert_eq!(tried.into_inner().into_iter().collect::<Vec<u8>>(), Command::KINDS);

@@ -12,6 +12,8 @@ mod model;
 mod orphans;
 mod recorded;
 mod script;
+mod snapshot_model;
+mod snapshots;
 mod staging;
 mod time;
 mod versions;
@@ -242,6 +244,7 @@ pub(crate) fn bucket_ref(name: &str, id: u64) -> BucketRef {
         access_version: 0,
         access_key: String::new(),
         changed_by: None,
+        snapshot: None,
     }
 }
 

@@ -12,9 +12,9 @@ use wire::limits::PART_BYTES_MIN;
 use wire::names::KeyName;
 use wire::om::{
     AbortUpload, BucketRef, CommitKey, CommitPart, CompleteUpload, CompletedPart, CopyKey,
-    CopyOptions, CreateBucket, CreateUpload, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND,
-    DeleteKeys, DeletedVersion, ListVersions, ReleaseBlocks, SetBucketVersioning, StageBlocks,
-    StorageClass, UserId, VersionItem, VersionName, WriteCondition, WriteContext,
+    CopyOptions, CreateBucket, CreateUpload, DELETE_KEYS_PER_COMMAND, DeleteKeys, DeletedVersion,
+    ListVersions, ReleaseBlocks, SetBucketVersioning, StageBlocks, StorageClass, UserId,
+    VersionItem, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{Quota, SetBucketQuota, SetVolume};
 use wire::version_id::VersionIdKey;
@@ -716,9 +716,10 @@ fn assert_all_deleted(reply: &Reply) {
 fn many_versions_stay_within_the_rows_of_a_command() {
     let mut workload = Workload::new();
     let session = workload.session(false);
-    put_small(&mut workload, DELETE_VERSIONS_PER_COMMAND);
+    let count = DELETE_KEYS_PER_COMMAND / 2;
+    put_small(&mut workload, count);
     workload.set_versioning(session, true);
-    let names = put_small(&mut workload, DELETE_VERSIONS_PER_COMMAND);
+    let names = put_small(&mut workload, count);
 
     // Each deletion replaces the version `null`, and moves the one that was visible.
     workload.set_versioning(session, false);
@@ -729,7 +730,7 @@ fn many_versions_stay_within_the_rows_of_a_command() {
     for _ in 0..2 {
         let mut latest = workload.versions();
         latest.dedup_by(|version, newer| version.0 == newer.0);
-        assert_eq!(latest.len(), DELETE_VERSIONS_PER_COMMAND);
+        assert_eq!(latest.len(), count);
         assert_all_deleted(&workload.remove(session, latest));
         workload.check();
     }

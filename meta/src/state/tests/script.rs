@@ -228,7 +228,11 @@ impl Script {
         if what == "delete-bucket" {
             let bucket = self.bucket(args)?;
             let context = self.context(args)?;
-            return Ok(reply_text(&self.core.apply(DeleteBucket { context, bucket })));
+            return Ok(reply_text(&self.core.apply(DeleteBucket {
+                context,
+                bucket,
+                may_delete_snapshots: false,
+            })));
         }
 
         let name = args.next_pos().unwrap_or("bucket").to_owned();
@@ -968,6 +972,7 @@ fn work_text(work: &schema::Work) -> String {
         schema::Work::DropLayout { write_id } => format!("drop the layout of {}", short(*write_id)),
         schema::Work::Changes { .. }
         | schema::Work::Failures { .. }
+        | schema::Work::Sweep { .. }
         | schema::Work::Journal { .. } => format!("{work:?}"),
     }
 }

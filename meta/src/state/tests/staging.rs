@@ -6,56 +6,65 @@ use wire::limits::{COMMIT_BLOCKS_MAX, LOAN_IDS_MAX, PARTS_MAX};
 use wire::names::KeyName;
 use wire::om::{
     BucketRef, CommitKey, CommitPart, CompleteUpload, CompletedPart, CopyKey, CreateBucket,
-    CreateUpload, DeleteKeys, Rejection, StageBlocks, StorageClass, WriteCondition, WriteContext,
+    CreateUpload, DeleteKeys, NewBucketOptions, Rejection, SnapshotSchedule, StageBlocks,
+    StorageClass, WriteCondition, WriteContext,
 };
 
-use super::{TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, user};
-use crate::state::schema::{BLOCK, HOLDER, KeyRow, LAYOUT, STAGED};
+use super::{TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, invariants, user};
+use crate::state::schema::{BLOCK, HOLDER, KeyRow, LAYOUT, PAST, STAGED};
 use crate::state::{Reply, RowsExt, command, layout, version};
 
 const BLOCK_BYTES: u64 = 8 << 20;
 
 /// OM's state with a bucket, and a gateway that writes blocks with ascending ids.
-struct Gateway {
-    core: TestState,
-    bucket: BucketRef,
+pub(super) struct Gateway {
+    pub(super) core: TestState,
+    pub(super) bucket: BucketRef,
     session: SessionId,
     sequence: u64,
-    /// The ids that were lent, and those of them that were used.
+    /// The ids that were lent, and those of them that were used and handed over.
     lent: u64,
     used: u64,
+    gone: u64,
 }
 
-fn key(name: &str) -> KeyName {
+pub(super) fn key(name: &str) -> KeyName {
     KeyName::new(name).unwrap()
 }
 
 impl Gateway {
-    fn new() -> Self {
-        let mut core = TestState::new();
-        let session = core.open_session(1);
-        core.add_lease(1, 1, 1_000_000);
-        let bucket = bucket_ref("bucket", core.index + 1);
-        let mut gateway = Self { core, bucket, session, sequence: 0, lent: 0, used: 0 };
+    pub(super) fn new() -> Self {
+        Self::of(TestState::new(), "bucket")
+    }
 
-        let create = CreateBucket {
-            context: gateway.context(),
-            name: gateway.bucket.name.clone(),
-            owner: user("root"),
-            location: String::new(),
-            authority: Default::default(),
-            options: Default::default(),
-        };
-        gateway.core.apply(create);
+    pub(super) fn of(mut core: TestState, name: &str) -> Self {
+        let (session, bucket) = (core.open_session(1), bucket_ref(name, 0));
+        core.add_lease(1, 1, 1_000_000);
+        let mut gateway = Self { core, bucket, session, sequence: 0, lent: 0, used: 0, gone: 0 };
+        gateway.create_bucket(name, None);
         gateway
     }
 
-    fn context(&mut self) -> WriteContext {
+    /// Creates the bucket that the following calls use.
+    pub(super) fn create_bucket(&mut self, name: &str, schedule: Option<SnapshotSchedule>) {
+        let create = CreateBucket {
+            context: self.context(),
+            name: bucket_ref(name, 0).name,
+            owner: user("root"),
+            location: String::new(),
+            authority: Default::default(),
+            options: NewBucketOptions { schedule, ..Default::default() },
+        };
+        self.run(create);
+        self.bucket = self.reference(name);
+    }
+
+    pub(super) fn context(&mut self) -> WriteContext {
         self.sequence += 1;
         WriteContext { session: self.session, sequence: self.sequence, acknowledged: self.sequence }
     }
 
-    fn blocks(&mut self, count: usize) -> Vec<BlockEntry> {
+    pub(super) fn blocks(&mut self, count: usize) -> Vec<BlockEntry> {
         let first = self.used + 1;
         self.used += count as u64;
         while self.lent < self.used {
@@ -96,7 +105,7 @@ impl Gateway {
     }
 
     /// Makes the key `a` of parts with these numbers of blocks.
-    fn upload(&mut self, counts: &[usize]) {
+    pub(super) fn upload(&mut self, counts: &[usize]) {
         let create = CreateUpload {
             context: self.context(),
             bucket: self.bucket.clone(),
@@ -133,16 +142,20 @@ impl Gateway {
         assert!(matches!(self.core.apply(complete), Reply::Completed(_)));
     }
 
-    fn row(&self, name: &str) -> KeyRow {
+    pub(super) fn row(&self, name: &str) -> KeyRow {
         version::current(&self.core.view(), self.bucket.id, &key(name)).unwrap().unwrap()
     }
 
-    fn copy(&mut self, from: &str, to: &str) {
+    pub(super) fn copy(&mut self, from: &str, to: &str) {
+        self.copy_from(self.bucket.clone(), from, to);
+    }
+
+    pub(super) fn copy_from(&mut self, source: BucketRef, from: &str, to: &str) {
         let copy = CopyKey {
             context: self.context(),
-            source_bucket: self.bucket.clone(),
+            source_bucket: source.clone(),
             source_key: key(from),
-            source_version: self.row(from).rest.version,
+            source_version: self.lookup(&source, from).unwrap().rest.version,
             bucket: self.bucket.clone(),
             key: key(to),
             condition: WriteCondition::None,
@@ -155,14 +168,14 @@ impl Gateway {
         assert!(matches!(self.core.apply(copy), Reply::Committed(_)));
     }
 
-    fn delete(&mut self, name: &str) {
+    pub(super) fn delete(&mut self, name: &str) {
         let (context, bucket) = (self.context(), self.bucket.clone());
         let keys = vec![(key(name), WriteCondition::None)];
         self.core.apply(DeleteKeys { context, bucket, keys, versions: vec![], modified_ms: None });
     }
 
     /// Checks that the pages of a version list all blocks that were written, from any byte on.
-    fn check_pages(&self, row: &KeyRow, step: usize) {
+    pub(super) fn check_pages(&self, row: &KeyRow, step: usize) {
         assert_eq!(row.head.size, self.used * BLOCK_BYTES);
         for first in (0..self.used).step_by(step).chain([self.used - 1]) {
             let from = first * BLOCK_BYTES + first % 3;
@@ -175,11 +188,19 @@ impl Gateway {
         }
     }
 
-    fn check_all_is_freed(&mut self) {
+    /// Hands over the freed blocks, and checks the invariants.
+    pub(super) fn check(&mut self) {
+        self.gone += u64::from(self.core.hand_over());
+        let lent = (1..=self.lent).map(|local| block_id(1, local)).collect();
+        invariants::check(&self.core.view(), &lent, self.gone as usize);
+    }
+
+    pub(super) fn check_all_is_freed(&mut self) {
         self.core.apply(command::EndSession { session: self.session });
         self.core.work_off(true);
-        assert_eq!(u64::from(self.core.hand_over()), self.lent);
-        for table in [BLOCK, LAYOUT, HOLDER, STAGED] {
+        self.check();
+        assert_eq!(self.gone, self.lent);
+        for table in [BLOCK, LAYOUT, HOLDER, STAGED, PAST] {
             assert_eq!(self.core.view().count_rows(table).unwrap(), 0, "{}", table.name());
         }
     }
@@ -201,7 +222,7 @@ fn short_long_and_staged_parts_make_one_list_that_a_copy_keeps() {
     gateway.core.work_off(false);
     gateway.check_pages(&row, 7);
     assert_eq!(u64::from(gateway.core.hand_over()), gateway.used);
-    gateway.lent -= gateway.used;
+    gateway.gone = gateway.used;
     gateway.check_all_is_freed();
 }
 

@@ -429,6 +429,8 @@ impl Case {
                 restrict_public_buckets: self.bucket.restrict_public_buckets,
                 ..PublicAccessBlock::default()
             },
+            is_snapshot: false,
+            is_snapshot_link: false,
         };
 
         authorize(&question, &rules)

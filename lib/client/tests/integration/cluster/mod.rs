@@ -479,6 +479,7 @@ pub(crate) fn bucket() -> BucketRef {
         access_version: 0,
         access_key: String::new(),
         changed_by: None,
+        snapshot: None,
     }
 }
 

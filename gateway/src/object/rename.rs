@@ -1,0 +1,193 @@
+//! RenameObject: gives an object another key in one step. It needs the permissions of a copy and a
+//! deletion, and keeps the object as it is stored.
+//!
+//! Invariant: a request that is repeated with its client token changes nothing, as long as the new
+//! key has the object that it made.
+
+use std::sync::Arc;
+
+use auth::Action;
+use client::service::CallError;
+use http::StatusCode;
+use sha2::{Digest, Sha256};
+use wire::names::KeyName;
+use wire::om::{
+    KeyCommitted, KeyInfo, LookupKey, ObservedVersion, Rejection, RenameKey, RenameReceipt,
+    WriteCondition,
+};
+
+use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::request::{RequestContext, detached};
+use crate::body::request_body::{BodySource, refuse_body};
+use crate::object::put::refuse_parameters;
+use crate::protocol::copy_source::{CopySource, RENAME_SOURCE_HEADER};
+use crate::protocol::error::S3Error;
+use crate::protocol::read_conditions::{ConditionHeaders, PreconditionResult, READ, RENAME_SOURCE};
+use crate::protocol::response::{self, HandlerResult};
+
+/// RenameObject.
+pub(crate) async fn rename_object(
+    context: &Arc<RequestContext>,
+    body: BodySource,
+) -> HandlerResult {
+    refuse_parameters(context)?;
+    let (source, other_meaning) = CopySource::parse_renamed(context.headers(), &context.target)?;
+    let receipt = receipt_of(context, &source.key)?;
+    refuse_body(context, body).await?;
+
+    let context = context.clone();
+    detached(async move {
+        match rename(&context, &source, other_meaning.as_ref(), receipt).await {
+            Ok(committed) => context.witness(committed.version.index),
+            Err(_) if is_repeat(&context, receipt).await? => {}
+            Err(failure) => return Err(failure.into()),
+        }
+        Ok(response::empty(StatusCode::OK))
+    })
+    .await
+}
+
+async fn rename(
+    context: &RequestContext,
+    source: &CopySource,
+    other_meaning: Option<&KeyName>,
+    receipt: Option<RenameReceipt>,
+) -> Result<KeyCommitted, AttemptError> {
+    let (key, acl) = (context.key()?, &context.acl_of_headers().await?);
+    let from = |source_bucket: AuthorizedBucket| async move {
+        let object = &source.look_up_stored(context, &source_bucket).await?;
+        check_conditions(context, &RENAME_SOURCE, object)?;
+        if let Some(other) = other_meaning
+            && find(context, &source_bucket, other).await?.is_some()
+        {
+            let message = "The source of the rename can mean two objects. Write it as /BUCKET/KEY.";
+            return Err(
+                S3Error::invalid_argument(message, RENAME_SOURCE_HEADER, other.as_str()).into()
+            );
+        }
+
+        let source_bucket = &source_bucket.reference;
+        let to = |bucket: AuthorizedBucket| async move {
+            // One reference must stand for the rules by which both keys were judged.
+            if bucket.reference != *source_bucket {
+                return Err(AttemptError::Call(Rejection::SourceChanged.into()));
+            }
+            let condition = condition_of(context, &bucket).await?;
+            let access = context.new_object_access(&bucket, acl.as_ref())?;
+            let make = |write| RenameKey {
+                context: write,
+                bucket: bucket.reference.clone(),
+                source_key: source.key.clone(),
+                source: object.judged(),
+                key: key.clone(),
+                condition: condition.clone(),
+                owner: access.owner.id.clone(),
+                acl: access.acl.clone(),
+                receipt,
+            };
+            Ok(context.gateway.session.command(make).await?)
+        };
+        context.with_target(to).await.map_err(|failure| match failure {
+            // This makes the gateway look at the source again.
+            AttemptError::Call(CallError::Rejected(Rejection::SourceChanged)) => {
+                AttemptError::Call(Rejection::ObjectChanged.into())
+            }
+            // Mountpoint tells an existing destination by this element.
+            AttemptError::Call(CallError::Rejected(Rejection::PreconditionFailed { .. })) => {
+                let has_match = context.headers().contains_key("if-match");
+                S3Error::precondition_failed(if has_match { "If-Match" } else { "If-None-Match" })
+                    .into()
+            }
+            failure => failure,
+        })
+    };
+    context.with_object_of(source.subject(), from).await
+}
+
+fn check_conditions(
+    context: &RequestContext,
+    conditions: &ConditionHeaders,
+    KeyInfo { head, .. }: &KeyInfo,
+) -> Result<(), S3Error> {
+    let headers = context.headers();
+    let result = conditions.decide(headers, head.etag, head.modified_ms, context.received_ms);
+    match conditions.names().into_iter().find(|name| headers.contains_key(*name)) {
+        Some(name) if result != PreconditionResult::Holds => {
+            Err(S3Error::precondition_failed(name))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the condition for the new key. OM compares only ETags, so times are compared here.
+async fn condition_of(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+) -> Result<WriteCondition, AttemptError> {
+    let [_, _, times @ ..] = READ.names();
+    if !times.iter().any(|name| context.headers().contains_key(*name)) {
+        return Ok(context.arguments.condition.clone());
+    }
+
+    let old = find(context, bucket, context.key()?).await?;
+    context.authorize_extra_action(Action::GetObject, context.target()?, bucket, old.as_ref())?;
+    match &old {
+        Some(old) => check_conditions(context, &READ, old)?,
+        None => context.arguments.condition.decide(None).map_err(CallError::from)?,
+    }
+    Ok(WriteCondition::IfUnchanged(old.map_or(ObservedVersion::ABSENT, |old| old.judged())))
+}
+
+/// Returns the visible object of a key.
+async fn find(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    key: &KeyName,
+) -> Result<Option<KeyInfo>, CallError> {
+    let (bucket, key) = (bucket.reference.clone(), key.clone());
+    let request = LookupKey { bucket, key, layout_from: None, version: None };
+    match context.gateway.session.call(request).await {
+        Err(CallError::Rejected(Rejection::NoSuchKey | Rejection::IsDeleteMarker(_))) => Ok(None),
+        found => Ok(Some(found?.info)),
+    }
+}
+
+/// Returns what the renamed object is to remember of a request with a client token.
+fn receipt_of(
+    context: &RequestContext,
+    source: &KeyName,
+) -> Result<Option<RenameReceipt>, S3Error> {
+    fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+        let add = |hash: Sha256, part| hash.chain_update(Sha256::digest(part));
+        let digest = parts.into_iter().fold(Sha256::new(), add).finalize();
+        digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    }
+
+    let value = |name| context.headers().get(name).map_or(&[][..], |value| value.as_bytes());
+    let (caller, token) = (context.user()?.identity.unique_id(), value("x-amz-client-token"));
+    let conditions = READ.names().into_iter().chain(RENAME_SOURCE.names()).map(value);
+    Ok((!token.is_empty()).then(|| RenameReceipt {
+        token: hash([caller.as_bytes(), token]),
+        parameters: hash(conditions.chain([source.as_bytes()])),
+    }))
+}
+
+/// Returns whether an earlier request with this token has made the object with the new key. Fails if
+/// that one had other parameters.
+async fn is_repeat(
+    context: &RequestContext,
+    receipt: Option<RenameReceipt>,
+) -> Result<bool, S3Error> {
+    let Some(receipt) = receipt else { return Ok(false) };
+    let found = find(context, &context.fresh_bucket().await?, context.key()?).await?;
+    match found.and_then(|object| object.renamed_by) {
+        Some(earlier) if earlier.token == receipt.token && earlier != receipt => {
+            Err(S3Error::bad_request(
+                "IdempotencyParameterMismatch",
+                "Parameters on this idempotent request are inconsistent with parameters used in \
+             previous request(s).",
+            ))
+        }
+        earlier => Ok(earlier == Some(receipt)),
+    }
+}

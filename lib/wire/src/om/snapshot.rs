@@ -1,0 +1,222 @@
+//! Snapshots of buckets, their schedules, and bringing their objects back (docs/design/0053).
+//!
+//! Not here: reading a snapshot, which ordinary calls do (see [`BucketRef::snapshot`]).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{BucketRef, ConfigKind, KeyHead, ObservedVersion, WriteContext};
+use crate::clock::UnixMs;
+use crate::names::{BucketName, KeyName};
+
+/// The kind of the empty document that a bucket has while it has snapshots.
+pub static HAS_SNAPSHOTS: ConfigKind = ConfigKind::from_static("snapshots");
+/// The kind of document that a link to a snapshot seems to have. It is never stored.
+pub static SNAPSHOT_LINK: ConfigKind = ConfigKind::from_static("snapshot-link");
+/// The kind of the document of an unfinished clone. It is the id of the snapshot, big-endian.
+pub static CLONE_OF: ConfigKind = ConfigKind::from_static("clone-of");
+
+/// The maximum length of a snapshot's name in bytes.
+const NAME_BYTES_MAX: usize = 63;
+/// The longest interval of a schedule in seconds.
+const EVERY_SECONDS_MAX: u32 = 366 * 24 * 3600;
+/// The maximum number of intervals that a schedule keeps.
+const KEEP_MAX: u32 = 200;
+
+/// The name of a snapshot, which is unique in its bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct SnapshotName(String);
+
+impl TryFrom<String> for SnapshotName {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        let is_valid = name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        is_valid.then_some(Self(name)).ok_or_else(|| {
+            format!(
+                "The name of a snapshot has 1 to {NAME_BYTES_MAX} letters, digits, hyphens, dots \
+                 and underscores, and begins with a letter or digit."
+            )
+        })
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Why a snapshot was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotKind {
+    /// Somebody asked for it.
+    Manual,
+    /// The bucket's schedule took it. Only these expire.
+    Scheduled,
+    /// A rollback took it, so that it can be undone.
+    Rollback,
+}
+
+impl SnapshotKind {
+    /// Returns the maximum number of such snapshots in a bucket. Each kind has places of its own, so
+    /// manual snapshots stop neither a rollback nor the schedule.
+    pub const fn count_max(self) -> usize {
+        match self {
+            Self::Manual => 200,
+            Self::Scheduled => 256,
+            Self::Rollback => 32,
+        }
+    }
+}
+
+/// A snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotInfo {
+    /// Its name.
+    pub name: SnapshotName,
+    /// When it was taken.
+    pub created_ms: UnixMs,
+    /// Why it was taken.
+    pub kind: SnapshotKind,
+    /// The read-only links to it. They are deleted with it.
+    pub links: Vec<BucketName>,
+}
+
+/// When a bucket takes snapshots, and how long it keeps them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotSchedule {
+    /// The shortest interval between two snapshots in seconds.
+    pub every_seconds: u32,
+    /// For how many intervals a change can be undone.
+    pub keep: u32,
+}
+
+impl SnapshotSchedule {
+    /// Returns a schedule, or a sentence about its bounds.
+    pub fn new(every_seconds: u64, keep: u64) -> Result<Self, String> {
+        match (u32::try_from(every_seconds), u32::try_from(keep)) {
+            (Ok(every_seconds @ 1..=EVERY_SECONDS_MAX), Ok(keep @ 1..=KEEP_MAX)) => {
+                Ok(Self { every_seconds, keep })
+            }
+            _ => Err(format!(
+                "A schedule has an interval of 1 second to 366 days, and keeps 1 to {KEEP_MAX} \
+                 snapshots."
+            )),
+        }
+    }
+}
+
+/// Changes the snapshots of a bucket. The answer is the snapshot that was asked for, if any.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSnapshots {
+    /// The session and number of this command.
+    pub context: WriteContext,
+    /// The bucket.
+    pub bucket: BucketRef,
+    /// What to do.
+    pub change: SnapshotChange,
+}
+
+/// See [`ChangeSnapshots`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotChange {
+    /// Takes a snapshot.
+    Create(SnapshotName),
+    /// Deletes a snapshot and its links.
+    Delete(SnapshotName),
+    /// Creates a read-only link with this name.
+    Link(SnapshotName, BucketName),
+    /// Sets or ends the schedule.
+    Schedule(Option<SnapshotSchedule>),
+    /// Takes the snapshot with which a rollback to the named one can be undone.
+    BeginRollback(SnapshotName),
+    /// Creates an empty clone, unless that exists and is unfinished.
+    BeginClone {
+        /// The snapshot that will fill it.
+        snapshot: SnapshotName,
+        /// Its name.
+        clone: BucketName,
+        /// The schedule of new buckets. OM's leader sets it.
+        schedule: Option<SnapshotSchedule>,
+    },
+    /// Makes an ordinary bucket of an unfinished clone.
+    FinishClone(SnapshotName, BucketName),
+}
+
+/// Lists the snapshots of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSnapshots {
+    /// The bucket.
+    pub bucket: BucketRef,
+}
+
+/// The answer to [`ListSnapshots`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotList {
+    /// The snapshots, the oldest first.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// The bucket's schedule.
+    pub schedule: Option<SnapshotSchedule>,
+    /// The bytes that they hold, and no key or version of the bucket does.
+    pub held_bytes: u64,
+}
+
+/// Lists the keys that differ between two states of a bucket, in byte order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiffSnapshot {
+    /// The bucket, with the snapshot that has the old state.
+    pub bucket: BucketRef,
+    /// The snapshot with the new state. None means the present.
+    pub to: Option<SnapshotName>,
+    /// Only keys with this prefix.
+    pub prefix: String,
+    /// Only keys after this one.
+    pub after: String,
+    /// The maximum number of keys.
+    pub max: u32,
+}
+
+/// A key that differs. At least one of its objects exists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyDifference {
+    /// The key.
+    pub key: KeyName,
+    /// Its object in the old state.
+    pub old: Option<KeyHead>,
+    /// Its object in the new state.
+    pub new: Option<KeyHead>,
+}
+
+/// The answer to [`DiffSnapshot`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiffPage {
+    /// The keys. There may be none although more follow, because the work of a call is bounded.
+    pub keys: Vec<KeyDifference>,
+    /// The key after which the next page begins. None at the end.
+    pub next: Option<KeyName>,
+}
+
+/// Makes a key what it is in a snapshot, without copying data. The answer is whether it changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreKey {
+    /// The session and number of this command.
+    pub context: WriteContext,
+    /// The bucket that has the snapshot, with its name.
+    pub snapshot: BucketRef,
+    /// The snapshot's object that the caller may restore. `ABSENT` deletes the key.
+    pub source: ObservedVersion,
+    /// The same bucket for a rollback, or else an unfinished clone of the snapshot.
+    pub bucket: BucketRef,
+    /// The key.
+    pub key: KeyName,
+    /// A snapshot that must have the key's present object. Without one, the key must have none.
+    pub undo: Option<SnapshotName>,
+    /// The present object, if permission was decided by it.
+    pub judged: Option<ObservedVersion>,
+}

@@ -27,6 +27,7 @@ mod s3;
 mod server;
 mod sh;
 mod show;
+mod snapshot_client;
 mod temporary;
 mod top;
 
@@ -90,6 +91,8 @@ enum Command {
     Rb(s3::RbArgs),
     /// Show and change the settings of a bucket: versioning, lifecycle, public access, quota.
     Bucket(bucket::BucketArgs),
+    /// Take snapshots of a bucket, and compare, roll back, clone or schedule them.
+    Snapshot(s3::snapshot::SnapshotArgs),
     /// Replace a disk of a server that has several.
     Disk(disk::DiskArgs),
     /// Bring a store back whose metadata is lost, damaged, or older than it was.
@@ -152,6 +155,7 @@ fn main() -> ExitCode {
         Command::Share(args) => run_async(s3::share(args)),
         Command::Rb(args) => run_async(s3::rb(args)),
         Command::Bucket(args) => run_async(bucket::run(args)),
+        Command::Snapshot(args) => run_async(s3::snapshot::run(args)),
         Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Recover(args) => run_async(recover::run(args)),
         Command::Cluster(command) => run_async(cluster::run(command)),

@@ -5,7 +5,7 @@
 //!
 //! Not here: tables and sizes for people (`show`).
 
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 
 use admin_api::Refusal;
@@ -74,6 +74,7 @@ impl Exit {
             "not_found" | "no_route" => Self::NotFound,
             "unauthenticated" | "forbidden" => Self::Denied,
             "unavailable" | "unreachable" => Self::Unavailable,
+            "interrupted" => Self::Interrupted,
             "outcome_unknown" => Self::OutcomeUnknown,
             _ => Self::Failed,
         }
@@ -133,6 +134,26 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     // If standard error is closed, the exit code must still say what happened.
     let _ = writeln!(std::io::stderr(), "{line}");
     exit.into()
+}
+
+/// Prints a warning on standard error.
+pub(crate) fn warn(message: &str) {
+    let line = match wants_json() {
+        true => json!({"warning": {"message": message}}).to_string(),
+        false => format!("ferrozone: warning: {}", crate::show::printable(message)),
+    };
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Asks a question, and returns whether the answer is yes. Without a terminal it is no.
+pub(crate) fn is_agreed(question: &str) -> anyhow::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    eprint!("{question}");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
 }
 
 /// Returns a further line that says how to learn why access was denied.

@@ -7,7 +7,6 @@
 //! Not here: the recovery itself (`node::disk_set`).
 
 use std::fs::File;
-use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -23,6 +22,7 @@ use wire::reconcile::{ConfirmRestore, GetReconciliation, OpenStore, OrphanHold};
 use crate::admin::CliContext;
 use crate::admin::reconcile;
 use crate::connection::ConnectionArgs;
+use crate::output::is_agreed;
 
 /// Arguments of `ferrozone recover`.
 #[derive(Debug, Args)]
@@ -114,7 +114,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
                 "nothing was changed. If what is absent will never run again, declare it lost";
             return Err(Refusal::conflict(format!("{message}:\n  {command}")).into());
         }
-        if !args.yes && !is_agreed()? {
+        if !args.yes && !is_agreed("Type yes to recover: ")? {
             return Err(Refusal::conflict(format!(
                 "nothing was changed. To recover:\n  {command}"
             ))
@@ -136,17 +136,6 @@ fn open_source(path: &PathBuf) -> anyhow::Result<RecoverySource> {
         path: path.clone(),
         file: file.with_context(|| format!("open {}", path.display()))?,
     })
-}
-
-fn is_agreed() -> anyhow::Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        return Ok(false);
-    }
-    print!("Type yes to recover: ");
-    std::io::stdout().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim() == "yes")
 }
 
 /// Returns the admin API of the node. Of several disks, the newest file says where it listens.

@@ -540,3 +540,21 @@ def test_gateways_that_start_together_apply_the_same_file(tmp_path):
         assert Caller(cluster, "ci-1", SECRET).writes("builds", "nightly/1") == OK
     finally:
         cluster.end()
+
+
+def test_a_schedule_of_snapshots_is_removed_only_by_false(make_store):
+    store = make_store()
+    store.server.start({"FERROZONE_OM__NEW_BUCKET_SNAPSHOTS": "1h:2"})
+    declared = "[buckets.photos]\nsnapshots = {}".format
+    store.apply(declared("false"))
+    assert "snapshots" not in store.run("export")
+
+    store.apply(declared('{ every = "24h", keep = 7 }'))
+    exported = store.run("export")
+    assert 'snapshots = { every = "1d", keep = 7 }' in exported
+    assert store.plan(exported) == store.plan("[buckets.photos]", "--prune") == NOTHING
+    assert "keeps 1 to" in store.plan(declared('{ every = "1d", keep = 0 }'), code=1)
+    assert "or false" in store.plan(declared("true"), code=1)
+
+    store.apply(declared("false"))
+    assert "snapshots" not in store.run("export")

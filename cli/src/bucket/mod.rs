@@ -35,9 +35,10 @@ use crate::connection::ConnectionArgs;
 use crate::output::{print_result, usage};
 use crate::provision::setting::{
     NOTIFICATION, OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, REPLICATION, SETTINGS,
-    Setting, TAGS, VERSIONING,
+    SNAPSHOTS, Setting, TAGS, VERSIONING,
 };
 use crate::show::{fields, printable, size, used};
+use crate::snapshot_client::SnapshotClient;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,7 +85,7 @@ enum BucketCommand {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
-        /// Maximum size of all versions and unfinished uploads, such as 10GiB.
+        /// Maximum size of all versions, snapshots and unfinished uploads, such as 10GiB.
         #[arg(long, value_name = "SIZE")]
         bytes: Option<Size>,
         /// Maximum number of versions and unfinished uploads.
@@ -287,7 +288,10 @@ impl<'a> BucketSetting<'a> {
     }
 
     fn name(&self) -> String {
-        self.kind.field.replace('_', " ")
+        match self.kind.field {
+            SNAPSHOTS => "snapshot schedule".to_owned(),
+            field => field.replace('_', " "),
+        }
     }
 
     /// Returns a value in one line.
@@ -453,7 +457,7 @@ fn notification_rule(
 }
 
 /// Returns the items of a list. A document writes a list of one item as that item.
-fn items(value: Value) -> Vec<Value> {
+pub(crate) fn items(value: Value) -> Vec<Value> {
     match value {
         Value::Null => Vec::new(),
         Value::Array(items) => items,
@@ -503,7 +507,7 @@ pub(crate) async fn stored_bucket(
 fn usage_of(bucket: &NamespaceBucket) -> (Vec<(&'static str, String)>, Map<String, Value>) {
     let NamespaceBucket { hidden, quota, .. } = bucket;
     let objects = bucket.keys + hidden.noncurrent + hidden.uploads;
-    let bytes = bucket.used_bytes + hidden.upload_bytes;
+    let bytes = bucket.used_bytes + hidden.upload_bytes + hidden.snapshot_bytes;
 
     let lines = vec![
         ("objects", used(objects.to_string(), quota.count.map(|count| count.to_string()))),
@@ -528,6 +532,14 @@ pub(crate) async fn show_all(args: &ConnectionArgs, place: &S3Address) -> anyhow
     let mut result = Map::from_iter([("bucket".to_owned(), bucket.as_str().into())]);
     let mut unknown = Map::new();
 
+    // A link to a snapshot has no size or settings of its own.
+    let snapshots = SnapshotClient { s3: &s3, bucket: bucket.as_str() };
+    if let Some(source) = snapshots.link_source().await {
+        let link = ("read-only link to", format!("a snapshot of s3://{source}"));
+        let text = fields(&[("bucket", place.to_string()), link]);
+        return print_result(args.json, &json!({"bucket": bucket, "snapshot_of": source}), &text);
+    }
+
     match async { stored_bucket(&server.admin_client()?, &bucket).await }.await {
         Ok(stored) => {
             let (usage_lines, usage) = usage_of(&stored);
@@ -538,6 +550,12 @@ pub(crate) async fn show_all(args: &ConnectionArgs, place: &S3Address) -> anyhow
             lines.push(("quota".to_owned(), format!("unknown: {error:#}")));
             unknown.insert("quota".to_owned(), format!("{error:#}").into());
         }
+    }
+
+    let listing = snapshots.visible("").await?;
+    if !listing.is_empty() {
+        lines.push(("only in snapshots".to_owned(), size(listing.held_bytes)));
+        result.insert("snapshot_bytes".to_owned(), listing.held_bytes.into());
     }
 
     for kind in &SETTINGS {

@@ -25,6 +25,7 @@ use crate::connection::{ConnectionArgs, Server};
 use crate::output::print_result;
 use crate::provision::setting::REPLICATION;
 use crate::show::printable;
+use crate::snapshot_client::buckets_without_links;
 
 /// Maximum length of the name of an IAM user. It is longer than that of any bucket.
 const USER_NAME_MAX: usize = 64;
@@ -74,8 +75,8 @@ pub(super) async fn run(
     };
     let second = Site::of(&Server::of_profile(profile))?;
 
-    let (mut code, buckets) = (ExitCode::SUCCESS, first.s3.list_buckets().await?);
-    for entry in &buckets {
+    let mut code = ExitCode::SUCCESS;
+    for entry in &buckets_without_links(&first.s3, connection.json).await? {
         let bucket = BucketName::new(&entry.name)?;
         let url = format!("{}/{bucket}", common.url);
         let settings = TargetSettings { url, buckets: vec![bucket.clone()], ..common.clone() };

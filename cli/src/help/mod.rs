@@ -21,7 +21,7 @@ type Groups = &'static [(&'static str, &'static str)];
 const GROUPS: Groups = &[
     ("Connection", "server login logout env"),
     ("Object", "ls cp mv rm cat stat du sync share watch undelete restore"),
-    ("Bucket", "mb rb bucket mirror provision sh"),
+    ("Bucket", "mb rb bucket snapshot mirror provision sh"),
     ("Operating", "status top doctor admin disk cluster recover"),
     ("Other", "bench ready completions man version"),
 ];

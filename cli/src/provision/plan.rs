@@ -24,7 +24,9 @@ use wire::operator::{HiddenUsage, Quota};
 use super::entity;
 use super::export::quota_line;
 use super::file::{BucketSettings, Declaration, DeclaredAccount, DeclaredKey};
-use super::setting::{OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, Setting, VERSIONING};
+use super::setting::{
+    OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, SNAPSHOTS, Setting, VERSIONING,
+};
 use super::store::{Inventory, Step, Store};
 use crate::show::printable;
 
@@ -520,6 +522,8 @@ impl Planner<'_> {
             }
 
             let stays = match new {
+                // The server may give every new bucket a schedule.
+                Some(_) if setting.field == SNAPSHOTS && matches!(action, Action::Create) => false,
                 Some(new) => old.is_none() && Setting::is_unset(new),
                 None => !(self.prune && setting.is_pruned),
             };

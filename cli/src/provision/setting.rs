@@ -4,14 +4,21 @@
 //! a table, and versioning is true or false. Each other setting is a table with the elements of
 //! S3's XML document. Declared documents pass the gateway's own parser and writer first, so two
 //! values are equal if the server would store the same.
+//!
+//! The schedule of snapshots is not S3's. Its value is a table with `every` and `keep`, or false.
 
 use anyhow::{Context, anyhow, bail};
 use auth::Policy;
+use node::config::Span;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use s3_client::S3Client;
+use serde::Deserialize;
 use toml::{Table, Value};
 use wire::names::BucketName;
+use wire::om::SnapshotSchedule;
+
+use crate::snapshot_client::{SnapshotClient, checked_schedule, interval_text};
 
 /// Maximum number of nested elements. The documents of S3 have fewer than ten.
 const DEPTH_MAX: usize = 32;
@@ -45,15 +52,17 @@ pub(crate) const OWNERSHIP: &str = "ownership_controls";
 pub(crate) const TAGS: &str = "tags";
 pub(crate) const NOTIFICATION: &str = "notification";
 pub(crate) const REPLICATION: &str = "replication";
+pub(crate) const SNAPSHOTS: &str = "snapshots";
 
 /// All settings, in the order in which they are written. A lock needs versioning, and a policy can
 /// forbid the other writes.
-pub(crate) static SETTINGS: [Setting; 12] = [
+pub(crate) static SETTINGS: [Setting; 13] = [
     kept(VERSIONING, "versioning", "VersioningConfiguration"),
     kept(OBJECT_LOCK, "object-lock", "ObjectLockConfiguration"),
     kept("encryption", "encryption", "ServerSideEncryptionConfiguration"),
     kept(OWNERSHIP, "ownershipControls", "OwnershipControls"),
     kept(PUBLIC_ACCESS_BLOCK, "publicAccessBlock", "PublicAccessBlockConfiguration"),
+    kept(SNAPSHOTS, "snapshots", ""),
     pruned(TAGS, "tagging", "Tagging"),
     pruned("lifecycle", "lifecycle", "LifecycleConfiguration"),
     pruned("cors", "cors", "CORSConfiguration"),
@@ -72,6 +81,7 @@ impl Setting {
         match (self.field, &given) {
             (VERSIONING, Value::Boolean(_)) => Ok(given),
             (VERSIONING, _) => bail!("write true or false"),
+            (SNAPSHOTS, _) => Ok(schedule_of(&given)?.map_or(given, schedule_value)),
             (TAGS, Value::Table(tags)) if tags.values().all(Value::is_str) => {
                 normalized(&self.document(&given)).map(|_| given)
             }
@@ -93,6 +103,12 @@ impl Setting {
         s3: &S3Client,
         bucket: &BucketName,
     ) -> anyhow::Result<Option<Value>> {
+        if self.field == SNAPSHOTS {
+            let listing = SnapshotClient { s3, bucket: bucket.as_str() }.list("").await;
+            let listing = listing.with_context(|| format!("list the snapshots of {bucket}"))?;
+            return Ok(listing.and_then(|listing| listing.schedule).map(schedule_value));
+        }
+
         let text = match s3.get_document(bucket.as_str(), None, self.query).await {
             // A bucket without these two settings behaves as if it had the following values.
             Err(error) if error.is_not_found() && error.kind() != "NoSuchBucket" => {
@@ -140,6 +156,10 @@ impl Setting {
         // S3 removes notification rules by an empty document.
         let empty = (self.field == NOTIFICATION).then(|| Table::new().into());
         let written = match value.or(empty.as_ref()) {
+            _ if self.field == SNAPSHOTS => {
+                let schedule = value.map_or(Ok(None), schedule_of)?;
+                SnapshotClient { s3, bucket }.set_schedule(schedule).await
+            }
             Some(value) => s3.put_setting(bucket, query, self.document(value)).await,
             None => s3.delete_document(bucket, query).await,
         };
@@ -173,6 +193,28 @@ impl Setting {
             _ => to_xml(self.root, value),
         }
     }
+}
+
+/// Returns the schedule that a value declares, or `None` for false.
+fn schedule_of(value: &Value) -> anyhow::Result<Option<SnapshotSchedule>> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct ScheduleTable {
+        every: Span,
+        keep: u32,
+    }
+
+    if value.as_bool() == Some(false) {
+        return Ok(None);
+    }
+    let form = "write { every = \"1d\", keep = 7 } or false";
+    let ScheduleTable { every, keep } = value.clone().try_into().ok().context(form)?;
+    checked_schedule(every, keep).map(Some)
+}
+
+fn schedule_value(schedule: SnapshotSchedule) -> Value {
+    let fields = [("every", interval_text(schedule).into()), ("keep", schedule.keep.into())];
+    Table::from_iter(fields.map(|(name, value)| (name.to_owned(), value))).into()
 }
 
 /// Returns the JSON of a policy that is given as text or as a table.

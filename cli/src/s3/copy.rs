@@ -3,13 +3,14 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use s3_client::{ListPages, ListRequest, ObjectEntry, S3Client};
 use serde_json::json;
 
@@ -39,9 +40,9 @@ Examples:
   ferrozone mv s3://archive/a.txt s3://archive/b.txt
   ferrozone mv -r s3://inbox/new s3://archive/2026      # inbox/new/x becomes archive/2026/x
 
-Each file or object is deleted only after its copy is stored, and only if it has not changed \
-since. A command that was
-interrupted continues when it is given again.";
+Within a bucket, Ferrozone renames each object in one step and copies no data.
+Otherwise each file or object is deleted only after its copy is stored, and only if it has not
+changed since. A command that was interrupted continues when it is given again.";
 
 /// Arguments of `ferrozone cp`.
 #[derive(Debug, Args)]
@@ -112,7 +113,8 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
         }
 
         let copy = async |step: CopyStep| step.copy(transfers).await;
-        let (copied, failed) = run_all(transfers, &pairs, args.recursive, is_json, copy).await?;
+        let (copied, failed) =
+            run_all(transfers, &pairs, args.recursive, false, is_json, copy).await?;
         print_result(is_json, &json!({"copied": copied, "failed": failed}), "")?;
         outcome(failed, "copied")
     })
@@ -144,7 +146,7 @@ pub(super) async fn mv(args: MvArgs) -> anyhow::Result<ExitCode> {
             true => Ok(format!("would move {}\n", step.shown(" to "))),
             false => step.move_to_target(transfers).await,
         };
-        let (moved, failed) = run_all(transfers, &pairs, args.recursive, is_json, act).await?;
+        let (moved, failed) = run_all(transfers, &pairs, args.recursive, true, is_json, act).await?;
 
         let report = json!({"dry_run": args.dry_run, "moved": moved, "failed": failed});
         print_result(is_json, &report, "")?;
@@ -159,11 +161,13 @@ async fn run_all(
     transfers: &Transfers,
     pairs: &[(Address, Address)],
     is_recursive: bool,
+    is_move: bool,
     is_json: bool,
     act: impl AsyncFn(CopyStep) -> anyhow::Result<String>,
 ) -> anyhow::Result<(u64, u64)> {
     // All sources are planned before the first step, so a wrong one leaves nothing half done.
-    let plans = pairs.iter().map(|(from, to)| plan(&transfers.client, from, to, is_recursive));
+    let plans =
+        pairs.iter().map(|(from, to)| plan(&transfers.client, from, to, is_recursive, is_move));
     let steps = stream::iter(plans.collect::<Result<Vec<_>, _>>()?).flatten();
     let mut steps = steps::begin_listing(steps).await?;
 
@@ -279,18 +283,22 @@ fn plan<'a>(
     source: &'a Address,
     target: &'a Address,
     is_recursive: bool,
+    is_move: bool,
 ) -> anyhow::Result<BoxStream<'a, PlannedStep>> {
     Ok(match (source, target) {
         (Address::Path(file), Address::S3(to)) => uploads(file, to, is_recursive)?,
-        (Address::S3(from), Address::Path(folder)) if is_recursive => {
-            below(client, from, |from_key| {
+        (Address::S3(from), Address::Path(folder)) if is_recursive => below(
+            client,
+            from,
+            |_| false,
+            |from_key| {
                 let file = path_below(folder, relative(&from_key.key, &from.key));
                 Ok(CopyStep::Download {
                     file: file.with_context(|| format!("fetch {from_key}"))?,
                     from: from_key,
                 })
-            })
-        }
+            },
+        ),
         (Address::S3(from), Address::Path(file)) => {
             from.require_key()?;
             let file = match file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
@@ -307,7 +315,11 @@ fn plan<'a>(
                      place"
                 )));
             }
-            below(client, from, move |from_key| {
+            // A renamed folder takes its markers along. The top of a bucket has none.
+            let is_rename = is_move && from.bucket == to.bucket;
+            let wants_marker =
+                move |key: &str| is_rename && (key != from.key || !to.key.is_empty());
+            below(client, from, wants_marker, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
                 let to = S3Address::new(&to.bucket, &key);
                 if to.bucket == from.bucket && key.starts_with(&from.key) {
@@ -377,6 +389,14 @@ pub(super) fn objects<'a>(
     from: &'a S3Address,
 ) -> BoxStream<'a, anyhow::Result<ObjectEntry>> {
     let request = ListRequest { prefix: from.key.clone(), ..ListRequest::default() };
+    listed(client.list_pages(&from.bucket, request), from)
+}
+
+/// Returns the objects of a listing. `from` names it in an error.
+pub(super) fn listed<'a>(
+    pages: ListPages<'a>,
+    from: &'a (impl Display + Sync),
+) -> BoxStream<'a, anyhow::Result<ObjectEntry>> {
     let next = move |pages: Option<ListPages<'a>>| async move {
         let mut pages = pages?;
         match pages.next().await {
@@ -390,18 +410,18 @@ pub(super) fn objects<'a>(
         }
     };
 
-    let pages = stream::unfold(Some(client.list_pages(&from.bucket, request)), next);
-    pages.flat_map(stream::iter).boxed()
+    stream::unfold(Some(pages), next).flat_map(stream::iter).boxed()
 }
 
-/// Plans a step for each object below an address. Skips the markers of folders.
+/// Plans a step for each object below an address. Skips the unwanted markers of folders.
 fn below<'a>(
     client: &'a S3Client,
     from: &'a S3Address,
+    wants_marker: impl Fn(&str) -> bool + Send + 'a,
     plan: impl Fn(S3Address) -> PlannedStep + Send + 'a,
 ) -> BoxStream<'a, PlannedStep> {
     objects(client, from)
-        .filter(|object| std::future::ready(!object.as_ref().is_ok_and(is_folder_marker)))
+        .try_filter(move |it| std::future::ready(!is_folder_marker(it) || wants_marker(&it.key)))
         .map(move |object| plan(S3Address::new(&from.bucket, &object?.key)))
         .boxed()
 }

@@ -1,5 +1,5 @@
 //! `ferrozone du`: says how much the objects in buckets and folders take, and how much their older
-//! versions do.
+//! versions and snapshots do.
 //!
 //! The listing is in the order of keys, so a folder is complete, and its line is printed, when the
 //! first key after it comes. Memory does not grow with the number of keys or folders.
@@ -11,11 +11,15 @@ use futures_util::stream::{self, StreamExt};
 use indicatif::ProgressBar;
 use s3_client::{ListRequest, S3Client, VersionEntry};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::{ConnectionArgs, write_out};
 use crate::address::S3Address;
 use crate::output::report;
-use crate::show::{counter, size};
+use crate::show::{count, counter, size};
+use crate::snapshot_client::{
+    SnapshotClient, SnapshotListing, buckets_without_links, schedule_text,
+};
 
 /// Maximum number of buckets that are listed at once.
 const BUCKETS_AT_ONCE: usize = 4;
@@ -130,7 +134,12 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
     let client = args.server.s3_client()?;
     let bar = counter("objects");
     let show = |place: &S3Address, usage: &PrefixUsage| {
-        let line = line(place, usage, args.server.json)?;
+        let line = line(place, usage, None, args.server.json)?;
+        bar.suspend(|| write_out(line.as_bytes()))
+    };
+    let show_whole = |place: &S3Address, (usage, snapshots): (PrefixUsage, SnapshotListing)| {
+        let snapshots = Some(&snapshots).filter(|it| !it.is_empty() || it.held_bytes > 0);
+        let line = line(place, &usage, snapshots, args.server.json)?;
         bar.suspend(|| write_out(line.as_bytes()))
     };
 
@@ -140,16 +149,16 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
 
     if let Some(place) = &args.place {
         let whole = measure(&client, place, args.depth, args.versions, &bar, show).await?;
-        if whole == PrefixUsage::default() && !place.key.is_empty() {
+        if whole.0 == PrefixUsage::default() && !place.key.is_empty() {
             return Err(super::no_such_prefix(place));
         }
-        show(place, &whole)?;
+        show_whole(place, whole)?;
         return Ok(ExitCode::SUCCESS);
     }
 
     // Without an address, measure every bucket.
-    let buckets =
-        client.list_buckets().await?.into_iter().map(|bucket| S3Address::new(&bucket.name, ""));
+    let buckets = buckets_without_links(&client, args.server.json).await?;
+    let buckets = buckets.into_iter().map(|bucket| S3Address::new(&bucket.name, ""));
     let mut usages = stream::iter(buckets)
         .map(async |bucket| {
             let usage = measure(&client, &bucket, 0, args.versions, &bar, show).await;
@@ -161,7 +170,7 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     while let Some((bucket, usage)) = usages.next().await {
         match usage {
-            Ok(usage) => show(&bucket, &usage)?,
+            Ok(usage) => show_whole(&bucket, usage)?,
             // It was removed meanwhile.
             Err(error) if error.downcast_ref().is_some_and(s3_client::Error::is_not_found) => {}
             Err(error) => {
@@ -173,7 +182,8 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-/// Returns what is below a place, after showing each folder in it.
+/// Returns what is below a place, after showing each folder in it. For a whole bucket, it also
+/// returns the snapshots.
 async fn measure(
     client: &S3Client,
     place: &S3Address,
@@ -181,7 +191,7 @@ async fn measure(
     with_versions: bool,
     bar: &ProgressBar,
     show: impl Fn(&S3Address, &PrefixUsage) -> anyhow::Result<()>,
-) -> anyhow::Result<PrefixUsage> {
+) -> anyhow::Result<(PrefixUsage, SnapshotListing)> {
     let mut folders = FolderTotals::new(&place.key, depth);
     let complete =
         |folder: &str, usage: &PrefixUsage| show(&S3Address::new(&place.bucket, folder), usage);
@@ -210,7 +220,12 @@ async fn measure(
         complete(folder, sum)?;
         folders.open.pop();
     }
-    Ok(folders.open.first().map(|(_, whole)| *whole).unwrap_or_default())
+
+    let snapshots = match place.key.is_empty() {
+        true => SnapshotClient { s3: client, bucket: &place.bucket }.visible("").await?,
+        false => SnapshotListing::default(),
+    };
+    Ok((folders.open.first().map(|(_, whole)| *whole).unwrap_or_default(), snapshots))
 }
 
 fn header(with_versions: bool) -> String {
@@ -218,17 +233,27 @@ fn header(with_versions: bool) -> String {
     format!("{:>10}  {:>9}{older}  PLACE\n", "SIZE", "OBJECTS")
 }
 
-fn line(place: &S3Address, usage: &PrefixUsage, is_json: bool) -> anyhow::Result<String> {
+fn line(
+    place: &S3Address,
+    usage: &PrefixUsage,
+    snapshots: Option<&SnapshotListing>,
+    is_json: bool,
+) -> anyhow::Result<String> {
     #[derive(Serialize)]
     struct Line<'a> {
         bucket: &'a str,
         prefix: &'a str,
         #[serde(flatten)]
         usage: &'a PrefixUsage,
+        #[serde(flatten)]
+        snapshots: Option<Value>,
     }
 
     if is_json {
-        let line = Line { bucket: &place.bucket, prefix: &place.key, usage };
+        let snapshots = snapshots.map(|SnapshotListing { snapshots, schedule, held_bytes }| {
+            json!({"snapshots": snapshots.len(), "snapshot_size": held_bytes, "schedule": schedule})
+        });
+        let line = Line { bucket: &place.bucket, prefix: &place.key, usage, snapshots };
         return Ok(serde_json::to_string(&line)? + "\n");
     }
 
@@ -240,11 +265,17 @@ fn line(place: &S3Address, usage: &PrefixUsage, is_json: bool) -> anyhow::Result
             older.delete_markers
         )
     });
+    let held = snapshots.map(|listing| {
+        let number = count(listing.snapshots.len() as u64, "snapshot");
+        let schedule = schedule_text(listing.schedule);
+        format!("  (and {} only in {number}; schedule: {schedule})", size(listing.held_bytes))
+    });
     Ok(format!(
-        "{:>10}  {:>9}{}  {place}\n",
+        "{:>10}  {:>9}{}  {place}{}\n",
         size(usage.size),
         usage.objects,
-        older.unwrap_or_default()
+        older.unwrap_or_default(),
+        held.unwrap_or_default()
     ))
 }
 

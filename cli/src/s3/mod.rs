@@ -6,6 +6,7 @@
 //!   places;
 //! * `steps`: copies and moves several files or objects at once; `transfer`: one of them;
 //! * `mirror`: copies from another server, with versions; `restore`: makes older versions current;
+//! * `snapshot`: Ferrozone's snapshots. It shares `selector` and `restore_report` with `restore`;
 //! * `share`: presigned URLs; `du`: sums of a listing; `stat`: the properties of an object;
 //! * `watch`: the changes of a bucket, which only Ferrozone tells.
 //!
@@ -18,7 +19,10 @@ mod files;
 mod mirror;
 mod point_in_time;
 mod restore;
+mod restore_report;
+mod selector;
 mod share;
+pub(crate) mod snapshot;
 mod stat;
 mod steps;
 mod sync;
@@ -37,6 +41,7 @@ use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print, print_result, write_out};
 use crate::show::{count, printable, size};
+use crate::snapshot_client::SnapshotClient;
 
 pub(crate) use self::copy::{CpArgs, MvArgs};
 pub(crate) use self::du::DuArgs;
@@ -71,7 +76,7 @@ Examples:
   ferrozone rm -r s3://photos --dry-run     # only say what would be deleted
   ferrozone rm s3://photos/cat.jpg --version-id ID
 
-In a bucket with versioning, deleted objects can come back: see \"ferrozone undelete --help\".";
+With versioning or snapshots, deleted objects can come back: see \"ferrozone undelete --help\".";
 
 /// Arguments of `ferrozone mb`.
 #[derive(Debug, Args)]
@@ -90,6 +95,7 @@ pub(crate) struct RbArgs {
     /// s3://BUCKET
     bucket: S3Address,
     /// Delete everything in it first, for good: all objects, their versions and delete markers.
+    /// Scheduled snapshots go too. A link to a snapshot is only removed.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -159,7 +165,10 @@ pub(crate) async fn rb(args: RbArgs) -> anyhow::Result<ExitCode> {
     let client = args.server.s3_client()?;
     let mut deletion = Deletion::new(&client, bucket, false, args.server.json);
 
-    if args.force {
+    // A link to a snapshot has no objects of its own.
+    let snapshots = SnapshotClient { s3: &client, bucket };
+    if args.force && snapshots.link_source().await.is_none() {
+        snapshot::require_removable(snapshots).await?;
         match client.bucket_versioning(bucket).await? {
             Versioning::Unversioned => deletion.delete_folder("").await?,
             Versioning::Enabled | Versioning::Suspended => deletion.delete_all_versions().await?,

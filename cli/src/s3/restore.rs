@@ -4,56 +4,60 @@
 //! versions of a key: the latest, and the one to make current. That one is copied onto its own key,
 //! which shares the data. Several keys are changed at once.
 //!
+//! Snapshots stand in where versions are missing. Their keys are merged into the listing. Without
+//! versioning, `restore` is a rollback (`snapshot::rollback`).
+//!
 //! Invariants:
-//! * A restore only adds versions and delete markers. So it needs a bucket whose versioning is
-//!   enabled.
+//! * A version is copied only while versioning is enabled, so the copy overwrites nothing.
 //! * A key that somebody else changes meanwhile is left as it is.
 //!
 //! Not here: deleting versions (`ferrozone rm --version-id`, `ferrozone rb --force`).
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use admin_api::Refusal;
-use anyhow::{Context, anyhow, bail};
+use anyhow::Context;
 use clap::Args;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, Peekable, StreamExt};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
 use jiff::{Timestamp, Zoned};
 use mirror::listing::time_of;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
-use serde::Serialize;
+use tokio::sync::OnceCell;
 
 use super::point_in_time;
+use super::restore_report::{KeyOutcome, RestoreFailure, RestoreReport};
+use super::selector::KeySelector;
+use super::snapshot::rollback;
+use super::snapshot::saved::{self, SavedKey, SavedKeys};
 use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
-use crate::output::{self, not_found, print, print_result, usage};
-use crate::show::{count, counter, printable};
+use crate::output::{not_found, warn};
+use crate::show::{count, printable};
+use crate::snapshot_client::{SnapshotClient, SnapshotEntry};
 
 const UNDELETE_EXAMPLES: &str = "\
 Examples:
   ferrozone undelete s3://photos/cat.jpg
   ferrozone undelete s3://photos/2026/          # all that was deleted in the folder
 
-Each object gets its newest version again. This needs versioning, copies no data and deletes \
-nothing. An object whose
-versions were all deleted for good cannot come back.";
+Each object gets its newest version again. If it has none, it comes from the newest snapshot that
+has it. This copies no data and deletes nothing.";
 
 const RESTORE_EXAMPLES: &str = "\
 Examples:
   ferrozone restore s3://photos/2026/ --at yesterday --dry-run
   ferrozone restore s3://photos/cat.jpg --at '2026-12-27 12:40'
 
-Objects that were changed or deleted since then get the version of that time again, and those that \
-did not exist are
-deleted. This needs versioning and copies no data. All versions are kept, so another restore can \
-undo it. If a version
-was deleted for good, the object gets the next older one, or is deleted if there is none.";
+Objects that were changed or deleted since then get the version of that time again, and those that
+did not exist are deleted. This copies no data. All versions are kept, so another restore can undo
+it. If the version of that time is gone, the object gets the newest earlier state that a version or
+the last snapshot before that time has. It is deleted if there is none.
 
-/// Maximum number of keys that are changed at once.
-const KEYS_AT_ONCE: usize = 16;
+Without versioning, this is a rollback to the last snapshot at or before that time.";
 
 /// Headers that may differ between versions that are otherwise the same. A restore does not bring
 /// locks back.
@@ -104,48 +108,6 @@ pub(crate) struct RestoreArgs {
     by_arrival: bool,
     #[command(flatten)]
     keys: UndeleteArgs,
-}
-
-/// One key, or all keys with a prefix.
-#[derive(Debug, PartialEq, Eq)]
-struct KeySelector {
-    bucket: String,
-    key: String,
-    is_prefix: bool,
-}
-
-impl KeySelector {
-    fn new(text: &str, is_recursive: bool, is_prefix: bool) -> anyhow::Result<Self> {
-        let place: S3Address =
-            text.parse().map_err(|why| usage(format!("{text:?} is no address: {why}")))?;
-        let is_folder = is_recursive || text.ends_with('/');
-        if place.key.is_empty() && !is_folder {
-            return Err(usage(format!(
-                "{place} is a bucket: write {place}/ to mean all its objects"
-            )));
-        }
-
-        let key = if is_folder { place.folder() } else { place.key };
-        Ok(Self { bucket: place.bucket, key, is_prefix: is_prefix || is_folder })
-    }
-
-    /// Returns the folder with the key's name, if no object ever had that name.
-    async fn meant_folder(&self, client: &S3Client) -> Option<Self> {
-        // The listing that follows reports an error.
-        if self.is_prefix || VersionReader::new(client, self).next().await.ok()?.is_some() {
-            return None;
-        }
-        Some(Self { bucket: self.bucket.clone(), key: format!("{}/", self.key), is_prefix: true })
-    }
-
-    fn includes(&self, key: &str) -> bool {
-        if self.is_prefix { key.starts_with(&self.key) } else { key == self.key }
-    }
-}
-
-/// Returns the address of a key.
-fn address(bucket: &str, key: &str) -> String {
-    S3Address::new(bucket, key).to_string()
 }
 
 /// Reads the versions of the selected keys: by key, then the newest first.
@@ -251,6 +213,15 @@ impl RestoreCandidate {
         Ok(())
     }
 
+    /// Returns whether the version that a snapshot has is gone, and no later one was chosen.
+    fn lacks(&self, saved: &SavedKey<'_>) -> bool {
+        // Both times have the same format. That of a replica says nothing about the order here.
+        self.chosen.as_ref().is_none_or(|chosen| {
+            chosen.arrived.is_none()
+                && saved.object.as_ref().is_some_and(|it| chosen.last_modified < it.last_modified)
+        })
+    }
+
     /// Decides what to do, once all versions were added. Also returns the latest version.
     fn decide(self, point: RestorePoint) -> (VersionEntry, Result<RestoreAction, RestoreFailure>) {
         let Self { latest, chosen } = self;
@@ -258,11 +229,10 @@ impl RestoreCandidate {
             Some(chosen) if chosen.version_id == latest.version_id => Ok(RestoreAction::Keep),
             Some(chosen) if !chosen.is_delete_marker => Ok(RestoreAction::Restore(chosen)),
             _ if !latest.is_delete_marker => Ok(RestoreAction::Delete),
-            _ if matches!(point, RestorePoint::Undelete) => Err(RestoreFailure {
-                reason: "no version left".to_owned(),
-                message: "all its versions were deleted for good, so it cannot come back"
-                    .to_owned(),
-            }),
+            _ if matches!(point, RestorePoint::Undelete) => Err(RestoreFailure::new(
+                "no version left",
+                "all its versions were deleted for good, so it cannot come back",
+            )),
             _ => Ok(RestoreAction::Keep),
         };
         (latest, action)
@@ -297,54 +267,115 @@ impl CandidateReader<'_> {
     }
 }
 
-/// Why a key was not restored: in short for the report, and in full.
-#[derive(Debug)]
-struct RestoreFailure {
-    reason: String,
-    message: String,
+/// Where the earlier states of a key are.
+enum KeyHistory<'a> {
+    Versions(Box<RestoreCandidate>, Option<SavedKey<'a>>),
+    OnlySnapshot(SavedKey<'a>),
 }
 
-impl From<Error> for RestoreFailure {
-    fn from(error: Error) -> Self {
-        match error.s3().map(|response| response.status.as_u16()) {
-            Some(404 | 409 | 412) => Self {
-                reason: "changed meanwhile".to_owned(),
-                message: "it changed meanwhile, so it was left as it is; to restore it, run the \
-                          command again"
-                    .to_owned(),
-            },
-            _ => Self { reason: error.kind(), message: error.to_string() },
+/// Merges the keys that have versions with those that snapshots have.
+struct HistoryReader<'a> {
+    candidates: CandidateReader<'a>,
+    /// The next key with versions, if it has been read.
+    waiting: Option<RestoreCandidate>,
+    saved: Peekable<SavedKeys<'a>>,
+}
+
+impl<'a> HistoryReader<'a> {
+    async fn next(&mut self) -> anyhow::Result<Option<KeyHistory<'a>>> {
+        if self.waiting.is_none() {
+            self.waiting = self.candidates.next().await?;
         }
+        let is_due = |saved: &anyhow::Result<SavedKey<'_>>| match (saved, &self.waiting) {
+            (Ok(saved), Some(found)) => saved.key <= found.latest.key,
+            _ => true,
+        };
+        let saved = Pin::new(&mut self.saved).next_if(is_due).await.transpose()?;
+
+        let key = saved.as_ref().map(|saved| &saved.key);
+        Ok(match self.waiting.take_if(|found| key.is_none_or(|key| *key == found.latest.key)) {
+            Some(found) => Some(KeyHistory::Versions(Box::new(found), saved)),
+            None => saved.map(KeyHistory::OnlySnapshot),
+        })
     }
 }
 
-/// Changes a key, unless it is as it should be or this is a dry run. Returns what was done, or
-/// would be.
-async fn perform(
-    client: &S3Client,
-    bucket: &str,
-    latest: &VersionEntry,
-    action: RestoreAction,
+/// Changes the keys of one command, unless it is a dry run.
+struct KeyRestorer<'a> {
+    client: SnapshotClient<'a>,
+    point: RestorePoint,
+    is_versioned: bool,
     is_dry_run: bool,
-) -> Result<RestoreAction, RestoreFailure> {
-    match &action {
-        RestoreAction::Keep => {}
-        RestoreAction::Restore(version) => {
-            if is_same(client, bucket, latest, version).await? {
-                return Ok(RestoreAction::Keep);
-            }
-            if !is_dry_run {
-                client.restore_version(bucket, version, if_unchanged(latest)?).await?;
-            }
+    /// The number of keys whose chosen version arrived after the point.
+    late_keys: Cell<u64>,
+    /// The snapshot that the server demands before a saved object may replace a present one.
+    undo: OnceCell<SnapshotEntry>,
+}
+
+impl KeyRestorer<'_> {
+    /// Restores a key from its versions, or else from a snapshot.
+    async fn restore(
+        &self,
+        found: RestoreCandidate,
+        saved: Option<SavedKey<'_>>,
+    ) -> Result<KeyOutcome, RestoreFailure> {
+        if let Some(saved) = saved
+            && (!self.is_versioned || found.lacks(&saved))
+        {
+            let is_present = !found.latest.is_delete_marker;
+            return self.restore_saved(&saved, is_present).await;
         }
-        RestoreAction::Delete => {
-            if !is_dry_run {
-                client.delete_object_with(bucket, &latest.key, if_unchanged(latest)?).await?;
+
+        let is_late = found.chosen.as_ref().is_some_and(|it| self.point.is_before_arrival(it));
+        self.late_keys.set(self.late_keys.get() + u64::from(is_late));
+
+        let SnapshotClient { s3, bucket } = self.client;
+        let (latest, action) = found.decide(self.point);
+        match action? {
+            RestoreAction::Keep => Ok(KeyOutcome::Unchanged),
+            _ if !self.is_versioned => Err(RestoreFailure::new(
+                "versioning suspended",
+                "that could overwrite one of its versions for good; enable versioning first",
+            )),
+            RestoreAction::Restore(version) => {
+                if is_same(s3, bucket, &latest, &version).await? {
+                    return Ok(KeyOutcome::Unchanged);
+                }
+                if !self.is_dry_run {
+                    s3.restore_version(bucket, &version, if_unchanged(&latest)?).await?;
+                }
+                Ok(KeyOutcome::Restored(format!("as of {}", version.last_modified)))
+            }
+            RestoreAction::Delete => {
+                if !self.is_dry_run {
+                    s3.delete_object_with(bucket, &latest.key, if_unchanged(&latest)?).await?;
+                }
+                Ok(KeyOutcome::Deleted)
             }
         }
     }
 
-    Ok(action)
+    /// Restores a key from a snapshot. `is_present` tells whether the key has an object now.
+    async fn restore_saved(
+        &self,
+        SavedKey { key, snapshot, .. }: &SavedKey<'_>,
+        is_present: bool,
+    ) -> Result<KeyOutcome, RestoreFailure> {
+        let is_undelete = matches!(self.point, RestorePoint::Undelete);
+        if is_present && (is_undelete || !self.client.differs(key, snapshot).await?) {
+            return Ok(KeyOutcome::Unchanged);
+        }
+
+        if !self.is_dry_run {
+            let take = || self.client.take("rollback", snapshot);
+            let undo = match is_present {
+                true => Some(("undo", &*self.undo.get_or_try_init(take).await?.name)),
+                false => None,
+            };
+            self.client.change_key(key, "restore", snapshot, undo).await?;
+        }
+        Ok(KeyOutcome::of_snapshot(snapshot))
+    }
 }
 
 /// Returns the headers with which a write fails if the key was changed since its versions were
@@ -391,66 +422,6 @@ async fn attributes(
     Ok((headers, tags))
 }
 
-/// What a restore did, in numbers of keys.
-#[derive(Debug, Default, Serialize)]
-struct RestoreReport {
-    #[serde(rename = "dry_run")]
-    is_dry_run: bool,
-    /// The time of `restore`, in UTC.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    at: Option<String>,
-    restored: u64,
-    deleted: u64,
-    unchanged: u64,
-    failed: u64,
-    failures_by_reason: BTreeMap<String, u64>,
-}
-
-impl RestoreReport {
-    /// Counts what was done with a key. Returns a line that says so, unless the key is unchanged.
-    fn add(&mut self, address: &str, action: &RestoreAction) -> Option<String> {
-        let is_dry_run = self.is_dry_run;
-        let verb = |done, planned| if is_dry_run { planned } else { done };
-        match action {
-            RestoreAction::Restore(version) => {
-                self.restored += 1;
-                let verb = verb("restored", "would restore");
-                Some(format!("{verb} {address} as of {}\n", version.last_modified))
-            }
-            RestoreAction::Delete => {
-                self.deleted += 1;
-                Some(format!("{} {address}\n", verb("deleted", "would delete")))
-            }
-            RestoreAction::Keep => {
-                self.unchanged += 1;
-                None
-            }
-        }
-    }
-
-    fn add_failure(&mut self, reason: String) {
-        self.failed += 1;
-        *self.failures_by_reason.entry(reason).or_default() += 1;
-    }
-
-    fn text(&self) -> String {
-        let Self { is_dry_run, restored, deleted, unchanged, failed, failures_by_reason, .. } =
-            self;
-        let mut text = match is_dry_run {
-            true => format!("Nothing was changed: {restored} to restore, {deleted} to delete"),
-            false => format!("{restored} restored, {deleted} deleted"),
-        };
-        text += &format!(", {unchanged} unchanged, {failed} failed");
-
-        let reasons: Vec<_> =
-            failures_by_reason.iter().map(|(reason, keys)| format!("{reason}: {keys}")).collect();
-        if !reasons.is_empty() {
-            text += &format!(" ({})", reasons.join(", "));
-        }
-        text + "\n"
-    }
-}
-
 /// Gives deleted keys their newest version again.
 pub(crate) async fn undelete(args: UndeleteArgs) -> anyhow::Result<ExitCode> {
     run(args, RestorePoint::Undelete).await
@@ -468,85 +439,84 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
 /// Makes the chosen version of each selected key the current one. Deletes the keys that did not
 /// exist then.
 async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode> {
-    let selector = KeySelector::new(&args.place, args.recursive, args.prefix)?;
-    let (is_json, is_dry_run) = (args.server.json, args.dry_run);
-    let client = &args.server.s3_client()?;
-    let bucket = selector.bucket.as_str();
-    if client.bucket_versioning(bucket).await? != Versioning::Enabled {
+    let mut selector = KeySelector::new(&args.place, args.recursive, args.prefix)?;
+    let (s3, bucket) = (&args.server.s3_client()?, &*selector.bucket.clone());
+    let client = SnapshotClient { s3, bucket };
+    let mut report = RestoreReport::new(args.dry_run, args.server.json);
+
+    let is_versioned = s3.bucket_versioning(bucket).await? == Versioning::Enabled;
+    let mut snapshots = client.visible(&selector.key).await?.snapshots;
+    if !is_versioned && snapshots.is_empty() {
         return Err(Refusal::conflict(format!(
-            "versioning of bucket {bucket} is not enabled, so restoring an object could overwrite \
-             its data for good; enable versioning first"
+            "versioning of bucket {bucket} is not enabled, and you can list no snapshot of it. \
+             Restoring an object could overwrite its data for good; enable versioning first"
         ))
         .into());
     }
 
-    let folder = selector.meant_folder(client).await;
-    let versions = VersionReader::new(client, folder.as_ref().unwrap_or(&selector));
-    let keys = CandidateReader { versions, point, current: None };
+    // For a time, only the last snapshot until then counts.
+    if let RestorePoint::At(time) | RestorePoint::ArrivedBy(time) = point {
+        report.at = Some(time.to_string());
+        snapshots.retain(|it| it.created.parse().is_ok_and(|created: Timestamp| created <= time));
+        snapshots = Vec::from_iter(snapshots.pop());
+        if !is_versioned {
+            let SnapshotEntry { name, created, .. } = snapshots.first().ok_or_else(|| {
+                not_found(format!(
+                    "versioning of bucket {bucket} is not enabled, and it has no snapshot from \
+                     that time or before; see \"ferrozone snapshot list s3://{bucket}\""
+                ))
+            })?;
+            report.say(&format!("The last snapshot until then is {name}, taken {created}.\n"))?;
+            return rollback::run(s3, selector, name, true, report).await;
+        }
+    }
+
+    let place = selector.to_string();
+    if !selector.is_prefix && VersionReader::new(s3, &selector).next().await?.is_none() {
+        selector = selector.or_folder(s3, snapshots.iter().rev().map(|it| Some(&*it.name))).await?;
+    }
+    let saved = match snapshots.first().filter(|_| report.at.is_some()) {
+        Some(snapshot) => saved::all(client, &selector, &snapshot.name),
+        None => saved::deleted(client, &selector, &snapshots),
+    };
+    let versions = VersionReader::new(s3, &selector);
+    let candidates = CandidateReader { versions, point, current: None };
+    let keys = HistoryReader { candidates, waiting: None, saved: saved.peekable() };
     let keys = stream::try_unfold(keys, async |mut keys| {
         let next = keys.next().await;
         next.map(|found| found.map(|found| (found, keys)))
     });
-    let late_keys = Cell::new(0);
-    let outcomes = keys.map(async |found| {
-        let found = found?;
-        let is_late = found.chosen.as_ref().is_some_and(|it| point.is_before_arrival(it));
-        late_keys.set(late_keys.get() + u64::from(is_late));
 
-        let (latest, action) = found.decide(point);
-        let outcome = match action {
-            Ok(action) => perform(client, bucket, &latest, action, is_dry_run).await,
-            Err(failure) => Err(failure),
-        };
-        anyhow::Ok((address(bucket, &latest.key), outcome))
-    });
-    let mut outcomes = std::pin::pin!(outcomes.buffer_unordered(KEYS_AT_ONCE));
-
-    let bar = counter("objects");
-    let at = match point {
-        RestorePoint::At(time) | RestorePoint::ArrivedBy(time) => Some(time.to_string()),
-        RestorePoint::Undelete => None,
-    };
-    let mut report = RestoreReport { is_dry_run, at, ..RestoreReport::default() };
-    let (mut is_empty, mut listing_error) = (true, None);
-    while let Some(outcome) = outcomes.next().await {
-        match outcome {
-            Ok((address, Ok(action))) => {
-                let line = report.add(&address, &action).filter(|_| !is_json);
-                line.map_or(Ok(()), |line| bar.suspend(|| print(&line)))?;
-            }
-            Ok((address, Err(failure))) => {
-                let error = anyhow!("{address} was not restored: {}", failure.message);
-                bar.suspend(|| output::report(&error));
-                report.add_failure(failure.reason);
-            }
-            // No more keys follow, but those found before are still being restored.
-            Err(error) => listing_error = Some(error),
+    let (is_dry_run, late_keys, undo) = (args.dry_run, Cell::new(0), OnceCell::new());
+    let restorer = KeyRestorer { client, point, is_versioned, is_dry_run, late_keys, undo };
+    let act = async |history| match history {
+        KeyHistory::Versions(found, saved) => {
+            (S3Address::new(bucket, &found.latest.key), restorer.restore(*found, saved).await)
         }
-        is_empty = false;
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
+        KeyHistory::OnlySnapshot(saved) => {
+            (S3Address::new(bucket, &saved.key), restorer.restore_saved(&saved, false).await)
+        }
+    };
+    report.drive(keys, "restored", act).await?;
 
-    if is_empty {
-        return Err(not_found(format!("{} has no versions", address(bucket, &selector.key))));
+    if report.is_empty() {
+        return Err(not_found(format!("{place} has no versions, and was not found in a snapshot")));
     }
-    print_result(is_json, &report, &report.text())?;
-    if late_keys.get() > 0 {
+    // Versions keep what was replaced, so that snapshot has served its purpose.
+    if let Some(SnapshotEntry { name, .. }) = restorer.undo.get()
+        && let Err(error) = client.post("", "delete", name, None).await
+    {
+        warn(&format!("the temporary snapshot {name} remains: {error}"));
+    }
+    report.print(&selector)?;
+    if restorer.late_keys.get() > 0 {
         eprintln!(
             "ferrozone: for {} the chosen version arrived here later, and its sender has set its \
              time. If you do not trust that sender, give --by-arrival",
-            count(late_keys.get(), "object")
+            count(restorer.late_keys.get(), "object")
         );
     }
-
-    if let Some(error) = listing_error {
-        return Err(error.context("list the objects; those that were not listed are not restored"));
-    }
-    if report.failed > 0 {
-        bail!("{} could not be restored", count(report.failed, "object"));
-    }
-    Ok(ExitCode::SUCCESS)
+    report.outcome("restored")
 }
 
 #[cfg(test)]
@@ -617,26 +587,5 @@ mod tests {
         ] {
             assert_eq!(decide(versions, RestorePoint::Undelete), expected, "{versions:?}");
         }
-    }
-
-    #[test]
-    fn a_slash_at_the_end_means_all_keys_below() {
-        let selector = |address: &str, prefix| KeySelector::new(address, false, prefix);
-        for (address, prefix, key, is_prefix) in [
-            ("s3://b/a/c", false, "a/c", false),
-            ("s3://b/a/c", true, "a/c", true),
-            ("s3://b/a/", false, "a/", true),
-            ("s3://b/", false, "", true),
-        ] {
-            let expected = KeySelector { bucket: "b".to_owned(), key: key.to_owned(), is_prefix };
-            assert_eq!(selector(address, prefix).unwrap(), expected, "{address}");
-        }
-
-        for address in ["s3://b", "s3://", "/s3v/b/"] {
-            assert!(selector(address, false).is_err(), "{address}");
-        }
-
-        let key = selector("s3://b/a", false).unwrap();
-        assert!(key.includes("a") && !key.includes("ab"));
     }
 }

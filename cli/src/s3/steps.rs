@@ -42,7 +42,7 @@ impl CopyStep {
         Ok(self.shown(" -> ") + "\n")
     }
 
-    /// Copies the file or object, and then deletes the source if it has not changed since.
+    /// Renames the source, or else copies it and then deletes it if it has not changed since.
     pub(super) async fn move_to_target(&self, transfers: &Transfers) -> anyhow::Result<String> {
         const LEFT: &str = "it was copied, but not deleted";
         let moved = async {
@@ -59,6 +59,9 @@ impl CopyStep {
                     transfers.delete(from, etag.as_deref()).await.context(LEFT)
                 }
                 Self::Within { from, to } => {
+                    if transfers.rename(from, to).await? {
+                        return Ok(());
+                    }
                     let etag = transfers.etag_of_movable(from, to).await?;
                     transfers.copy(from, to).await?;
                     transfers.delete(from, etag.as_deref()).await.context(LEFT)

@@ -16,16 +16,20 @@ use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use http::header::{CONTENT_TYPE, IF_MATCH, LAST_MODIFIED};
+use http::header::{CONTENT_TYPE, IF_MATCH, LAST_MODIFIED, SERVER};
 use http::{HeaderMap, HeaderValue};
 use indicatif::ProgressBar;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use s3_client::{ContentCheck, GetObject, ObjectHead, Payload, S3Client, StoredPart, UploadedPart};
+use s3_client::{
+    ContentCheck, Error, GetObject, ListRequest, ObjectHead, Payload, S3Client, StoredPart,
+    UploadedPart,
+};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
@@ -77,6 +81,8 @@ pub(super) struct Transfers {
     /// Whether long files that were only partly transferred are left for the next run, which
     /// continues them.
     is_resumable: bool,
+    /// False once the server is known to lack RenameObject.
+    may_rename: AtomicBool,
     /// Multipart uploads that were begun and not completed.
     unfinished: Mutex<Vec<(S3Address, String)>>,
     /// A fetched file on each device where some are not durable yet.
@@ -91,6 +97,7 @@ impl Transfers {
             bar,
             memory,
             is_resumable,
+            may_rename: AtomicBool::new(true),
             unfinished: Mutex::default(),
             unsynced: Mutex::default(),
         }
@@ -324,6 +331,43 @@ impl Transfers {
     pub(super) async fn copy(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<()> {
         self.client.copy_object(&from.bucket, &from.key, &to.bucket, &to.key).await?;
         Ok(())
+    }
+
+    /// Renames an object, unless it changes meanwhile. Returns false if it must be copied instead.
+    pub(super) async fn rename(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<bool> {
+        let S3Address { bucket, key } = from;
+        if *bucket != to.bucket || !self.may_rename.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+
+        let (etag, length, headers) = match self.client.head_object(bucket, key).await {
+            Ok(head) => (head.etag().map(str::to_owned), head.length().unwrap_or(0), head.headers),
+            // Without the customer's key, only a listing describes an object with SSE-C.
+            Err(Error::S3(error)) if error.status == 400 => {
+                let request =
+                    ListRequest { prefix: key.clone(), max_keys: Some(1), ..Default::default() };
+                let mut page = self.client.list_objects_v2(bucket, &request).await?;
+                let object = page.objects.pop_if(|it| it.key == *key).ok_or(Error::S3(error))?;
+                (Some(object.etag), object.size_bytes, page.headers)
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        if let Some(etag) = etag
+            && headers.get(SERVER).is_some_and(|server| server == "ferrozone")
+        {
+            match self.client.rename_object(bucket, key, &to.key, &etag).await {
+                Ok(()) => {
+                    self.bar.inc_length(length);
+                    self.bar.inc(length);
+                    return Ok(true);
+                }
+                Err(Error::S3(error)) if error.status == 501 => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.may_rename.store(false, Ordering::Relaxed);
+        Ok(false)
     }
 
     /// Returns the entity tag of an object that is to be moved. Refuses a target that could be the

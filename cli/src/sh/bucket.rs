@@ -134,7 +134,7 @@ fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
             short_owner(&bucket.owner.0),
             bucket.keys.to_string(),
             or_dash(bucket.quota.count, |count| count.to_string()),
-            size(bucket.used_bytes + bucket.hidden.upload_bytes),
+            size(bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes),
             or_dash(bucket.quota.bytes, size),
             ago(bucket.created_ms, now_ms),
             source(bucket).unwrap_or_default(),
@@ -155,7 +155,7 @@ fn info_text(bucket: &NamespaceBucket) -> String {
         (
             "space",
             used(
-                size(bucket.used_bytes + bucket.hidden.upload_bytes),
+                size(bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes),
                 bucket.quota.bytes.map(size),
             ),
         ),
@@ -174,6 +174,9 @@ fn info_text(bucket: &NamespaceBucket) -> String {
             let bytes = bytes.map_or(String::new(), |bytes| format!(", {}", size(bytes)));
             lines.push((name, format!("{count}{bytes}")));
         }
+    }
+    if hidden.snapshot_bytes > 0 {
+        lines.push(("only in snapshots", size(hidden.snapshot_bytes)));
     }
     if let Some(source) = source(bucket) {
         lines.push(("link to", source));

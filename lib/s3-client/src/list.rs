@@ -20,6 +20,8 @@ pub struct ListRequest {
     pub max_keys: Option<u32>,
     /// Continue where the previous page ended.
     pub continuation_token: Option<String>,
+    /// List this snapshot of a Ferrozone bucket instead of the present.
+    pub snapshot: Option<String>,
 }
 
 /// One listed object.
@@ -70,6 +72,7 @@ impl S3Client {
             ("start-after", &request.start_after),
             ("max-keys", &max_keys),
             ("continuation-token", &request.continuation_token),
+            ("snapshotName", &request.snapshot),
         ];
         query.extend(
             optional

@@ -168,6 +168,29 @@ impl S3Client {
         Ok(CopyOutcome { headers, etag: document.etag })
     }
 
+    /// Renames an object if it has this entity tag. A client token makes retries harmless.
+    ///
+    /// The caller must know that the server understands RenameObject. Another one may store an
+    /// empty object instead.
+    pub async fn rename_object(
+        &self,
+        bucket: &str,
+        from_key: &str,
+        key: &str,
+        etag: &str,
+    ) -> Result<(), Error> {
+        let mut call = S3Call::object(Method::PUT, bucket, key)?.query(&[("renameObject", "")]);
+        for (name, value) in [
+            ("x-amz-rename-source", encode::path(bucket, from_key)),
+            ("x-amz-rename-source-if-match", etag.to_owned()),
+            ("x-amz-client-token", hex::encode(wire::random::array::<16>())),
+        ] {
+            let value = value.parse().map_err(|_| Error::Request(format!("{name} is invalid")))?;
+            call.headers.insert(name, value);
+        }
+        self.call(call).await.map(drop)
+    }
+
     /// Starts to read an object.
     pub async fn get_object(&self, bucket: &str, key: &str) -> Result<GetObject, Error> {
         self.get(self.with_checksum(S3Call::object(Method::GET, bucket, key)?)).await

@@ -39,6 +39,7 @@ use super::steps::{self, is_fatal};
 use crate::address::S3Address;
 use crate::connection::{ConnectionArgs, is_same_port};
 use crate::output::usage;
+use crate::snapshot_client::buckets_without_links;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -147,7 +148,8 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
         if let (Some((source, _)), Some(scope)) = (&source, &args.source) {
             let target = &transfers.client;
             let run = MirrorRun { args: &args, source, target, region: &region, report, cleanup };
-            let locations = locations(source, scope, args.target.as_ref()).await?;
+            let locations =
+                locations(source, scope, args.target.as_ref(), args.server.json).await?;
             if locations.iter().any(|(from, to)| overlaps(from, to)) {
                 require_two_servers(source, target)?;
             }
@@ -210,11 +212,13 @@ async fn locations(
     source: &S3Client,
     from: &MirrorScope,
     to: Option<&MirrorScope>,
+    is_json: bool,
 ) -> anyhow::Result<Vec<(S3Address, S3Address)>> {
     match (from, to.unwrap_or(from)) {
         (MirrorScope::Keys(from), MirrorScope::Keys(to)) => Ok(vec![(from.clone(), to.clone())]),
         (MirrorScope::AllBuckets, MirrorScope::AllBuckets) => {
-            let buckets = source.list_buckets().await.context("list the buckets of the source")?;
+            let buckets = buckets_without_links(source, is_json).await;
+            let buckets = buckets.context("list the buckets of the source")?;
             let location = |name: &str| (S3Address::new(name, ""), S3Address::new(name, ""));
             Ok(buckets.iter().map(|bucket| location(&bucket.name)).collect())
         }

@@ -1,0 +1,312 @@
+//! `ferrozone snapshot`: takes, compares and uses the snapshots of a bucket.
+//!
+//! Code map: `rollback` makes keys what they were; `obstacles` names the settings that hinder this;
+//! `saved` finds keys for `undelete` and `restore`.
+//!
+//! Not here: the requests (`snapshot_client`).
+
+mod obstacles;
+pub(super) mod rollback;
+pub(super) mod saved;
+
+use std::process::ExitCode;
+
+use admin_api::Refusal;
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use futures_util::TryStreamExt;
+use node::config::Span;
+use s3_client::{Error, ObjectEntry, S3Client};
+use serde_json::json;
+use wire::names::BucketName;
+use wire::om::SnapshotKind;
+
+use super::restore_report::{KeyOutcome, RestoreFailure, RestoreReport};
+use super::selector::KeySelector;
+use super::when;
+use crate::address::{S3Address, parse_bucket};
+use crate::connection::ConnectionArgs;
+use crate::output::{self, not_found, print_result, usage, write_out};
+use crate::show::{fields, printable, size, table};
+use crate::snapshot_client::{SnapshotClient, SnapshotListing, checked_schedule, schedule_text};
+
+/// Arguments of `ferrozone snapshot`.
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotArgs {
+    #[command(flatten)]
+    server: ConnectionArgs,
+    #[command(subcommand)]
+    command: SnapshotVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum SnapshotVerb {
+    /// Keep the present state of a bucket under a name. It copies no data.
+    Create(SnapshotNameArgs),
+    /// List the snapshots of a bucket, with its schedule and the space that only they hold.
+    List {
+        /// s3://BUCKET
+        #[arg(value_parser = parse_bucket)]
+        bucket: BucketName,
+    },
+    /// List the objects that were added, deleted or modified since a snapshot.
+    Diff {
+        #[command(flatten)]
+        keys: SnapshotKeysArgs,
+        /// The snapshot to compare it with [default: the present].
+        other: Option<String>,
+    },
+    /// Make a bucket, folder or object what it was in a snapshot. It can be undone.
+    Rollback {
+        #[command(flatten)]
+        keys: SnapshotKeysArgs,
+        /// Only say what would be done.
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Make a new, private bucket from a snapshot. It copies no data, and outlives its source.
+    Clone {
+        #[command(flatten)]
+        snapshot: SnapshotNameArgs,
+        /// s3://NEW
+        #[arg(value_parser = parse_bucket)]
+        target: BucketName,
+    },
+    /// Show a snapshot to all S3 clients as a read-only bucket. "ferrozone rb" removes the link.
+    Link {
+        #[command(flatten)]
+        snapshot: SnapshotNameArgs,
+        /// s3://READ-ONLY-NAME
+        #[arg(value_parser = parse_bucket)]
+        link: BucketName,
+    },
+    /// Delete a snapshot and its links for good, and free what only it holds.
+    Delete(SnapshotNameArgs),
+    /// Take snapshots regularly. Without flags, show the schedule.
+    Schedule {
+        /// s3://BUCKET
+        #[arg(value_parser = parse_bucket)]
+        bucket: BucketName,
+        /// The interval, such as 1h or 1d. A bucket that has not changed takes no snapshot.
+        #[arg(long, value_name = "INTERVAL", requires = "keep")]
+        every: Option<Span>,
+        /// For how many intervals a change can be undone.
+        #[arg(long, value_name = "COUNT", requires = "every")]
+        keep: Option<u32>,
+        /// Remove the schedule. Its snapshots stay until they are deleted.
+        #[arg(long, conflicts_with_all = ["every", "keep"])]
+        off: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct SnapshotNameArgs {
+    /// s3://BUCKET
+    #[arg(value_parser = parse_bucket)]
+    bucket: BucketName,
+    /// The name of the snapshot.
+    name: String,
+}
+
+#[derive(Debug, Args)]
+struct SnapshotKeysArgs {
+    /// s3://BUCKET or s3://BUCKET/KEY. If it ends with a slash or names no object, it means the
+    /// folder.
+    place: S3Address,
+    /// The name of the snapshot.
+    name: String,
+    /// Every object that begins with the address.
+    #[arg(long)]
+    prefix: bool,
+}
+
+impl SnapshotKeysArgs {
+    fn selector(&self) -> KeySelector {
+        let S3Address { bucket, key } = self.place.clone();
+        KeySelector { bucket, key, is_prefix: self.prefix || self.place.is_folder() }
+    }
+}
+
+/// Runs a command.
+pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
+    let (s3, is_json) = (&args.server.s3_client()?, args.server.json);
+    let of = |bucket| SnapshotClient { s3, bucket };
+
+    match &args.command {
+        SnapshotVerb::Create(SnapshotNameArgs { bucket, name }) => {
+            let snapshot = of(bucket.as_str()).take("create", name).await?;
+            print_result(is_json, &snapshot, &format!("took snapshot {name} of s3://{bucket}\n"))?;
+        }
+        SnapshotVerb::List { bucket } => {
+            let listing = list(of(bucket.as_str()), "").await?;
+            print_result(is_json, &listing, &list_text(&listing))?;
+            warn_if_full(&listing);
+        }
+        SnapshotVerb::Diff { keys, other } => {
+            let outcome = diff(s3, keys, other.as_deref(), is_json).await;
+            let response = outcome.as_ref().err().and_then(|it| it.downcast_ref::<Error>()?.s3());
+            if response.is_some_and(|response| response.status == 403) {
+                let denials = obstacles::denials(s3, &keys.place.bucket).await;
+                denials.iter().flatten().for_each(|denial| output::warn(denial));
+            }
+            outcome?;
+        }
+        SnapshotVerb::Rollback { keys, dry_run, yes } => {
+            let SnapshotKeysArgs { place: S3Address { bucket, key }, name, .. } = keys;
+            if !list(of(bucket), key).await?.snapshots.iter().any(|it| it.name == *name) {
+                return Err(not_found(format!("s3://{bucket} has no snapshot {name}")));
+            }
+            let report = RestoreReport::new(*dry_run, is_json);
+            return rollback::run(s3, keys.selector(), name, *yes, report).await;
+        }
+        SnapshotVerb::Clone { snapshot: SnapshotNameArgs { bucket, name }, target } => {
+            return clone(of(bucket.as_str()), name, of(target.as_str()), is_json).await;
+        }
+        SnapshotVerb::Link { snapshot: SnapshotNameArgs { bucket, name }, link } => {
+            of(bucket.as_str()).post("", "link", name, Some(("bucket", link.as_str()))).await?;
+            let result = json!({"bucket": bucket, "snapshot": name, "link": link});
+            let text = format!("s3://{link} shows snapshot {name} of s3://{bucket}, read-only\n");
+            print_result(is_json, &result, &text)?;
+        }
+        SnapshotVerb::Delete(SnapshotNameArgs { bucket, name }) => {
+            of(bucket.as_str()).post("", "delete", name, None).await?;
+            let text = format!("deleted snapshot {name} of s3://{bucket}\n");
+            print_result(is_json, &json!({"bucket": bucket, "snapshot": name}), &text)?;
+        }
+        SnapshotVerb::Schedule { bucket, every, keep, off } => {
+            let given = every.zip(*keep).map(|(every, keep)| checked_schedule(every, keep));
+            let schedule = given.transpose().map_err(|error| usage(error.to_string()))?;
+            let client = of(bucket.as_str());
+            let listing = match *off || schedule.is_some() {
+                true => {
+                    client.set_schedule(schedule).await?;
+                    SnapshotListing { schedule, ..client.visible("").await? }
+                }
+                false => list(client, "").await?,
+            };
+            warn_if_full(&listing);
+
+            let schedule = listing.schedule;
+            let result = json!({"bucket": bucket, "schedule": schedule});
+            print_result(is_json, &result, &(schedule_text(schedule) + "\n"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(client: SnapshotClient<'_>, prefix: &str) -> anyhow::Result<SnapshotListing> {
+    let listing = client.list(prefix).await?;
+    listing.with_context(|| format!("the server offers no snapshots of s3://{}", client.bucket))
+}
+
+/// Warns if the schedule has no place for another snapshot.
+fn warn_if_full(listing: &SnapshotListing) {
+    let scheduled = listing.snapshots.iter().filter(|it| it.kind == "scheduled").count();
+    if listing.schedule.is_some() && scheduled >= SnapshotKind::Scheduled.count_max() {
+        output::warn(&format!(
+            "the bucket has {scheduled} scheduled snapshots, which is the maximum. The schedule \
+             takes no more until one expires or is deleted"
+        ));
+    }
+}
+
+fn list_text(listing: &SnapshotListing) -> String {
+    let rows = listing.snapshots.iter().map(|snapshot| {
+        let links = snapshot.links.iter().map(|link| format!("s3://{link} ")).collect();
+        vec![snapshot.name.clone(), when(&snapshot.created), snapshot.kind.clone(), links]
+    });
+    let summary = [
+        ("schedule", schedule_text(listing.schedule)),
+        ("only in snapshots", size(listing.held_bytes)),
+    ];
+    table(&["name", "created (UTC)", "kind", "links"], rows) + "\n" + &fields(&summary)
+}
+
+async fn diff(
+    s3: &S3Client,
+    keys: &SnapshotKeysArgs,
+    other: Option<&str>,
+    is_json: bool,
+) -> anyhow::Result<()> {
+    let selector = keys.selector().or_folder(s3, [Some(&*keys.name), other]).await?;
+    let client = SnapshotClient { s3, bucket: &selector.bucket };
+    let mut differences = selector.diff(client, &keys.name, other);
+    while let Some(difference) = differences.try_next().await? {
+        let line = || format!("{:8}  {}\n", difference.change, printable(&difference.key));
+        write_out(output::format(is_json, &difference, line)?.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Makes a bucket from a snapshot, or finishes one that an earlier run began.
+async fn clone(
+    source: SnapshotClient<'_>,
+    name: &str,
+    target: SnapshotClient<'_>,
+    is_json: bool,
+) -> anyhow::Result<ExitCode> {
+    let (from, to) = (Some(("source", source.bucket)), Some(("bucket", target.bucket)));
+    source.post("", "clone", name, to).await?;
+
+    let act = async |ObjectEntry { key, .. }| {
+        let outcome = match target.change_key(&key, "clone", name, from).await {
+            Ok(true) => Ok(KeyOutcome::Cloned),
+            Ok(false) => Ok(KeyOutcome::Unchanged),
+            Err(Error::S3(error)) if error.status == 412 => Err(RestoreFailure::new(
+                "key in use",
+                "another object was stored there; move or delete it",
+            )),
+            Err(error) => Err(error.into()),
+        };
+        (S3Address::new(target.bucket, &key), outcome)
+    };
+    let all = KeySelector { bucket: source.bucket.to_owned(), key: String::new(), is_prefix: true };
+    let mut report = RestoreReport::new(false, is_json);
+    report.drive(all.objects(source.s3, Some(name)), "cloned", act).await?;
+
+    let RestoreReport { restored, unchanged, failed, failures_by_reason, .. } = &report;
+    let result = json!({
+        "bucket": target.bucket, "snapshot": name, "cloned": restored, "unchanged": unchanged,
+        "failed": failed, "failures_by_reason": failures_by_reason,
+    });
+    print_result(is_json, &result, &format!("{restored} cloned, {}", report.rest_text()))?;
+
+    let finish = async {
+        report.outcome("cloned")?;
+        source.post("", "finish-clone", name, to).await?;
+        anyhow::Ok(ExitCode::SUCCESS)
+    };
+    finish.await.context("the clone is not complete, and the same command finishes it")
+}
+
+/// Fails if snapshots would stop the removal of a bucket even after it was emptied.
+pub(super) async fn require_removable(client: SnapshotClient<'_>) -> anyhow::Result<()> {
+    let (listing, bucket) = (client.visible("").await?, client.bucket);
+    let refusal =
+        |why| Err(Refusal::conflict(format!("nothing was deleted, because {why}")).into());
+
+    let kept = listing.snapshots.iter().filter(|it| it.kind != "scheduled" || !it.links.is_empty());
+    let names = Vec::from_iter(kept.map(|snapshot| &*snapshot.name)).join(", ");
+    if !names.is_empty() {
+        return refusal(format!(
+            "s3://{bucket} cannot be removed while it has these snapshots: {names}. Delete each \
+             with \"ferrozone snapshot delete s3://{bucket} NAME\""
+        ));
+    }
+
+    // Scheduled snapshots go with the bucket if the caller may delete them. The server checks that
+    // right before it looks for the name, so deleting an unused name tests it.
+    let unused = hex::encode(wire::random::array::<16>());
+    if !listing.is_empty()
+        && let Err(Error::S3(error)) = client.post("", "delete", &unused, None).await
+        && error.status == 403
+    {
+        return refusal(format!(
+            "s3://{bucket} has scheduled snapshots, so its removal needs the right snapshot:Delete"
+        ));
+    }
+    Ok(())
+}

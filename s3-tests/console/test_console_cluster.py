@@ -58,7 +58,8 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
     page.sign_in()
 
     where = f"bucket={bucket}&prefix=notes/&key=notes/a.md"
-    bucket_pages = [f"{page}?bucket={bucket}" for page in ("objects", "space", "bucket", "access")]
+    tabs = ("objects", "snapshots", "space", "bucket", "access")
+    bucket_pages = [f"{page}?bucket={bucket}" for page in tabs]
     addresses = [
         "overview",
         "objects",

@@ -212,11 +212,15 @@ export async function ticketUrl(to: string): Promise<string> {
 }
 
 /** Lets the browser download an object as a file. */
-export async function download(bucket: string, key: string, versionId?: string) {
+export async function download(
+  bucket: string,
+  key: string,
+  from: { versionId?: string; snapshotName?: string } = {},
+) {
   const name = key.split("/").pop() || "object";
   const disposition = `attachment; filename*=UTF-8''${encoded(name)}`;
   const href = await ticketUrl(
-    target(bucket, key, { versionId, "response-content-disposition": disposition }),
+    target(bucket, key, { ...from, "response-content-disposition": disposition }),
   );
   Object.assign(document.createElement("a"), { href, download: name }).click();
 }
@@ -264,7 +268,15 @@ export async function buckets(): Promise<Bucket[]> {
 }
 
 /** What a bucket holds. `oldBytes` is 0 for a user who may not list older versions. */
-export type Usage = { objects: number; bytes: number; oldBytes: number };
+export type Usage = {
+  objects: number;
+  bytes: number;
+  oldBytes: number;
+  /** The size of what only snapshots hold. */
+  snapshotBytes: number;
+  /** For a read-only link, the bucket whose snapshot it shows. A link holds nothing itself. */
+  snapshotOf?: string;
+};
 
 export async function usage(bucket: string): Promise<Usage> {
   const init = { method: "HEAD", headers: { "x-ferrozone-usage": "true" } };
@@ -274,6 +286,8 @@ export async function usage(bucket: string): Promise<Usage> {
     objects: number("objects"),
     bytes: number("bytes"),
     oldBytes: number("noncurrent-bytes"),
+    snapshotBytes: number("snapshot-bytes"),
+    snapshotOf: headers.get("x-ferrozone-snapshot-of") ?? undefined,
   };
 }
 
@@ -392,6 +406,14 @@ export async function copy(
   // S3 may find out that a copy fails after it has sent the status.
   const text = await answer.text();
   if (text.includes("<Error>")) throw failure(500, text, answer.headers.get("x-amz-request-id"));
+}
+
+/** Gives an object another name in its bucket, in one step and at any size. */
+export async function rename(bucket: string, key: string, toKey: string, isNew: boolean) {
+  await s3(target(bucket, toKey, { renameObject: "" }), {
+    method: "PUT",
+    headers: { "x-amz-rename-source": target(bucket, key), ...(isNew && IF_NEW) },
+  });
 }
 
 export type ObjectDetails = {

@@ -1,6 +1,6 @@
 // A bucket: what it holds, its settings, and how other programs use it.
 
-import { useState } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 import type { NamespaceBucket } from "./admin-api";
 import { AccessLog } from "./access-log";
 import { type Account, admin, listVersions, s3, target } from "./api";
@@ -11,7 +11,7 @@ import { Lifecycle } from "./lifecycle";
 import { Confirm, Problem, Size } from "./components";
 import { type Route, address, go } from "./route";
 import { rulesOf, sentences, verdict } from "./rules";
-import { BucketHead, OnDenied, Setting, useLoaded } from "./setting";
+import { BucketHead, LinkSource, OnDenied, Setting, useLoaded } from "./setting";
 import {
   Copies,
   Encryption,
@@ -23,9 +23,11 @@ import {
   Versions,
   Website,
 } from "./settings";
+import { SnapshotSchedule } from "./snapshots";
 
 export function Bucket({ place, user }: { place: Route; user: Account }) {
   const bucket = place.bucket ?? "";
+  const isLink = !!useContext(LinkSource);
   const [denied, setDenied] = useState<string[]>([]);
   const [problem, setProblem] = useState<unknown>();
   const [isDoomed, setDoomed] = useState(false);
@@ -54,6 +56,27 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
       setProblem(error);
     }
   };
+  const clients = (
+    <>
+      <h2>Use this bucket from</h2>
+      <ClientSettings of={{ ...user, secret_key: "...", bucket, prefix: "", mayList: true }} />
+      <p class="quiet">Put your secret key in place of the three dots.</p>
+    </>
+  );
+  if (isLink)
+    return (
+      <div class="page">
+        <BucketHead bucket={bucket} page="bucket" />
+        {clients}
+        <h2>Remove</h2>
+        <p>Programs can no longer read under this name. The snapshot stays.</p>
+        <Problem of={problem} />
+        <button class="danger" onClick={remove}>
+          Remove link
+        </button>
+      </div>
+    );
+
   return (
     <div class="page">
       <BucketHead bucket={bucket} page="bucket" />
@@ -69,6 +92,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
       >
         <WhoMay bucket={bucket} />
         <Versions place={place} bucket={bucket} />
+        <SnapshotSchedule place={place} bucket={bucket} />
         <Lock place={place} bucket={bucket} />
         <Lifecycle place={place} bucket={bucket} isOperator={user.is_operator} />
         <Encryption place={place} bucket={bucket} />
@@ -81,9 +105,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
         <Tags place={place} bucket={bucket} />
         <UnfinishedUploads place={place} bucket={bucket} bytes={usage?.hidden.upload_bytes} />
       </OnDenied.Provider>
-      <h2>Use this bucket from</h2>
-      <ClientSettings of={{ ...user, secret_key: "...", bucket, prefix: "", mayList: true }} />
-      <p class="quiet">Put your secret key in place of the three dots.</p>
+      {clients}
       {denied.length === 0 && (
         <>
           <h2>Delete</h2>
@@ -100,7 +122,11 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
           verb="Delete bucket"
           onYes={remove}
           onNo={() => setDoomed(false)}
-        />
+        >
+          <p>
+            If it has scheduled snapshots, they are deleted too, with all that they hold, for good.
+          </p>
+        </Confirm>
       )}
     </div>
   );
@@ -129,7 +155,7 @@ function WhoMay({ bucket }: { bucket: string }) {
 }
 
 function Holds({ usage: { keys, used_bytes, hidden } }: { usage: NamespaceBucket }) {
-  if (keys + hidden.noncurrent + hidden.delete_markers === 0)
+  if (keys + hidden.noncurrent + hidden.delete_markers + hidden.snapshot_bytes === 0)
     return <p class="verdict">Holds nothing yet.</p>;
   return (
     <p class="verdict">
@@ -141,6 +167,12 @@ function Holds({ usage: { keys, used_bytes, hidden } }: { usage: NamespaceBucket
         </>
       )}
       .{hidden.delete_markers > 0 && ` ${count(hidden.delete_markers, "deletion")} can be undone.`}
+      {hidden.snapshot_bytes > 0 && (
+        <>
+          {" "}
+          Only snapshots hold another <Size bytes={hidden.snapshot_bytes} />.
+        </>
+      )}
     </p>
   );
 }

@@ -1,6 +1,6 @@
 // The list of buckets with their objects, size and access, and the search through all of them.
 
-import { Database, Globe, Lock, Users } from "lucide-preact";
+import { Database, Globe, Link, Lock, Users } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Account, type Bucket, type Usage, buckets, usage } from "./api";
 import { each } from "./bulk";
@@ -55,7 +55,8 @@ export function Buckets({ place, user }: { place: Route; user: Account }) {
 
   const isMatch = matcher(text);
   const shown = sorted(all ?? [], order, VALUES[order.column]!).filter(({ name }) => isMatch(name));
-  const sum = (part: keyof Usage) => all!.reduce((sum, { usage }) => sum + (usage?.[part] ?? 0), 0);
+  const sum = (part: "objects" | "bytes") =>
+    all!.reduce((sum, { usage }) => sum + (usage?.[part] ?? 0), 0);
   const hasTotals = isCounted && all?.length && all.every(({ usage }) => usage);
   const head = { order, onOrder: setOrder };
   return (
@@ -130,11 +131,30 @@ function BucketRow({ of: bucket, isCounted }: { of: CountedBucket; isCounted: bo
           {name}
         </a>
       </td>
-      <td class="number extra">{usage ? usage.objects.toLocaleString("en") : unknown}</td>
-      <td class="number">{usage ? <Size bytes={usage.bytes} /> : unknown}</td>
-      <td class="access">
-        <AccessBadge bucket={name} />
-      </td>
+      {usage?.snapshotOf ? (
+        <>
+          <td class="extra" />
+          <td />
+          <td class="access">
+            <a
+              class="badge"
+              href={address({ page: "snapshots", bucket: usage.snapshotOf })}
+              title={`A link to a snapshot of ${usage.snapshotOf}`}
+            >
+              <Link />
+              Read-only
+            </a>
+          </td>
+        </>
+      ) : (
+        <>
+          <td class="number extra">{usage ? usage.objects.toLocaleString("en") : unknown}</td>
+          <td class="number">{usage ? <Size bytes={usage.bytes} /> : unknown}</td>
+          <td class="access">
+            <AccessBadge bucket={name} />
+          </td>
+        </>
+      )}
       <td class="number extra">
         <Time at={created} />
       </td>

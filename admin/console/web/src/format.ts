@@ -44,6 +44,16 @@ export function count(number: number, noun: string, plural = `${noun}s`): string
   return `${number.toLocaleString("en")} ${number === 1 ? noun : plural}`;
 }
 
+export type Changes = Record<"changed" | "deleted" | "added", number>;
+
+/** `2 changed, 1 deleted`, or for one object `changed`. */
+export function since(sums: Changes, isFolder: boolean): string {
+  return (["changed", "deleted", "added"] as const)
+    .filter((change) => sums[change] > 0)
+    .map((change) => (isFolder ? `${sums[change].toLocaleString("en")} ${change}` : change))
+    .join(", ");
+}
+
 /** `a, b and c`. */
 export function joined(items: string[], last = "and"): string {
   return items.length < 2

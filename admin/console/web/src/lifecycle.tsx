@@ -99,6 +99,15 @@ function sentences(rule: Element): string {
   return `${of("Status") === "Enabled" ? "" : "Switched off: "}${told.join(" ")}`;
 }
 
+/** Describes the enabled rules that may delete current objects with this prefix. */
+export async function expiringRules(bucket: string, prefix: string): Promise<string[]> {
+  const overlaps = (other: string) => other.startsWith(prefix) || prefix.startsWith(other);
+  return [...((await read(bucket, "lifecycle"))?.querySelectorAll("Rule") ?? [])]
+    .filter((rule) => field(rule, "Status") === "Enabled" && overlaps(field(rule, "Prefix")))
+    .filter((rule) => rule.querySelector("Expiration > Days, Expiration > Date"))
+    .map((rule) => `Lifecycle rule ${visible(field(rule, "ID"))}: ${sentences(rule)}`);
+}
+
 function told({
   objects,
   object_bytes,

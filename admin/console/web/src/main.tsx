@@ -19,7 +19,7 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { Access } from "./access";
 import { Activity } from "./activity";
-import { type Account, account, mayRead, signOut, whenSignedOut } from "./api";
+import { type Account, account, mayRead, signOut, usage, whenSignedOut } from "./api";
 import { Bucket } from "./bucket";
 import { Cluster } from "./cluster";
 import { Entities } from "./entities";
@@ -32,7 +32,9 @@ import { Overview } from "./overview";
 import { Palette } from "./palette";
 import { Past } from "./past";
 import { type Route, address, useRoute } from "./route";
+import { LinkSource, useLoaded } from "./setting";
 import { SignIn } from "./sign-in";
+import { Snapshots } from "./snapshots";
 import { Space } from "./space";
 import { Uploads } from "./transfers";
 import { Where } from "./key-location";
@@ -43,7 +45,12 @@ const USERS = `${ENTITIES}?kind=user&max=1`;
 /** A page that `needs` a call of the admin API is shown only to those who may make that call. */
 const PAGES = [
   { path: "overview", name: "Overview", Icon: Gauge, inside: [], needs: STATUS },
-  { path: "objects", name: "Buckets", Icon: Database, inside: ["bucket", "past", "where"] },
+  {
+    path: "objects",
+    name: "Buckets",
+    Icon: Database,
+    inside: ["bucket", "past", "snapshots", "where"],
+  },
   { path: "space", name: "Space", Icon: LayoutDashboard, inside: [] },
   { path: "access", name: "Access", Icon: ShieldCheck, inside: [] },
   { path: "keys", name: "Access keys", Icon: KeyRound, inside: [], needs: `${ACCESS_KEYS}?max=1` },
@@ -137,10 +144,20 @@ function App() {
       </header>
       {/* Focusable, as a page without a link must scroll by keyboard too. */}
       <main tabIndex={0}>
-        <Page place={place} user={user} />
+        <InBucket key={place.bucket} place={place} user={user} />
       </main>
       <Uploads />
     </div>
+  );
+}
+
+/** Tells the pages of a bucket whether it is a read-only link. */
+function InBucket({ place, user }: { place: Route; user: Account }) {
+  const { value } = useLoaded(async () => (place.bucket ? usage(place.bucket) : undefined));
+  return (
+    <LinkSource.Provider value={value?.snapshotOf}>
+      <Page place={place} user={user} />
+    </LinkSource.Provider>
   );
 }
 
@@ -150,6 +167,8 @@ function Page({ place, user }: { place: Route; user: Account }) {
       return <Objects place={place} user={user} />;
     case "past":
       return <Past key={place.bucket} place={place} />;
+    case "snapshots":
+      return <Snapshots key={place.snapshot} place={place} />;
     case "space":
       return <Space place={place} />;
     case "bucket":

@@ -6,6 +6,7 @@ import { buckets, s3, target } from "./api";
 import { Problem } from "./components";
 import { go } from "./route";
 import { Choice, element, text, write } from "./setting";
+import { DAILY, setSchedule } from "./snapshot-api";
 
 const KEEPS = {
   none: "No versioning",
@@ -29,6 +30,10 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
       await s3(target(name), { method: "PUT", headers });
       if (keeps === "versions")
         await write(name, "versioning", element("VersioningConfiguration", { Status: "Enabled" }));
+      if (fields.has("snapshots"))
+        await setSchedule(name, DAILY).catch(({ message }) => {
+          throw new Error(`The bucket was created, but its schedule was not set: ${message}`);
+        });
       return go({ page: "objects", bucket: name });
     } catch (error) {
       setProblem(error);
@@ -47,6 +52,13 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
       <span title="Versioning keeps what is overwritten or deleted. Object Lock protects versions for a time.">
         <Choice name="keeps" label="What the new bucket keeps" options={KEEPS} />
       </span>
+      <label
+        class="row"
+        title="Deleted objects can come back for a week, and take space that long."
+      >
+        <input type="checkbox" name="snapshots" />
+        Daily snapshots, keep {DAILY.keep}
+      </label>
       <button>
         <Plus />
         Create bucket

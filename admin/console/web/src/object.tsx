@@ -1,7 +1,7 @@
 // One object beside the list: what it is, its versions, a link to share it.
 
 import { ArchiveRestore, Download, Link, MapPin, Trash2, X } from "lucide-preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import {
   type Account,
   type ObjectDetails,
@@ -22,6 +22,7 @@ import { address } from "./route";
 import { ObjectLock } from "./object-lock";
 import { Preview } from "./preview";
 import { Confirm, Copy, Name, Problem, Size } from "./components";
+import { LinkSource } from "./setting";
 import { TagFields, tagging } from "./tags";
 
 const EXPIRIES: [string, number][] = [
@@ -41,6 +42,7 @@ type Props = {
 };
 
 export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }: Props) {
+  const isReadOnly = !!useContext(LinkSource);
   const [about, setAbout] = useState<ObjectDetails>();
   const [versions, setVersions] = useState<Entry[]>([]);
   const [hasMore, setMore] = useState(false);
@@ -166,17 +168,19 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
               <Download />
               Download
             </button>
-            {user.is_operator && (
+            {user.is_operator && !isReadOnly && (
               <a class="button plain" href={address({ page: "where", bucket, key: name })}>
                 <MapPin />
                 Where is it?
               </a>
             )}
             <span class="grow" />
-            <button class="plain bad" onClick={() => erase(about)}>
-              <Trash2 />
-              Delete
-            </button>
+            {!isReadOnly && (
+              <button class="plain bad" onClick={() => erase(about)}>
+                <Trash2 />
+                Delete
+              </button>
+            )}
           </p>
           <Preview
             key={about.etag}
@@ -207,8 +211,13 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
             <dd class="key">{about.etag}</dd>
           </dl>
           <Pairs title="Metadata" pairs={about.metadata} />
-          {about.tags && <Tags bucket={bucket} name={name} tags={about.tags} onChange={load} />}
-          <ObjectLock bucket={bucket} name={name} about={about} onChange={load} />
+          {about.tags &&
+            (isReadOnly ? (
+              <Pairs title="Tags" pairs={about.tags} />
+            ) : (
+              <Tags bucket={bucket} name={name} tags={about.tags} onChange={load} />
+            ))}
+          {!isReadOnly && <ObjectLock bucket={bucket} name={name} about={about} onChange={load} />}
           <h3>Share</h3>
           <form class="row" onSubmit={makeLink}>
             <label class="row">
@@ -256,7 +265,9 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
                     <>
                       <button
                         class="plain"
-                        onClick={() => download(bucket, name, version.versionId).catch(setProblem)}
+                        onClick={() =>
+                          download(bucket, name, { versionId: version.versionId }).catch(setProblem)
+                        }
                       >
                         Download
                       </button>
@@ -298,7 +309,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
           <p>
             {doomed.versionId
               ? `The version of ${exact(doomed.modified!)} cannot come back.`
-              : "This bucket keeps no new versions, so nothing can undo this."}
+              : "This bucket keeps no new versions, so only an earlier snapshot can undo this."}
           </p>
         </Confirm>
       )}

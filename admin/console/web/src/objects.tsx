@@ -10,7 +10,15 @@ import {
   RefreshCw,
   Upload,
 } from "lucide-preact";
-import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import {
+  useCallback,
+  useContext,
+  useEffect,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+} from "preact/hooks";
 import {
   type Account,
   type Entry,
@@ -32,7 +40,7 @@ import { ObjectPanel } from "./object";
 import { Command, Name, Problem, Rows, Size, Time } from "./components";
 import { type Route, address, go } from "./route";
 import { SearchField, SearchStatus, useSearch } from "./search";
-import { BucketHead, useLoaded } from "./setting";
+import { BucketHead, LinkSource, useLoaded } from "./setting";
 import { BY_NAME, type Order, SortHead, isByName, sorted } from "./sort";
 import { add, dropped, isOpen, uploads, watch } from "./uploads";
 
@@ -68,6 +76,7 @@ export function Objects({ place, user }: { place: Route; user: Account }) {
 function Folder({ place, bucket, user }: { place: Route; bucket: string; user: Account }) {
   const prefix = place.prefix ?? "";
   const showsDeleted = place.deleted === "yes";
+  const isReadOnly = !!useContext(LinkSource);
   const [listed, setListed] = useState<Entry[]>([]);
   const [next, setNext] = useState<Record<string, string> | undefined>({});
   const [text, setText] = useState("");
@@ -144,7 +153,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
   const drop = async (event: DragEvent) => {
     event.preventDefault();
     setOver(false);
-    if (!event.dataTransfer) return;
+    if (!event.dataTransfer || isReadOnly) return;
     const files = await dropped(event.dataTransfer);
     add(
       bucket,
@@ -216,7 +225,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
       class={isOver ? "folder over" : "folder"}
       onDragOver={(event) => {
         event.preventDefault();
-        setOver(true);
+        setOver(!isReadOnly);
       }}
       onDragLeave={() => setOver(false)}
       onDrop={drop}
@@ -224,15 +233,17 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
       <BucketHead bucket={bucket} page="objects" prefix={prefix} deleted={place.deleted} />
       <div class="row tools">
         <SearchField label="Search this folder and below" text={text} onInput={changeText} />
-        <a
-          class="button plain"
-          href={link({ deleted: showsDeleted ? undefined : "yes" })}
-          title={showsDeleted ? "Show objects" : "Show deleted"}
-          aria-current={showsDeleted}
-        >
-          <ArchiveRestore />
-          <span class="label">{showsDeleted ? "Show objects" : "Show deleted"}</span>
-        </a>
+        {!isReadOnly && (
+          <a
+            class="button plain"
+            href={link({ deleted: showsDeleted ? undefined : "yes" })}
+            title={showsDeleted ? "Show objects" : "Show deleted"}
+            aria-current={showsDeleted}
+          >
+            <ArchiveRestore />
+            <span class="label">{showsDeleted ? "Show objects" : "Show deleted"}</span>
+          </a>
+        )}
         <button
           class="plain square"
           aria-label="Thumbnails"
@@ -250,39 +261,44 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
           <FolderDown />
           <span class="label">Download as zip</span>
         </button>
-        <NewFolder bucket={bucket} prefix={prefix} />
-        <input
-          ref={picker}
-          type="file"
-          multiple
-          hidden
-          onChange={pick}
-          aria-label="Files to upload"
-        />
-        <input
-          ref={folderPicker}
-          type="file"
-          {...{ webkitdirectory: true }}
-          hidden
-          onChange={pick}
-          aria-label="Folder to upload"
-        />
-        <button
-          class="plain desktop"
-          title="Upload folder"
-          onClick={() => folderPicker.current?.click()}
-        >
-          <FolderUp />
-          <span class="label">Upload folder</span>
-        </button>
-        <button onClick={() => picker.current?.click()}>
-          <Upload />
-          Upload files
-        </button>
+        {!isReadOnly && (
+          <>
+            <NewFolder bucket={bucket} prefix={prefix} />
+            <input
+              ref={picker}
+              type="file"
+              multiple
+              hidden
+              onChange={pick}
+              aria-label="Files to upload"
+            />
+            <input
+              ref={folderPicker}
+              type="file"
+              {...{ webkitdirectory: true }}
+              hidden
+              onChange={pick}
+              aria-label="Folder to upload"
+            />
+            <button
+              class="plain desktop"
+              title="Upload folder"
+              onClick={() => folderPicker.current?.click()}
+            >
+              <FolderUp />
+              <span class="label">Upload folder</span>
+            </button>
+            <button onClick={() => picker.current?.click()}>
+              <Upload />
+              Upload files
+            </button>
+          </>
+        )}
       </div>
       {showsDeleted && (
         <p class="quiet">
-          Deleted objects that can come back. Folders are shown whether they hold some or not.
+          Deleted objects that can come back. Folders are shown whether they hold some or not.{" "}
+          <a href={address({ page: "snapshots", bucket, prefix })}>Snapshots</a> may hold more.
         </p>
       )}
       {isListDenied ? (
@@ -413,6 +429,8 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
                 !problem && "Loading"
               ) : showsDeleted ? (
                 "There are none."
+              ) : isReadOnly ? (
+                "The snapshot has nothing here."
               ) : (
                 <>
                   Nothing here yet. Drop files or folders on this page, or run{" "}

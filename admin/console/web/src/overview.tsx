@@ -63,6 +63,11 @@ export function Overview({ user }: { user: Account }) {
             ) : (
               "by objects"
             )}
+            {om.snapshot_bytes > 0 && (
+              <div>
+                and <Size bytes={om.snapshot_bytes} /> only in snapshots
+              </div>
+            )}
           </Figure>
         )}
         {tolerance && (

@@ -15,6 +15,8 @@ const SHOWN = 12;
 const SETTINGS: [string, string, string?, string?][] = [
   ["Settings", "bucket", undefined, "delete bucket, connect a client"],
   ["Versioning", "bucket", "versions", "versions"],
+  ["Snapshots", "snapshots", undefined, "rollback, restore, diff"],
+  ["Snapshot schedule", "bucket", "snapshots", "trash"],
   ["Object Lock", "bucket", "lock", "retention, legal hold, worm"],
   ["Lifecycle rules", "bucket", "lifecycle", "expiration, expiry, ilm"],
   ["Encryption", "bucket", "encryption", "sse, kms"],

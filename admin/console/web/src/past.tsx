@@ -2,7 +2,7 @@
 //
 // Both read all versions below the folder page by page, and keep only sums. A restore adds versions
 // and delete markers and removes none, as `ferrozone restore` does. It leaves an object alone that
-// somebody changes meanwhile.
+// somebody changes meanwhile. Without versioning, the last snapshot before that time is shown.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import {
@@ -18,9 +18,11 @@ import {
 } from "./api";
 import { each } from "./bulk";
 import { Confirm, Name, Problem, Size } from "./components";
-import { count, exact, localInput } from "./format";
+import { count, exact, localInput, since } from "./format";
 import { type Route, address, go } from "./route";
 import { BucketHead, Field, text, useLoaded } from "./setting";
+import { listSnapshots } from "./snapshot-api";
+import { SnapshotFolder } from "./snapshot-folder";
 
 /** Maximum number of rows. The sums cover all objects. */
 const ROWS_MAX = 1000;
@@ -75,21 +77,25 @@ function add(survey: Survey, prefix: string, history: History) {
   }
 }
 
-/** `2 changed, 1 deleted`, or for one object `changed`. */
-function since(sums: Sums, isFolder: boolean): string {
-  const changes = (["changed", "deleted", "added"] as const).filter((change) => sums[change] > 0);
-  return (
-    changes
-      .map((change) => (isFolder ? `${sums[change].toLocaleString("en")} ${change}` : change))
-      .join(", ") || "same content"
-  );
-}
-
 export function Past({ place }: { place: Route }) {
   const { bucket = "", prefix = "" } = place;
   const [yesterday] = useState(Date.now() - DAY_MS);
   const at = new Date(Date.parse(place.at ?? "") || yesterday);
-  const { value: state } = useLoaded(() => versioning(bucket));
+  // A user may be allowed to read versions but not the bucket's settings.
+  const { value } = useLoaded(() =>
+    Promise.all([
+      versioning(bucket).catch(() => undefined),
+      listSnapshots(bucket, prefix).then(
+        ({ snapshots }) => snapshots,
+        () => [],
+      ),
+    ]),
+  );
+  const [state, snapshots = []] = value ?? [];
+  const snapshot = snapshots.filter(({ created }) => new Date(created) <= at).at(-1);
+  const linkTo = ({ name }: { name: string }) => (
+    <a href={address({ page: "snapshots", bucket, prefix, snapshot: name })}>{name}</a>
+  );
   const choose = (event: SubmitEvent) => {
     event.preventDefault();
     const chosen = text(new FormData(event.currentTarget as HTMLFormElement), "at");
@@ -98,10 +104,14 @@ export function Past({ place }: { place: Route }) {
   return (
     <div class="page">
       <BucketHead bucket={bucket} page="past" prefix={prefix} at={place.at} />
-      {state === "" ? (
+      {!value ? (
+        <p class="quiet">Loading</p>
+      ) : state === "" && snapshots.length === 0 ? (
         <p class="verdict">
-          This bucket keeps no old versions, so its past is not known.{" "}
-          <a href={address({ page: "bucket", bucket })}>Turn versioning on</a>
+          This bucket keeps no old versions and has no snapshots, so its past is not known.{" "}
+          <a href={address({ page: "bucket", bucket })}>
+            Turn on versioning or a snapshot schedule
+          </a>
         </p>
       ) : (
         <>
@@ -118,7 +128,19 @@ export function Past({ place }: { place: Route }) {
             </Field>
             <button class="plain">Show</button>
           </form>
-          <Folder key={`${+at} ${prefix}`} place={place} at={at} />
+          {snapshot && (state === "" || state === "Suspended") ? (
+            <SnapshotFolder key={`${snapshot.name} ${prefix}`} place={place} snapshot={snapshot} />
+          ) : state === "" ? (
+            <p class="verdict">
+              No snapshot is that old. The oldest is {linkTo(snapshots[0]!)} of{" "}
+              {exact(new Date(snapshots[0]!.created))}.
+            </p>
+          ) : (
+            <>
+              <Folder key={`${+at} ${prefix}`} place={place} at={at} />
+              {snapshot && <p>The last snapshot before that time is {linkTo(snapshot)}.</p>}
+            </>
+          )}
         </>
       )}
     </div>
@@ -194,7 +216,7 @@ function Folder({ place, at }: { place: Route; at: Date }) {
     <>
       <p class="verdict">
         {isWhole ? "It held" : "So far:"} {count(total.same + lost, "object")},{" "}
-        <Size bytes={total.bytes} />. Since then: {since(total, true)}.
+        <Size bytes={total.bytes} />. Since then: {since(total, true) || "same content"}.
       </p>
       <p class="row">
         <button
@@ -232,7 +254,9 @@ function Folder({ place, at }: { place: Route; at: Date }) {
                     href={address(place)}
                     title="Download it as it was"
                     onClick={() =>
-                      download(bucket, prefix + name, row.version!.versionId).catch(setProblem)
+                      download(bucket, prefix + name, { versionId: row.version!.versionId }).catch(
+                        setProblem,
+                      )
                     }
                   >
                     <Name of={name} />
@@ -244,7 +268,7 @@ function Folder({ place, at }: { place: Route; at: Date }) {
               <td class="number">
                 {row.same + row.changed + row.deleted > 0 && <Size bytes={row.bytes} />}
               </td>
-              <td>{since(row, name.endsWith("/"))}</td>
+              <td>{since(row, name.endsWith("/")) || "same content"}</td>
             </tr>
           ))}
         </tbody>

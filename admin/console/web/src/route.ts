@@ -11,6 +11,10 @@ export type Route = {
   deleted?: string;
   /** The time at which a folder is shown, in ISO 8601. */
   at?: string;
+  /** The snapshot that is open. */
+  snapshot?: string;
+  /** The snapshot that it is compared with. The default is the present. */
+  to?: string;
   /** The account whose keys, users, groups or policies are shown. The default is the first one. */
   account?: string;
   /** The user, group or policy that is open. */

@@ -43,18 +43,20 @@ export type Rules = {
   block: Block;
 };
 
+/** Reads the text of a bucket's policy. It is empty if there is none. */
+export async function policyOf(bucket: string): Promise<string> {
+  try {
+    return await (await s3(target(bucket, "", { policy: "" }))).text();
+  } catch (error) {
+    if (error instanceof Failure && error.code === "NoSuchBucketPolicy") return "";
+    throw error;
+  }
+}
+
 /** Reads all rules of a bucket. Only its owner may, or whom the owner lets. */
 export async function rulesOf(bucket: string): Promise<Rules> {
-  const policy = async () => {
-    try {
-      return await (await s3(target(bucket, "", { policy: "" }))).text();
-    } catch (error) {
-      if (error instanceof Failure && error.code === "NoSuchBucketPolicy") return "";
-      throw error;
-    }
-  };
   const [text, status, acl, controls, blocked] = await Promise.all([
-    policy(),
+    policyOf(bucket),
     ...["policyStatus", "acl", "ownershipControls", "publicAccessBlock"].map((kind) =>
       read(bucket, kind),
     ),

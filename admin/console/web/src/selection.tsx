@@ -1,18 +1,38 @@
-// What people do with the objects and folders that they have chosen in a list: download, delete, copy,
-// move.
+// What people do with the objects and folders that they have chosen in a list: download, delete,
+// copy, move, rename.
 
-import { Copy, Download, FolderInput, Trash2 } from "lucide-preact";
-import { useEffect, useRef, useState } from "preact/hooks";
-import { type Entry, copy, download, downloadZip, isExisting, keepsVersions, remove } from "./api";
+import { Copy, Download, FolderInput, Pencil, Trash2 } from "lucide-preact";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
+import {
+  type Entry,
+  copy,
+  download,
+  downloadZip,
+  isExisting,
+  keepsVersions,
+  remove,
+  rename,
+} from "./api";
 import { each, gather } from "./bulk";
 import { count, size, visible } from "./format";
 import { Confirm, Problem } from "./components";
+import { LinkSource } from "./setting";
 
-type BulkAction = "Delete" | "Copy" | "Move";
+type BulkAction = "Delete" | "Copy" | "Move" | "Rename";
 type Marker = { key: string; marker: string };
-const PAST = { Delete: "Deleted", Copy: "Copied", Move: "Moved" };
-const ICONS = { Delete: <Trash2 />, Copy: <Copy />, Move: <FolderInput /> };
-const PRESENT = { Delete: "Deleting", Copy: "Copying", Move: "Moving" };
+const PAST = { Delete: "Deleted", Copy: "Copied", Move: "Moved", Rename: "Renamed" };
+const ICONS = { Delete: <Trash2 />, Copy: <Copy />, Move: <FolderInput />, Rename: <Pencil /> };
+const PRESENT = { Delete: "Deleting", Copy: "Copying", Move: "Moving", Rename: "Renaming" };
+
+/** Says that keys which begin with `from` begin with `to` in the bucket `target`. */
+type Destination = { target: string; from: string; to: string };
+
+/** Returns the folder that an object or a folder is in, and its name there. */
+function split({ key, isFolder }: Entry): [string, string] {
+  const path = isFolder ? key.slice(0, -1) : key;
+  const start = path.lastIndexOf("/") + 1;
+  return [path.slice(0, start), path.slice(start)];
+}
 
 type Props = {
   bucket: string;
@@ -26,7 +46,8 @@ type Props = {
 };
 
 export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
-  const [asking, setAsking] = useState<{ verb: BulkAction; objects: Entry[] }>();
+  const isReadOnly = !!useContext(LinkSource);
+  const [asking, setAsking] = useState<{ verb: BulkAction; objects: Entry[]; first: Entry }>();
   const [progress, setProgress] = useState("");
   const [outcome, setOutcome] = useState("");
   const [undo, setUndo] = useState<Marker[]>([]);
@@ -58,7 +79,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       const objects = await gather(bucket, entries, signal);
       const canUndo = verb === "Delete" && (await keepsVersions(bucket));
       if (canUndo) await act(verb, objects);
-      else setAsking({ verb, objects });
+      else setAsking({ verb, objects, first: entries[0]! });
     });
   const save = () =>
     run("Counting", async (signal) => {
@@ -67,21 +88,45 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       else if (first!.isFolder) await downloadZip(bucket, first!.key, entries, signal);
       else await download(bucket, first!.key);
     });
+  /** Reads the dialog's field. Returns undefined if it is no valid name. */
+  const destination = (): Destination | undefined => {
+    const given = place.current?.value.trim() ?? "";
+    if (asking?.verb !== "Rename") {
+      const [target = "", ...folders] = given.replace(/^(s3:\/)?\//, "").split("/");
+      return { target, from: prefix, to: folders.join("/").replace(/([^/])$/, "$1/") };
+    }
+    const { first } = asking;
+    if (/^\.{0,2}$|\//.test(given)) return undefined;
+    return {
+      target: bucket,
+      from: first.key,
+      to: split(first)[0] + given + (first.isFolder ? "/" : ""),
+    };
+  };
   const act = async (verb: BulkAction, objects: Entry[]) => {
-    const to = place.current?.value.trim().replace(/^(s3:\/)?\//, "") ?? "";
-    const mayReplace = replaces.current?.checked;
+    const [where, mayReplace] = [destination(), replaces.current?.checked];
     setAsking(undefined);
-    const [target = "", ...folders] = to.split("/");
-    const folder = folders.join("/").replace(/([^/])$/, "$1/");
+    if (!where) return setProblem("A name cannot be empty, a dot or two dots, or have a slash.");
+    const { target, from, to } = where;
+    const newKey = (key: string) => to + key.slice(from.length);
+
+    // One of the objects could be replaced before its own turn.
+    if (verb !== "Delete" && target === bucket) {
+      if (from === to) return setProblem("The objects are there already.");
+      const keys = new Set(objects.map(({ key }) => key));
+      if (objects.some(({ key }) => keys.has(newKey(key))))
+        return setProblem("Some of these objects would replace each other. Nothing was changed.");
+    }
+
     const markers: Marker[] = [];
-    const isNew = verb !== "Delete" && !mayReplace && !(await keepsVersions(target));
+    const isNew = !mayReplace && !(verb === "Copy" && (await keepsVersions(target)));
     let skipped = 0;
     const work = async ({ key }: Entry) => {
       if (verb !== "Delete") {
-        const name = folder + key.slice(prefix.length);
-        if (target === bucket && name === key) throw new Error("The objects are there already.");
         try {
-          await copy(bucket, key, target, name, { isNew });
+          if (verb !== "Copy" && target === bucket)
+            return await rename(bucket, key, newKey(key), isNew);
+          await copy(bucket, key, target, newKey(key), { isNew });
         } catch (error) {
           if (!isExisting(error)) throw error;
           skipped += 1;
@@ -103,9 +148,8 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
         });
         const left =
           skipped > 0 ? ` Skipped ${skipped.toLocaleString("en")} whose names exist there.` : "";
-        setOutcome(
-          `${PAST[verb]} ${count(done - skipped, "object")}${verb === "Delete" ? "" : ` to ${visible(`${target}/${folder}`)}`}.${left}`,
-        );
+        const whereTo = verb === "Delete" ? "" : ` to ${visible(`${target}/${to}`)}`;
+        setOutcome(`${PAST[verb]} ${count(done - skipped, "object")}${whereTo}.${left}`);
       } finally {
         setUndo(markers);
         onEnd(true);
@@ -125,6 +169,11 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       onEnd(true);
     });
 
+  const verbs: BulkAction[] = isReadOnly
+    ? []
+    : entries.length === 1 && entries[0]!.key !== prefix
+      ? ["Rename", "Copy", "Move", "Delete"]
+      : ["Copy", "Move", "Delete"];
   const bytes = entries.reduce((sum, entry) => sum + entry.size, 0);
   const folders = entries.filter(({ isFolder }) => isFolder).length;
   const words = [
@@ -157,7 +206,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
               )}
               {entries.length > 0 &&
                 !outcome &&
-                (["Copy", "Move", "Delete"] as const).map((verb) => (
+                verbs.map((verb) => (
                   <button
                     class={verb === "Delete" ? "plain bad" : "plain"}
                     onClick={() => ask(verb)}
@@ -192,7 +241,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
           onYes={() => act("Delete", asking.objects)}
           onNo={() => setAsking(undefined)}
         >
-          <p>This bucket keeps no new versions, so nothing can undo this.</p>
+          <p>This bucket keeps no new versions, so only an earlier snapshot can undo this.</p>
         </Confirm>
       )}
       {asking && asking.verb !== "Delete" && (
@@ -204,13 +253,27 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
           onNo={() => setAsking(undefined)}
         >
           <label>
-            To this bucket and folder
-            <input ref={place} value={`${bucket}/${prefix}`} spellcheck={false} />
+            {asking.verb === "Rename"
+              ? `New name of ${visible(asking.first.key)}`
+              : "To this bucket and folder"}
+            <input
+              ref={place}
+              defaultValue={
+                asking.verb === "Rename" ? split(asking.first)[1] : `${bucket}/${prefix}`
+              }
+              spellcheck={false}
+              onKeyDown={({ key, isComposing }) =>
+                key === "Enter" && !isComposing && act(asking.verb, asking.objects)
+              }
+            />
           </label>
           <label class="row line">
             <input ref={replaces} type="checkbox" />
-            Replace objects of the same name even if the bucket has no versioning. That cannot be
-            undone.
+            Replace objects of the same name
+            {asking.verb === "Copy"
+              ? " even if the bucket has no versioning. That"
+              : ". Without versioning, that"}{" "}
+            cannot be undone.
           </label>
         </Confirm>
       )}

@@ -1,7 +1,7 @@
 // What all settings of a bucket share: reading and writing S3's documents, and a line that says how
 // it is now and opens a form.
 
-import { Files, History, LayoutDashboard, Settings, ShieldCheck } from "lucide-preact";
+import { Camera, Files, History, LayoutDashboard, Settings, ShieldCheck } from "lucide-preact";
 import { type ComponentChildren, createContext } from "preact";
 import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, isDenied, s3, target, xml } from "./api";
@@ -67,19 +67,27 @@ type HeadProps = {
   prefix?: string;
   deleted?: string;
   at?: string;
+  snapshot?: string;
+  to?: string;
   name?: string;
 };
 
 const TABS = [
   { path: "objects", name: "Objects", Icon: Files, hasFolders: true },
   { path: "past", name: "History", Icon: History, hasFolders: true },
+  { path: "snapshots", name: "Snapshots", Icon: Camera, hasFolders: true },
   { path: "space", name: "Space", Icon: LayoutDashboard, hasFolders: true },
   { path: "bucket", name: "Settings", Icon: Settings },
   { path: "access", name: "Access", Icon: ShieldCheck },
 ];
 
+/** If the open bucket is a read-only link: the bucket whose snapshot it shows. */
+export const LinkSource = createContext<string | undefined>(undefined);
+
 /** The path to a bucket, a folder in it or an object, and the tabs of the bucket. */
-export function BucketHead({ bucket, page, prefix = "", deleted, at, name }: HeadProps) {
+export function BucketHead({ bucket, page, prefix = "", name, ...view }: HeadProps) {
+  const source = useContext(LinkSource);
+  const tabs = TABS.filter(({ path }) => !source || ["objects", "bucket"].includes(path));
   const folders = prefix.split("/").slice(0, -1);
   const steps = folders.map((folder, index) => ({
     name: folder,
@@ -87,24 +95,24 @@ export function BucketHead({ bucket, page, prefix = "", deleted, at, name }: Hea
     key: "",
   }));
   if (name) steps.push({ name, prefix, key: prefix + name });
-  const browser = ["space", "past"].includes(page) ? page : "objects";
+  const browser = ["space", "past", "snapshots"].includes(page) ? page : "objects";
   return (
     <header class="head">
       <h1 class="path">
         <a href={address({ page: page === "space" ? page : "objects" })}>Buckets</a>
         <span class="quiet">/</span>
-        <a href={address({ page: browser, bucket, deleted, at })}>{bucket}</a>
+        <a href={address({ page: browser, bucket, ...view })}>{bucket}</a>
         {steps.map(({ name, prefix, key }) => (
           <>
             <span class="quiet">/</span>
-            <a href={address({ page: browser, bucket, deleted, at, prefix, key })}>
+            <a href={address({ page: browser, bucket, ...view, prefix, key })}>
               <Name of={name} />
             </a>
           </>
         ))}
       </h1>
       <div class="tabs">
-        {TABS.map(({ path, name, Icon, hasFolders }) => (
+        {tabs.map(({ path, name, Icon, hasFolders }) => (
           <a
             href={address({ page: path, bucket, prefix: (hasFolders && prefix) || undefined })}
             aria-current={path === page ? "page" : undefined}
@@ -114,6 +122,13 @@ export function BucketHead({ bucket, page, prefix = "", deleted, at, name }: Hea
           </a>
         ))}
       </div>
+      {source && (
+        <p class="note">
+          Read-only link to a snapshot of{" "}
+          <a href={address({ page: "snapshots", bucket: source })}>{source}</a>. Its objects never
+          change.
+        </p>
+      )}
     </header>
   );
 }

@@ -37,7 +37,7 @@ const VERSIONING = {
     "Kept. What is overwritten or deleted can come back, and takes space until it is deleted for good.",
   Suspended:
     "The versions there are stay, but no new ones are kept. What is overwritten or deleted now is gone.",
-  "": "Not kept. What is overwritten or deleted is gone.",
+  "": "Not kept. What is overwritten or deleted is gone, unless a snapshot holds it.",
 };
 
 export function Versions({ place, bucket }: Props) {
@@ -192,7 +192,8 @@ export function Limit({ place, usage, loaded }: UsageProps) {
       title="Quota"
       now={
         bounds.length
-          ? `At most ${bounds.join(" and ")}. Old versions count for the size. Beyond that, uploads are refused.`
+          ? `At most ${bounds.join(" and ")}. Old versions and snapshots count for the size. ` +
+            "Beyond that, uploads are refused."
           : "None."
       }
       verb={bounds.length ? "Change" : "Set a quota"}

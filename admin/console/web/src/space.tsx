@@ -16,7 +16,13 @@ import { Treemap } from "./treemap";
 const BUCKETS_SHOWN = { page: 50, overview: 5 };
 
 /** A line of the table and a tile of the treemap. */
-type Share = Totals & { name: string; href?: string; node?: SpaceNode; children?: Share[] };
+type Share = Totals & {
+  name: string;
+  href?: string;
+  node?: SpaceNode;
+  children?: Share[];
+  snapshotBytes?: number;
+};
 
 export function Space({ place: { bucket, prefix = "" } }: { place: Route }) {
   return (
@@ -39,10 +45,17 @@ function sharesOfBuckets(all: CountedBucket[], shown: number, page: string) {
   const whole = { bytes: 0, objects: 0, oldBytes: 0 };
   const shares: Share[] = [];
   for (const { name, usage } of all) {
-    if (!usage) continue;
-    const { objects, oldBytes } = usage;
-    const bytes = usage.bytes + oldBytes;
-    shares.push({ name, objects, oldBytes, bytes, href: address({ page, bucket: name }) });
+    if (!usage || usage.snapshotOf) continue;
+    const { objects, oldBytes, snapshotBytes } = usage;
+    const bytes = usage.bytes + oldBytes + snapshotBytes;
+    shares.push({
+      name,
+      objects,
+      oldBytes,
+      snapshotBytes,
+      bytes,
+      href: address({ page, bucket: name }),
+    });
     whole.bytes += bytes;
     whole.objects += objects;
     whole.oldBytes += oldBytes;
@@ -125,7 +138,7 @@ function sharesOfFolder(bucket: string, folder: SpaceNode): Share[] {
 }
 
 function OfFolder({ bucket, prefix }: { bucket: string; prefix: string }) {
-  const total = useLoaded(async () => (prefix ? undefined : usage(bucket))).value?.objects;
+  const total = useLoaded(async () => (prefix ? undefined : usage(bucket))).value;
   const scan = useScan(() => {
     const result = { root: emptyNode(prefix, true), hasVersions: true };
     return { result, steps: measure(bucket, result) };
@@ -138,7 +151,17 @@ function OfFolder({ bucket, prefix }: { bucket: string; prefix: string }) {
   return (
     <>
       <BucketHead bucket={bucket} page="space" prefix={prefix} />
-      <ScanStatus scan={scan} found={`${size(root.bytes)}${old}.${hidden}`} total={total} />
+      <ScanStatus
+        scan={scan}
+        found={`${size(root.bytes)}${old}.${hidden}`}
+        total={total?.objects}
+      />
+      {!!total?.snapshotBytes && (
+        <p>
+          Only <a href={address({ page: "snapshots", bucket })}>snapshots</a> hold another{" "}
+          <Size bytes={total.snapshotBytes} />.
+        </p>
+      )}
       {root.bytes > 0 && <Treemap tiles={shares} />}
       <Shares of={shares} whole={root} />
     </>
@@ -148,6 +171,7 @@ function OfFolder({ bucket, prefix }: { bucket: string; prefix: string }) {
 function Shares({ of: shares, whole }: { of: Share[]; whole: Totals }) {
   if (shares.length === 0) return null;
   const hasOld = whole.oldBytes > 0;
+  const hasSnapshots = shares.some(({ snapshotBytes }) => snapshotBytes);
   return (
     <table class="shares">
       <thead>
@@ -156,11 +180,12 @@ function Shares({ of: shares, whole }: { of: Share[]; whole: Totals }) {
           <th class="share">Share</th>
           <th class="number extra">Objects</th>
           {hasOld && <th class="number extra">Older versions</th>}
+          {hasSnapshots && <th class="number extra">Snapshots</th>}
           <th class="number">Size</th>
         </tr>
       </thead>
       <tbody>
-        {shares.map(({ name, href, node, bytes, objects, oldBytes }) => (
+        {shares.map(({ name, href, node, bytes, objects, oldBytes, snapshotBytes }) => (
           <tr key={href}>
             <td class={href ? "key clip" : "quiet"}>
               {href ? (
@@ -180,6 +205,9 @@ function Shares({ of: shares, whole }: { of: Share[]; whole: Totals }) {
             </td>
             <td class="number extra">{objects.toLocaleString("en")}</td>
             {hasOld && <td class="number extra">{oldBytes > 0 && <Size bytes={oldBytes} />}</td>}
+            {hasSnapshots && (
+              <td class="number extra">{!!snapshotBytes && <Size bytes={snapshotBytes} />}</td>
+            )}
             <td class="number">
               <Size bytes={bytes} />
             </td>

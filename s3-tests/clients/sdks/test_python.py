@@ -10,6 +10,7 @@ import pytest
 
 from harness.clients import body_of, keys_of, pattern, put
 from harness.running import read_tree, run, tree
+from harness.snapshots import Snapshots
 
 BIG = pattern(12 << 20)
 ROWS = 200_000
@@ -161,7 +162,9 @@ def test_polars(bucket):
     )
 
 
-def test_duckdb(bucket, server, environment):
+@pytest.fixture
+def database(server, environment):
+    """A DuckDB that can reach the server."""
     duckdb = pytest.importorskip("duckdb")
     httpfs = pytest.importorskip("duckdb_extension_httpfs")
     [extension] = pathlib.Path(httpfs.__file__).parent.rglob("*.duckdb_extension")
@@ -175,7 +178,10 @@ def test_duckdb(bucket, server, environment):
     database.execute(
         f"CREATE SECRET (TYPE s3, ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false, {keys})"
     )
+    return database
 
+
+def test_duckdb(bucket, database):
     numbers = f"SELECT range AS n, range % 4 AS part FROM range({ROWS})"
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/a b+ü.parquet'")
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/set' (FORMAT parquet, PARTITION_BY part)")
@@ -186,6 +192,22 @@ def test_duckdb(bucket, server, environment):
     ):
         query = f"SELECT count(*) FROM read_parquet('s3://{bucket}/{files}') WHERE {condition}"
         assert database.execute(query).fetchone() == (count,)
+
+
+def test_duckdb_reads_yesterdays_files_through_a_link(root, bucket, database):
+    def write(name, rows):
+        database.execute(f"COPY (FROM range({rows})) TO 's3://{bucket}/set/{name}.parquet'")
+
+    def total(name):
+        return database.execute(f"SELECT sum(range) FROM 's3://{name}/set/*.parquet'").fetchone()[0]
+
+    for name in ("kept", "overwritten", "deleted"):
+        write(name, ROWS)
+    link = Snapshots(root, bucket).take("yesterday")
+    for name in ("overwritten", "added"):
+        write(name, 2)
+    root.s3.delete_object(Bucket=bucket, Key="set/deleted.parquet")
+    assert (total(link), total(bucket)) == (3 * sum(range(ROWS)), sum(range(ROWS)) + 2)
 
 
 def test_pyiceberg(bucket, server, environment, tmp_path):

@@ -42,6 +42,7 @@ RUNS = [
     ["events.md"],
     ["replication.md", "first-site-is-gone.md"],
     ["cli.md"],
+    ["snapshots.md"],
     ["tutorial.md", "clients.md", "access.md"],
 ]
 BLOCK_DEADLINE_S = 300

@@ -102,4 +102,5 @@ def test_the_home_server(tmp_path):
         nas.launch("ferrozone server --config node.toml").banner()
         assert guide.follow("Start the server") + guide.follow("Use it") == 2
         nas("curl -sf http://nas:9003; test -e /mnt/disk1/cluster.json")
+        assert "scheduled" in nas("ferrozone snapshot list s3://photos")
         nas.sees("ferrozone status", "All is well")

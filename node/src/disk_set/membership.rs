@@ -78,6 +78,8 @@ enum ReplicaState {
     Running,
     /// It runs on a data disk, although the server has `metadata_dirs`.
     RunningBesideData,
+    /// It runs again, on a disk that has got a newer replica while it was stopped.
+    SharingDisk,
     Stopped,
 }
 
@@ -170,6 +172,7 @@ fn next_step(
         all_voters().min_by_key(|info| raft_id(info)).is_some_and(|info| is_own(&info));
     let wanted = if has_oldest { share } else { share.min(voters.len()) };
     let is_beside_data = |info: &MemberInfo| state(info) == ReplicaState::RunningBesideData;
+    let shares_disk = |info: &MemberInfo| state(info) == ReplicaState::SharingDisk;
 
     // A lost voter stays until another has its place, because its disk may come back.
     let lost = voters.iter().copied().find(is_lost);
@@ -179,9 +182,12 @@ fn next_step(
         None if voters.len() < wanted => Some(Step::AddLearner),
         None if active < all_voters().count() => None,
         None if voters.len() > wanted => {
-            let surplus = voters.iter().max_by_key(|info| (is_beside_data(info), !info.is_leader));
+            let surplus = voters
+                .iter()
+                .max_by_key(|info| (shares_disk(info), is_beside_data(info), !info.is_leader));
             surplus.copied().map(remove)
         }
+        None if voters.iter().copied().any(shares_disk) => Some(Step::AddLearner),
         None => voters.iter().copied().any(is_beside_data).then_some(Step::MoveToMetadataDir),
     }
 }
@@ -249,8 +255,13 @@ impl VoterKeeper {
         // A disk that is not counted must not seem to have a voter, or a healthy one would go.
         let disks = set.disk_counts();
         let has_metadata_dirs = !set.config.metadata_dirs.is_empty();
+        let shares_disk = |replica: &Replica| {
+            let mut newer = replicas.range(replica.member.raft_id + 1..);
+            newer.any(|(_, other)| other.is_running() && Arc::ptr_eq(&other.disk, &replica.disk))
+        };
         let state_of = |replica: &Replica| match replica.is_running() {
             _ if replica.disk.fault().is_some() || is_damaged(replica) => ReplicaState::Stopped,
+            true if shares_disk(replica) => ReplicaState::SharingDisk,
             true if has_metadata_dirs && !replica.disk.is_for_metadata => {
                 ReplicaState::RunningBesideData
             }
@@ -635,7 +646,7 @@ impl DiskSet {
 
 #[cfg(test)]
 mod tests {
-    use super::ReplicaState::{Opening, Running, RunningBesideData, Stopped};
+    use super::ReplicaState::{Opening, Running, RunningBesideData, SharingDisk, Stopped};
     use super::*;
 
     /// Returns the next step on a server with four disks.
@@ -675,7 +686,7 @@ mod tests {
             is_behind: false,
             is_active: Some(match raft_id {
                 100.. => raft_id.is_multiple_of(2),
-                _ => matches!(here.get(raft_id), Some(Running | RunningBesideData)),
+                _ => matches!(here.get(raft_id), Some(Running | RunningBesideData | SharingDisk)),
             }),
         };
         let group = GroupInfo {
@@ -791,6 +802,13 @@ mod tests {
         let here = [(1, RunningBesideData), (2, Running), (3, Running), (4, Running)];
         assert_eq!(step(&[1, 2, 3], &[], &here[..3]), Some(Step::MoveToMetadataDir));
         assert_eq!(step(&[1, 2, 3, 4], &[], &here), removal(1));
+    }
+
+    #[test]
+    fn two_voters_on_one_disk_are_parted() {
+        let here = [(1, Running), (2, SharingDisk), (3, Running), (4, Running)];
+        assert_eq!(step(&[1, 2, 3], &[], &here[..3]), Some(Step::AddLearner));
+        assert_eq!(step(&[1, 2, 3, 4], &[], &here), removal(2));
     }
 
     #[test]

@@ -12,6 +12,8 @@
 //!               blocks, and no files of containers that SCM does not count there (G1)
 //!   intact      every block in the table can be read from every VALID replica; damaged replicas
 //!               are repaired (G2)
+//!   snapshots   they are unchanged after space was reclaimed; deleting them and the keys of their
+//!               bucket frees all its blocks
 //! ```
 //!
 //! A shard counts as a replica that holds its piece of each block.
@@ -48,7 +50,7 @@ use crate::registry::GROUPS;
 use crate::rot;
 use crate::run::Run;
 use crate::stale_commands::LackingBlocks;
-use crate::workload::{events, lifecycle, try_perform};
+use crate::workload::{audit_snapshots, events, lifecycle, try_perform};
 
 /// How soon after the last fault gateways must serve again (A1; elections, sessions,
 /// registrations).
@@ -59,7 +61,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How soon redundancy and space must be restored, after deaths, delays, copies, ended sessions and
 /// grace.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How often a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -101,6 +103,7 @@ pub(crate) async fn audit(run: &Rc<Run>) {
         within(run, "shards do not match their code", REPAIR_TIMEOUT, coding::encoded).await;
     }
     reads(run).await;
+    audit_snapshots(run).await;
     run.trace.line("audited".to_owned());
 }
 
@@ -323,6 +326,7 @@ pub(crate) async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBloc
             after = block.local;
             if !block.is_freed {
                 owned.blocks.insert(block.local, block.length);
+                owned.buckets.extend(block.bucket.clone());
                 if block.key.is_none() {
                     owned.orphan = Some(block.local);
                 }
@@ -339,6 +343,8 @@ pub(crate) async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBloc
 pub(crate) struct OwnedBlocks {
     /// The length of each block in bytes.
     pub(crate) blocks: BTreeMap<LocalId, u64>,
+    /// The buckets to which they belong.
+    pub(crate) buckets: BTreeSet<String>,
     orphan: Option<LocalId>,
 }
 
@@ -362,7 +368,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
             continue;
         }
 
-        let OwnedBlocks { blocks: owned, orphan } = owned(&run, container.container).await?;
+        let OwnedBlocks { blocks: owned, orphan, .. } = owned(&run, container.container).await?;
         if let Some(local) = orphan {
             return Err(format!("block {local} of container {} is nobody's", container.container));
         }

@@ -28,6 +28,7 @@ use crate::rot::{self, RottenBlocks};
 use crate::shape::NodeIndex;
 use crate::trace::Trace;
 use crate::workload::events::EventTarget;
+use crate::workload::snapshot_model::SnapshotModel;
 use crate::workload::{self, WorkloadPlan};
 use crate::world::SimulatedWorld;
 
@@ -51,6 +52,7 @@ pub(crate) struct Run {
     pub(crate) is_coded: bool,
     pub(crate) recorder: Recorder,
     pub(crate) events: EventTarget,
+    pub(crate) snapshots: SnapshotModel,
     /// The clients of the gateways, with their open connections.
     clients: RefCell<BTreeMap<NodeIndex, S3Client>>,
     /// Containers whose bytes were damaged on purpose. Copies may inherit the damage.
@@ -205,6 +207,7 @@ fn begin(seed: u64, plan: Plan, is_verbose: bool) -> Rc<Run> {
         is_coded,
         recorder: Recorder::default(),
         events: EventTarget::default(),
+        snapshots: SnapshotModel::default(),
         clients: RefCell::default(),
         rotten: RefCell::default(),
         rotten_blocks: RefCell::default(),

@@ -5,11 +5,13 @@
 //! a request, the request has no answer.
 //!
 //! Not here: how an operation is carried out (the crate `checker`), the other clients (`versions`,
-//! `lifecycle`, `revocations`), the target of events (`events`).
+//! `lifecycle`, `revocations`, `snapshots`), the target of events (`events`).
 
 pub(crate) mod events;
 pub(crate) mod lifecycle;
 mod revocations;
+pub(crate) mod snapshot_model;
+mod snapshots;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -33,6 +35,7 @@ use tokio::time::Instant;
 use wire::names::BucketName;
 use wire::om::{Authority, GetBucket};
 
+use crate::audit::{REPAIR_TIMEOUT, within};
 use crate::run::Run;
 use crate::shape::NodeIndex;
 use crate::{logs, seed};
@@ -89,6 +92,8 @@ pub(crate) struct WorkloadPlan {
     pub(crate) has_lifecycle: bool,
     /// Whether a client gets access keys and loses them.
     has_revocations: bool,
+    /// Whether clients rename an object and take snapshots.
+    has_snapshots: bool,
 }
 
 impl WorkloadPlan {
@@ -124,6 +129,7 @@ impl WorkloadPlan {
             has_events: rng.random(),
             has_lifecycle: rng.random_ratio(1, 3),
             has_revocations: rng.random_ratio(1, 3),
+            has_snapshots: rng.random_ratio(1, 3),
         }
     }
 
@@ -223,7 +229,17 @@ pub(crate) fn start_clients(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
         .extend((0..plan.version_clients).map(|at| spawn_local(versions::client(run.clone(), at))));
     tasks.extend(plan.has_lifecycle.then(|| spawn_local(lifecycle::client(run.clone()))));
     tasks.extend(plan.has_revocations.then(|| spawn_local(revocations::client(run.clone()))));
+    tasks.extend(plan.has_snapshots.then(|| spawn_local(snapshots::clients(run.clone()))));
     tasks
+}
+
+/// Checks the bucket with snapshots and empties it. Space must have been reclaimed before, so that
+/// a block that was freed by mistake is gone.
+pub(crate) async fn audit_snapshots(run: &Rc<Run>) {
+    if run.snapshots.is_set_up() {
+        within(run, "snapshots cannot be read", Duration::ZERO, snapshots::readable).await;
+        within(run, "deleted snapshots hold space", REPAIR_TIMEOUT, snapshots::freed).await;
+    }
 }
 
 /// Runs one client until the load ends.
@@ -320,9 +336,7 @@ pub(crate) async fn try_perform(
     let is_wrong = match error {
         Error::S3(error) if error.message.contains(MISSING_BLOCK) => is_in_grace,
         Error::Transport(_) if is_read && logs::take_missing_block(gateway, begun) => is_in_grace,
-        Error::S3(error) => error.status.is_client_error() && error.code != "RequestTimeout",
-        Error::Request(_) | Error::Response(_) | Error::TooLarge { .. } => true,
-        Error::Connect { .. } | Error::Transport(_) | Error::Timeout(_) => false,
+        error => is_inexcusable(error),
     };
     if is_wrong {
         run.violation(what)
@@ -330,6 +344,15 @@ pub(crate) async fn try_perform(
         run.trace.note(what)
     }
     outcome
+}
+
+/// Whether no fault may cause this error.
+fn is_inexcusable(error: &Error) -> bool {
+    match error {
+        Error::S3(error) => error.status.is_client_error() && error.code != "RequestTimeout",
+        Error::Request(_) | Error::Response(_) | Error::TooLarge { .. } => true,
+        Error::Connect { .. } | Error::Transport(_) | Error::Timeout(_) => false,
+    }
 }
 
 impl Run {

@@ -76,11 +76,18 @@ pub(crate) struct KeyDifference {
 }
 
 /// One side of a difference.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ComparedObject {
-    size_bytes: u64,
-    etag: String,
-    modified: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) etag: String,
+    pub(crate) modified: String,
+}
+
+impl ComparedObject {
+    /// Returns when it was written.
+    pub(crate) fn time(&self) -> Option<jiff::Timestamp> {
+        self.modified.parse().ok()
+    }
 }
 
 /// Sends the requests about the snapshots of one bucket.

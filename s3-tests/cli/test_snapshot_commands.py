@@ -89,6 +89,7 @@ def test_a_schedule_and_the_held_space_are_shown(run, snapshot, bucket, taken):
     snapshot("schedule", "--every", "1500ms", "--keep", "7", code=2)
     snapshot("schedule", "--every", "1d", code=2)
     snapshot("schedule", "--every", "24h", "--keep", "7")
+    assert "--yes" in snapshot("schedule", "--every", "1m", "--keep", "7", code=3)
     assert snapshot("schedule") == "every 1d, keep 7\n"
 
     assert b"3 B only in 2 snapshots; schedule: every 1d, keep 7)" in run("du", f"s3://{bucket}")
@@ -237,6 +238,31 @@ def test_restore_takes_purged_versions_from_a_snapshot(run, snapshot, names, s3,
     for summary in (b"3 restored, 1 deleted", b"0 restored, 0 deleted"):
         assert summary in run("restore", f"s3://{versioned}/", "--at", then)
         assert (contents(s3, versioned), names()) == (BEFORE, ["a"])
+
+
+def test_restore_keeps_what_was_written_until_its_time(run, snapshot, s3, bucket, taken):
+    then = datetime.now().astimezone().isoformat()
+    run("restore", f"s3://{bucket}/typo", "--at", then, code=4)
+    snapshot("rollback", "a", "--yes", below="/typo", code=4)
+    s3.put_object(Bucket=bucket, Key="later", Body=b"3")
+    run("restore", f"s3://{bucket}/", "--at", then)
+    assert contents(s3, bucket) == BEFORE | AFTER
+
+
+def test_undelete_takes_the_newer_of_a_version_and_a_snapshot(run, snapshot, s3, versioned):
+    place = {"Bucket": versioned, "Key": "k"}
+    _, second = (s3.put_object(**place, Body=body)["VersionId"] for body in "12")
+    snapshot("create", "a")
+    s3.delete_object(**place)
+    s3.delete_object(**place, VersionId=second)
+    run("undelete", f"s3://{versioned}/k")
+    assert contents(s3, versioned) == {"k": "2"}
+
+    s3.put_object(**place, Body="3")
+    set_versioning(s3, versioned, "Suspended")
+    s3.delete_object(**place)
+    assert "enable versioning" in run("undelete", f"s3://{versioned}/k", code=1)
+    assert contents(s3, versioned) == {}
 
 
 def test_rb_deletes_no_object_in_vain(run, client_environment, snapshot, root, s3, bucket, taken):

@@ -315,10 +315,13 @@ fn plan<'a>(
                      place"
                 )));
             }
-            // A renamed folder takes its markers along. The top of a bucket has none.
+            // A renamed folder takes its markers along. The top of a bucket has none, and one that
+            // would land in the source stays.
             let is_rename = is_move && from.bucket == to.bucket;
-            let wants_marker =
-                move |key: &str| is_rename && (key != from.key || !to.key.is_empty());
+            let wants_marker = move |key: &str| {
+                let target = format!("{}{}", to.folder(), relative(key, &from.key));
+                is_rename && !target.is_empty() && !target.starts_with(&from.key)
+            };
             below(client, from, wants_marker, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
                 let to = S3Address::new(&to.bucket, &key);

@@ -57,7 +57,8 @@ did not exist are deleted. This copies no data. All versions are kept, so anothe
 it. If the version of that time is gone, the object gets the newest earlier state that a version or
 the last snapshot before that time has. It is deleted if there is none.
 
-Without versioning, this is a rollback to the last snapshot at or before that time.";
+Without versioning, this is a rollback to the last snapshot at or before that time. Objects that
+were written between the two, and have not changed since, stay.";
 
 /// Headers that may differ between versions that are otherwise the same. A restore does not bring
 /// locks back.
@@ -181,6 +182,8 @@ impl RestorePoint {
 struct RestoreCandidate {
     latest: VersionEntry,
     chosen: Option<VersionEntry>,
+    /// The ETags of older versions from the same second as the chosen one.
+    same_second: Vec<String>,
 }
 
 /// What a restore does with a key.
@@ -194,11 +197,16 @@ enum RestoreAction {
     Delete,
 }
 
+/// Returns the time of a version in whole seconds, which is all that most listings tell.
+fn second_of(version: &VersionEntry) -> Option<i64> {
+    time_of(version).map(Timestamp::as_second)
+}
+
 impl RestoreCandidate {
     /// Begins with the latest version of a key.
     fn new(latest: VersionEntry, point: RestorePoint) -> anyhow::Result<Self> {
         let chosen = point.accepts(&latest)?.then(|| latest.clone());
-        Ok(Self { latest, chosen })
+        Ok(Self { latest, chosen, same_second: Vec::new() })
     }
 
     /// Adds the next older version.
@@ -209,22 +217,24 @@ impl RestoreCandidate {
         });
         if is_better && point.accepts(&version)? {
             self.chosen = Some(version);
+        } else if self.chosen.as_ref().is_some_and(|it| second_of(it) == second_of(&version)) {
+            self.same_second.push(version.etag);
         }
         Ok(())
     }
 
     /// Returns whether the version that a snapshot has is gone, and no later one was chosen.
     fn lacks(&self, saved: &SavedKey<'_>) -> bool {
-        // Both times have the same format. That of a replica says nothing about the order here.
-        self.chosen.as_ref().is_none_or(|chosen| {
-            chosen.arrived.is_none()
-                && saved.object.as_ref().is_some_and(|it| chosen.last_modified < it.last_modified)
-        })
+        let Some(chosen) = &self.chosen else { return true };
+        let is_listed = self.same_second.iter().chain([&chosen.etag]).any(|it| saved.has_etag(it));
+        let (second, wanted) = (second_of(chosen), saved.object.time().map(Timestamp::as_second));
+        // The time of a replica says nothing about the order here.
+        chosen.arrived.is_none() && (second < wanted || (second == wanted && !is_listed))
     }
 
     /// Decides what to do, once all versions were added. Also returns the latest version.
     fn decide(self, point: RestorePoint) -> (VersionEntry, Result<RestoreAction, RestoreFailure>) {
-        let Self { latest, chosen } = self;
+        let Self { latest, chosen, .. } = self;
         let action = match chosen {
             Some(chosen) if chosen.version_id == latest.version_id => Ok(RestoreAction::Keep),
             Some(chosen) if !chosen.is_delete_marker => Ok(RestoreAction::Restore(chosen)),
@@ -320,7 +330,8 @@ impl KeyRestorer<'_> {
         saved: Option<SavedKey<'_>>,
     ) -> Result<KeyOutcome, RestoreFailure> {
         if let Some(saved) = saved
-            && (!self.is_versioned || found.lacks(&saved))
+            && (found.lacks(&saved)
+                || (!self.is_versioned && found.chosen.iter().any(|it| saved.has_etag(&it.etag))))
         {
             let is_present = !found.latest.is_delete_marker;
             return self.restore_saved(&saved, is_present).await;
@@ -444,7 +455,8 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     let client = SnapshotClient { s3, bucket };
     let mut report = RestoreReport::new(args.dry_run, args.server.json);
 
-    let is_versioned = s3.bucket_versioning(bucket).await? == Versioning::Enabled;
+    let versioning = s3.bucket_versioning(bucket).await?;
+    let is_versioned = versioning == Versioning::Enabled;
     let mut snapshots = client.visible(&selector.key).await?.snapshots;
     if !is_versioned && snapshots.is_empty() {
         return Err(Refusal::conflict(format!(
@@ -467,6 +479,13 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
                 ))
             })?;
             report.say(&format!("The last snapshot until then is {name}, taken {created}.\n"))?;
+            if versioning == Versioning::Suspended {
+                return Err(Refusal::conflict(format!(
+                    "versioning of bucket {bucket} is suspended, and its versions may be newer \
+                     than {name}. Enable versioning first, or use \"ferrozone snapshot rollback\""
+                ))
+                .into());
+            }
             return rollback::run(s3, selector, name, true, report).await;
         }
     }

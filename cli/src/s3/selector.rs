@@ -8,7 +8,7 @@ use s3_client::{ListRequest, ObjectEntry, S3Client};
 
 use super::copy::listed;
 use crate::address::S3Address;
-use crate::output::usage;
+use crate::output::{not_found, usage, warn};
 use crate::show::quoted;
 use crate::snapshot_client::{DiffResponse, KeyDifference, SnapshotClient};
 
@@ -42,15 +42,43 @@ impl KeySelector {
         client: &S3Client,
         snapshots: impl IntoIterator<Item = Option<&str>>,
     ) -> anyhow::Result<Self> {
-        if self.is_prefix {
-            return Ok(self);
+        let is_meant = self.is_prefix || self.is_in(client, snapshots).await?;
+        Ok(if is_meant { self } else { self.folder() })
+    }
+
+    /// Like [`Self::or_folder`], but fails if that selects nothing, and warns if it could mean
+    /// both.
+    pub(super) async fn existing(
+        self,
+        client: &S3Client,
+        snapshots: [Option<&str>; 2],
+    ) -> anyhow::Result<Self> {
+        let (place, found) = (self.to_string(), self.or_folder(client, snapshots).await?);
+        if !found.key.is_empty() && !found.is_in(client, snapshots).await? {
+            return Err(not_found(format!("{place} exists in neither of the two states")));
         }
+        // The caller may have rights only for the object.
+        if !found.is_prefix && found.folder().is_in(client, snapshots).await.unwrap_or(false) {
+            warn(&format!("{place} means only that object; write {place}/ for the folder"));
+        }
+        Ok(found)
+    }
+
+    fn folder(&self) -> Self {
+        Self { bucket: self.bucket.clone(), key: format!("{}/", self.key), is_prefix: true }
+    }
+
+    async fn is_in(
+        &self,
+        client: &S3Client,
+        snapshots: impl IntoIterator<Item = Option<&str>>,
+    ) -> anyhow::Result<bool> {
         for snapshot in snapshots {
             if self.objects(client, snapshot).try_next().await?.is_some() {
-                return Ok(self);
+                return Ok(true);
             }
         }
-        Ok(Self { key: format!("{}/", self.key), is_prefix: true, ..self })
+        Ok(false)
     }
 
     /// Returns the selected objects of a snapshot or of the present.

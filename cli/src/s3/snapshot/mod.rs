@@ -19,7 +19,7 @@ use node::config::Span;
 use s3_client::{Error, ObjectEntry, S3Client};
 use serde_json::json;
 use wire::names::BucketName;
-use wire::om::SnapshotKind;
+use wire::om::{SnapshotKind, SnapshotSchedule};
 
 use super::restore_report::{KeyOutcome, RestoreFailure, RestoreReport};
 use super::selector::KeySelector;
@@ -27,7 +27,7 @@ use super::when;
 use crate::address::{S3Address, parse_bucket};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print_result, usage, write_out};
-use crate::show::{fields, printable, size, table};
+use crate::show::{fields, printable, size, span, table};
 use crate::snapshot_client::{SnapshotClient, SnapshotListing, checked_schedule, schedule_text};
 
 /// Arguments of `ferrozone snapshot`.
@@ -99,6 +99,9 @@ enum SnapshotVerb {
         /// Remove the schedule. Its snapshots stay until they are deleted.
         #[arg(long, conflicts_with_all = ["every", "keep"])]
         off: bool,
+        /// Set it even if snapshots expire because of it.
+        #[arg(long, requires = "every")]
+        yes: bool,
     },
 }
 
@@ -176,10 +179,13 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
             let text = format!("deleted snapshot {name} of s3://{bucket}\n");
             print_result(is_json, &json!({"bucket": bucket, "snapshot": name}), &text)?;
         }
-        SnapshotVerb::Schedule { bucket, every, keep, off } => {
+        SnapshotVerb::Schedule { bucket, every, keep, off, yes } => {
             let given = every.zip(*keep).map(|(every, keep)| checked_schedule(every, keep));
             let schedule = given.transpose().map_err(|error| usage(error.to_string()))?;
             let client = of(bucket.as_str());
+            if let Some(schedule) = schedule.filter(|_| !yes) {
+                refuse_shorter(&client.visible("").await?, schedule)?;
+            }
             let listing = match *off || schedule.is_some() {
                 true => {
                     client.set_schedule(schedule).await?;
@@ -200,6 +206,22 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
 async fn list(client: SnapshotClient<'_>, prefix: &str) -> anyhow::Result<SnapshotListing> {
     let listing = client.list(prefix).await?;
     listing.with_context(|| format!("the server offers no snapshots of s3://{}", client.bucket))
+}
+
+/// Refuses a schedule that may keep the present snapshots for a shorter time, such as `1m` for a
+/// month.
+fn refuse_shorter(listing: &SnapshotListing, new: SnapshotSchedule) -> Result<(), Refusal> {
+    let period = |it: SnapshotSchedule| u64::from(it.every_seconds) * u64::from(it.keep);
+    if listing.schedule.is_none_or(|old| period(new) < period(old))
+        && listing.snapshots.iter().any(|it| it.kind == "scheduled")
+    {
+        return Err(Refusal::conflict(format!(
+            "nothing was changed. This schedule keeps the past for only {}, so older scheduled \
+             snapshots would be deleted for good. To confirm it, give --yes",
+            span(1000 * period(new))
+        )));
+    }
+    Ok(())
 }
 
 /// Warns if the schedule has no place for another snapshot.
@@ -231,7 +253,7 @@ async fn diff(
     other: Option<&str>,
     is_json: bool,
 ) -> anyhow::Result<()> {
-    let selector = keys.selector().or_folder(s3, [Some(&*keys.name), other]).await?;
+    let selector = keys.selector().existing(s3, [Some(&*keys.name), other]).await?;
     let client = SnapshotClient { s3, bucket: &selector.bucket };
     let mut differences = selector.diff(client, &keys.name, other);
     while let Some(difference) = differences.try_next().await? {

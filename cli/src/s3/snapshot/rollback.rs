@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use admin_api::Refusal;
 use anyhow::Context;
 use futures_util::TryStreamExt;
+use jiff::Timestamp;
 use s3_client::S3Client;
 
 use super::obstacles;
@@ -28,14 +29,16 @@ pub(in crate::s3) async fn run(
     mut report: RestoreReport,
 ) -> anyhow::Result<ExitCode> {
     obstacles::find(s3, &selector).await.iter().for_each(|obstacle| warn(obstacle));
-    let selector = &selector.or_folder(s3, [Some(name), None]).await?;
+    let selector = &selector.existing(s3, [Some(name), None]).await?;
+    let at = report.at.as_ref().and_then(|time| time.parse().ok());
     let client = SnapshotClient { s3, bucket: &selector.bucket };
     report.snapshot = Some(name.to_owned());
 
     // Say what will change, and save the present state.
     if !report.is_dry_run {
-        let Some(plan) = plan(client, selector, name).await? else {
-            report.say(&format!("{selector} does not differ from snapshot {name}.\n"))?;
+        let Some(plan) = plan(client, selector, name, at).await? else {
+            let rest = at.map_or("", |_| ", apart from what was written until that time");
+            report.say(&format!("{selector} does not differ from snapshot {name}{rest}.\n"))?;
             return report.print(selector).map(|()| ExitCode::SUCCESS);
         };
         if is_confirmed {
@@ -62,7 +65,10 @@ pub(in crate::s3) async fn run(
         let outcome = changed.map(|it| if it { outcome } else { KeyOutcome::Unchanged });
         (S3Address::new(client.bucket, &key), outcome.map_err(Into::into))
     };
-    report.drive(selector.diff(client, name, undo.as_deref()), "restored", act).await?;
+    let keys = selector.diff(client, name, undo.as_deref());
+    report
+        .drive(keys.try_filter(|it| std::future::ready(!was_current(it, at))), "restored", act)
+        .await?;
 
     report.print(selector)?;
     report.outcome("restored").context(match undo {
@@ -71,16 +77,24 @@ pub(in crate::s3) async fn run(
     })
 }
 
+/// Returns whether the present object was written after the snapshot, but by the time to restore.
+fn was_current(KeyDifference { old, new, .. }: &KeyDifference, at: Option<Timestamp>) -> bool {
+    let [old, new] = [old, new].map(|object| object.as_ref()?.time());
+    new.is_some() && new != old && new <= at
+}
+
 /// Returns a sentence that says what a rollback would change, or `None` if nothing differs.
 async fn plan(
     client: SnapshotClient<'_>,
     selector: &KeySelector,
     name: &str,
+    at: Option<Timestamp>,
 ) -> anyhow::Result<Option<String>> {
     let (mut deleted, mut modified, mut added) = (0, 0, 0);
     let (mut differences, bar) = (selector.diff(client, name, None), counter("differences"));
-    while let Some(KeyDifference { old, new, .. }) = differences.try_next().await? {
-        match (old, new) {
+    while let Some(difference) = differences.try_next().await? {
+        match (&difference.old, &difference.new) {
+            _ if was_current(&difference, at) => {}
             (None, _) => added += 1,
             (_, None) => deleted += 1,
             _ => modified += 1,

@@ -129,20 +129,25 @@ def test_a_bucket_is_restored_and_that_is_undone(page, s3, changed):
     assert contents(s3, changed) == NEW
 
 
-def test_the_history_restores_an_object_and_a_folder_from_a_snapshot(page, s3, changed):
+def test_the_history_restores_an_object_and_a_folder_from_a_snapshot(page, s3, changed, snapshots):
     page.open(f"past?bucket={changed}&prefix=taxes/")
     page.sees("No snapshot is that old. The oldest is monday")
     fill(page, at="2099-01-01T12:00:00")
     page.click("Show")
     page.press("[aria-label='Restore taxes/b +ü']")
+    page.sees("not to the time you chose")
+    page.sees("holds space until it is deleted")
     page.click("Restore objects")
     page.sees("Since then: 2 deleted, 1 added.")
     assert contents(s3, changed) == NEW | {"taxes/b +ü": b"old"}
     look(page, "history")
 
+    s3.delete_object(Bucket=changed, Key="taxes/same")
     page.click("Restore this folder")
+    page.sees("This brings back 3 objects. Nothing is replaced")
     page.click("Restore objects")
-    page.sees("The restore has changed 2 objects.")
+    page.sees("The restore has changed 3 objects.")
+    assert [one["kind"] for one in snapshots(changed)["snapshots"]] == ["manual", "rollback"]
     assert contents(s3, changed) == OLD | {"other": b"new", "taxes/new": b"new"}
 
 

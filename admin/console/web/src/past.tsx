@@ -137,8 +137,13 @@ export function Past({ place }: { place: Route }) {
             </p>
           ) : (
             <>
+              {snapshot && (
+                <p class="note">
+                  This view shows only versions. The snapshot {linkTo(snapshot)} of{" "}
+                  {exact(new Date(snapshot.created))} may hold objects that are missing here.
+                </p>
+              )}
               <Folder key={`${+at} ${prefix}`} place={place} at={at} />
-              {snapshot && <p>The last snapshot before that time is {linkTo(snapshot)}.</p>}
             </>
           )}
         </>

@@ -139,6 +139,10 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
     };
     await run(PRESENT[verb], async (signal) => {
       let done = 0;
+      const stopped = () =>
+        done < objects.length
+          ? `Stopped after ${done.toLocaleString("en")} of ${count(objects.length, "object")}. `
+          : "";
       try {
         await each(objects, work, signal, (now) => {
           done = now;
@@ -149,7 +153,12 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
         const left =
           skipped > 0 ? ` Skipped ${skipped.toLocaleString("en")} whose names exist there.` : "";
         const whereTo = verb === "Delete" ? "" : ` to ${visible(`${target}/${to}`)}`;
-        setOutcome(`${PAST[verb]} ${count(done - skipped, "object")}${whereTo}.${left}`);
+        setOutcome(
+          `${stopped()}${PAST[verb]} ${count(done - skipped, "object")}${whereTo}.${left}`,
+        );
+      } catch (error) {
+        setOutcome(stopped());
+        setProblem(error);
       } finally {
         setUndo(markers);
         onEnd(true);

@@ -2,6 +2,7 @@
 //
 // A restore works as `ferrozone snapshot rollback` does. It takes another snapshot, and then
 // reverts each difference between the two. The server refuses a key that has changed meanwhile.
+// If only deleted keys come back, nothing is replaced, so no snapshot is taken.
 
 import { ArchiveRestore } from "lucide-preact";
 import type { ComponentChildren } from "preact";
@@ -34,6 +35,18 @@ const newRow = (key: string, isFolder: boolean): Row => ({
 });
 const lost = ({ changed, deleted }: Row) => changed + deleted;
 const differs = (row: Row) => lost(row) + row.added > 0;
+const needsUndo = ({ scope, deletesAdded }: Question) => scope.changed > 0 || deletesAdded;
+const tally = (row: Row, change: Difference["change"]) =>
+  (row[change === "modified" ? "changed" : change] += 1);
+
+/** Yields pages of the differences of one folder or object. */
+async function* diffOf(scope: Row, bucket: string, snapshotName: string, to?: string) {
+  for await (const page of diff(bucket, scope.key, snapshotName, to)) {
+    yield page.filter(({ key }) => scope.isFolder || key === scope.key);
+    // An object comes before all others whose names begin with its name.
+    if (!scope.isFolder && page.length > 0) return;
+  }
+}
 
 /** Counts the differences below a folder, and then adds the names that have none. */
 async function* survey({ whole, rows }: Survey, bucket: string, snapshotName: string, to?: string) {
@@ -48,8 +61,7 @@ async function* survey({ whole, rows }: Survey, bucket: string, snapshotName: st
 
   for await (const page of diff(bucket, prefix, snapshotName, to)) {
     for (const { key, change, old } of page)
-      for (const row of [whole, rowOf(key, old?.size_bytes)])
-        row[change === "modified" ? "changed" : change] += 1;
+      for (const row of [whole, rowOf(key, old?.size_bytes)]) tally(row, change);
     yield page.length;
   }
 
@@ -87,7 +99,8 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
   const [showsAll, setShowsAll] = useState(true);
   const [question, setQuestion] = useState<Question>();
   const [progress, setProgress] = useState<{ value: number; max: number }>();
-  const [outcome, setOutcome] = useState<{ text: string; undo: string }>();
+  const [outcome, setOutcome] = useState<{ text: string; undo?: string }>();
+  const [isCounting, setCounting] = useState(false);
   const [problem, setProblem] = useState<unknown>();
   const stop = useRef(new AbortController());
   useEffect(() => () => stop.current.abort(), []);
@@ -96,18 +109,36 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
     return { result, steps: survey(result, bucket, snapshotName, to) };
   }, [to, outcome])!;
 
-  const ask = async (scope: Row) => {
-    // Undoing a restore includes deleting what it brought back.
-    const deletesAdded = scope.added > 0 && (snapshot.kind === "rollback" || lost(scope) === 0);
-    setQuestion({ scope, deletesAdded, warnings: await warningsOf(bucket, scope.key) });
+  const ask = async ({ key, isFolder }: Row) => {
+    const { signal } = (stop.current = new AbortController());
+    const scope = newRow(key, isFolder);
+    setProblem(undefined);
+    setCounting(true);
+    try {
+      // The counts in the table may be old.
+      for await (const page of diffOf(scope, bucket, snapshotName)) {
+        if (signal.aborted) return;
+        for (const { change } of page) tally(scope, change);
+      }
+      if (!differs(scope)) return setOutcome({ text: "Nothing is left to restore." });
+      // Undoing a restore includes deleting what it brought back.
+      const deletesAdded = scope.added > 0 && (snapshot.kind === "rollback" || lost(scope) === 0);
+      setQuestion({ scope, deletesAdded, warnings: await warningsOf(bucket, key) });
+    } catch (error) {
+      setProblem(error);
+    } finally {
+      setCounting(false);
+    }
   };
-  const restore = async ({ scope, deletesAdded }: Question) => {
+  const restore = async (asked: Question) => {
+    const { scope, deletesAdded } = asked;
     const { signal } = (stop.current = new AbortController());
     const max = lost(scope) + (deletesAdded ? scope.added : 0);
-    let [done, failed, undo, isComplete] = [0, 0, "", false];
+    let [done, failed, isComplete] = [0, 0, false];
+    let undo: string | undefined;
     const report = () => setProgress({ value: done + failed, max });
     const revert = async ({ key, change }: Difference) => {
-      if ((change === "added" && !deletesAdded) || (!scope.isFolder && key !== scope.key)) return;
+      if (change === "added" && !deletesAdded) return;
       const action = change === "added" ? "remove" : "restore";
       try {
         await snapshotAction(bucket, action, { snapshotName, undo }, key);
@@ -122,11 +153,11 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
     setProblem(undefined);
     report();
     try {
-      undo = (await (await snapshotAction(bucket, "rollback", { snapshotName })).json()).name;
-      for await (const page of diff(bucket, scope.key, snapshotName, undo)) {
+      if (needsUndo(asked))
+        undo = (await (await snapshotAction(bucket, "rollback", { snapshotName })).json()).name;
+      for await (const page of diffOf(scope, bucket, snapshotName, undo)) {
         await each(page, revert, signal, report);
-        // An object comes before all others whose names begin with its name.
-        if (signal.aborted || (!scope.isFolder && page.length > 0)) break;
+        if (signal.aborted) break;
       }
       isComplete = !signal.aborted && failed === 0;
     } catch (error) {
@@ -137,13 +168,14 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
       `The restore has changed ${count(done, "object")}` +
       (failed > 0 ? `, and failed for ${failed.toLocaleString("en")}.` : ".") +
       (isComplete ? "" : " It is incomplete. Restore again to finish it.");
-    if (undo) setOutcome({ text, undo });
+    if (undo || !needsUndo(asked)) setOutcome({ text, undo });
     setProgress(undefined);
     onRestored?.();
   };
 
   const { whole, rows } = scan.result;
   const isDone = scan.state === "done";
+  const isBusy = !isDone || isCounting || !!progress;
   const until = to ? `Until ${to}` : "Since then";
   const shown = [...rows.values()]
     .filter((row) => showsAll || differs(row))
@@ -176,12 +208,13 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
         </label>
         <span class="grow" />
         {!to && (
-          <button disabled={!isDone || !!progress || !differs(whole)} onClick={() => ask(whole)}>
+          <button disabled={isBusy || !differs(whole)} onClick={() => ask(whole)}>
             <ArchiveRestore />
             {prefix ? "Restore this folder" : "Restore the bucket"}
           </button>
         )}
       </div>
+      {isCounting && <p class="quiet">Counting the changes…</p>}
       {progress && (
         <p class="row note" role="status">
           Restoring {progress.value.toLocaleString("en")} of {count(progress.max, "object")}. Keep
@@ -194,11 +227,16 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
       )}
       {outcome && !progress && (
         <p class="note" role="status">
-          {outcome.text} To undo it, restore the snapshot{" "}
-          <a href={address({ page: "snapshots", bucket, prefix, snapshot: outcome.undo })}>
-            {outcome.undo}
-          </a>
-          .
+          {outcome.text}{" "}
+          {outcome.undo && (
+            <>
+              To undo it, restore the snapshot{" "}
+              <a href={address({ page: "snapshots", bucket, prefix, snapshot: outcome.undo })}>
+                {outcome.undo}
+              </a>
+              . It holds space until it is deleted.
+            </>
+          )}
         </p>
       )}
       <Problem of={problem} />
@@ -228,7 +266,7 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
                   <button
                     class="plain"
                     aria-label={`Restore ${visible(row.key)}`}
-                    disabled={!isDone || !!progress}
+                    disabled={isBusy}
                     onClick={() => ask(row)}
                   >
                     Restore
@@ -263,9 +301,18 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
               </ul>
             </div>
           )}
+          {place.page === "past" && (
+            <p>
+              This goes back to the snapshot's time, {exact(new Date(snapshot.created))}, not to the
+              time you chose.
+            </p>
+          )}
           <p>
-            This brings back {count(lost(question.scope), "object")}. A snapshot of the present is
-            taken first, so you can undo it.
+            This brings back {count(lost(question.scope), "object")}.{" "}
+            {needsUndo(question)
+              ? "A snapshot of the present is taken first, so you can undo it. " +
+                "That snapshot holds space until it is deleted."
+              : "Nothing is replaced, so no snapshot is taken."}
           </p>
           {question.scope.added > 0 && (
             <label class="row">

@@ -171,8 +171,8 @@ impl Route {
         is_shared || own.contains(&name) || ROUTES.iter().any(selects)
     }
 
-    /// Refuses the name of a snapshot or the source of a rename if the operation would ignore it. It
-    /// would then read, empty or delete another object than its sender means.
+    /// Refuses the name of a snapshot or the source of a rename if the operation would ignore it.
+    /// It would then read, empty or delete another object than its sender means.
     pub(crate) fn refuse_misplaced(
         &self,
         query: &Query,

@@ -23,8 +23,8 @@ use crate::protocol::xml::XmlWriter;
 /// Approximate size of an entry in the response in bytes. The buffer is allocated for all entries
 /// at once.
 pub(super) const ENTRY_BYTES: usize = 320;
-/// Number of calls to OM without a key after which ListObjectsV2 answers an empty page. They pass over
-/// half a million keys in a few seconds.
+/// Number of calls to OM without a key after which ListObjectsV2 answers an empty page. They pass
+/// over half a million keys in a few seconds.
 const EMPTY_CALLS_MAX: usize = 256;
 
 /// The parameters that all three operations share.
@@ -78,8 +78,8 @@ impl ListingParameters {
     }
 }
 
-/// Asks OM for keys. A call for a snapshot may only pass over newer keys, and is then followed by the
-/// next, because many clients take an empty page for the end.
+/// Asks OM for keys. A call for a snapshot may only pass over newer keys, and is then followed by
+/// the next, because many clients take an empty page for the end.
 pub(super) async fn list_keys(
     context: &RequestContext,
     bucket: &AuthorizedBucket,

@@ -69,7 +69,10 @@ pub(crate) async fn diff(context: &Arc<RequestContext>, _: BodySource) -> Handle
     };
     let page = context.with_bucket(read).await?;
 
-    let object = |KeyHead { size, etag, modified_ms, .. }| json!({"size_bytes": size, "etag": etag.to_string(), "modified": iso_date_ms(modified_ms)});
+    let object = |head: KeyHead| {
+        let (etag, modified) = (head.etag.to_string(), iso_date_ms(head.modified_ms));
+        json!({"size_bytes": head.size, "etag": etag, "modified": modified})
+    };
     let changes = page.keys.into_iter().map(|KeyDifference { key, old, new }| {
         let change = match (&old, &new) {
             (None, _) => "added",

@@ -182,8 +182,8 @@ impl CopySource {
         Ok(found)
     }
 
-    /// Looks up a source that is moved as it is stored, and tells the authorizer what the new object
-    /// gets from it.
+    /// Looks up a source that is moved as it is stored, and tells the authorizer what the new
+    /// object gets from it.
     pub(super) async fn look_up_stored(
         &self,
         context: &RequestContext,

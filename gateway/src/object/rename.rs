@@ -172,8 +172,8 @@ fn receipt_of(
     }))
 }
 
-/// Returns whether an earlier request with this token has made the object with the new key. Fails if
-/// that one had other parameters.
+/// Returns whether an earlier request with this token has made the object with the new key. Fails
+/// if that one had other parameters.
 async fn is_repeat(
     context: &RequestContext,
     receipt: Option<RenameReceipt>,

@@ -79,8 +79,8 @@ pub(crate) enum Argument {
     Replica,
     /// [`SNAPSHOT_NAME`], if the operation reads that snapshot instead of the bucket.
     Snapshot,
-    /// The storage class and encryption of an object that is moved as it is stored. The handler tells
-    /// the authorizer what they are.
+    /// The storage class and encryption of an object that is moved as it is stored. The handler
+    /// tells the authorizer what they are.
     AsStored,
 }
 

@@ -22,8 +22,8 @@ pub(crate) struct CopySource {
 }
 
 impl CopySource {
-    /// Reads `x-amz-rename-source`. Clients send `bucket/key` or only the key, each with or without a
-    /// leading slash. Also returns the other key that the text could mean.
+    /// Reads `x-amz-rename-source`. Clients send `bucket/key` or only the key, each with or without
+    /// a leading slash. Also returns the other key that the text could mean.
     pub(crate) fn parse_renamed(
         headers: &HeaderMap,
         target: &RequestTarget,

@@ -102,8 +102,8 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     }
 }
 
-/// Decides one of [`Action::ON_SNAPSHOTS`]. The bucket's rules have no say, because an application's
-/// key may be able to change them.
+/// Decides one of [`Action::ON_SNAPSHOTS`]. The bucket's rules have no say, because an
+/// application's key may be able to change them.
 fn authorize_snapshot_action(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     let AccessRules { owner, source, permissions, .. } = *rules;
     let own = AccessRules { owner, source, permissions, ..AccessRules::default() };

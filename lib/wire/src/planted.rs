@@ -44,7 +44,7 @@ bugs! {
     marker_removal_hides "removing a delete marker leaves the key deleted",
     suspended_drops_version "a write while versioning is suspended drops the version before it",
     shared_write_freed_early "the first of two versions that share their data frees it",
-    sweep_forgets_older_snapshot "a saved row goes with its snapshot, although an older one reads it",
+    sweep_forgets_older_snapshot "a saved row goes with its snapshot, though an older one reads it",
     rename_keeps_source "a rename leaves the old name",
     names_not_synced "a new container file's name is not synced",
     damaged_replica_dropped "a replica with a damaged block is replaced without a read-back",

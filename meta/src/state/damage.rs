@@ -182,7 +182,8 @@ pub(crate) fn diagnose(
     Ok(KeyDamage { command, rows: damaged, kept_blocks })
 }
 
-/// Finds the unreadable saved rows of a key and their unreadable counts, and adds them to `damaged`.
+/// Finds the unreadable saved rows of a key and their unreadable counts, and adds them to
+/// `damaged`.
 fn diagnose_past(
     rows: &impl Rows,
     bucket: BucketId,

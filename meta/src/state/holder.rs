@@ -4,8 +4,8 @@
 //! `holder` has a count for each key with versions of such a write. A write without rows there is
 //! held once, by the key that its blocks name.
 //!
-//! The rows that snapshots have saved are holders too. They are counted under another bucket id (see
-//! [`saved`]), so two seeks tell whether only the snapshots of a bucket hold a write.
+//! The rows that snapshots have saved are holders too. They are counted under another bucket id
+//! (see [`saved`]), so two seeks tell whether only the snapshots of a bucket hold a write.
 //!
 //! Invariants:
 //! * If a write has rows, their counts are the numbers of versions that have its data.

@@ -325,7 +325,8 @@ fn snapshots_with(
 ) -> Result<String, StoreError> {
     // Damaged rows have a report of their own.
     let mut showing = snapshot::list(rows, bucket)?.into_iter().filter(|(id, _)| {
-        matches!(past::shown(rows, bucket, key, *id), Ok(Some(row)) if row.rest.write_id == write_id)
+        let shown = past::shown(rows, bucket, key, *id);
+        matches!(shown, Ok(Some(row)) if row.rest.write_id == write_id)
     });
     Ok(match [showing.next(), showing.next_back()].map(|it| it.map(|(_, row)| row.info.name)) {
         [Some(oldest), Some(newest)] => format!("{oldest}..{newest}"),

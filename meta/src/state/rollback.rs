@@ -1,4 +1,5 @@
-//! Makes a key what it is in a snapshot. This is the step of a rollback, of a clone and of `undelete`.
+//! Makes a key what it is in a snapshot. This is the step of a rollback, of a clone and of
+//! `undelete`.
 //!
 //! Invariant: it destroys nothing. It replaces an object only if the snapshot `undo` has it, and it
 //! never removes a version.

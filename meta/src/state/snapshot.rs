@@ -1,5 +1,5 @@
-//! The rows of snapshots: finding, taking and removing them. Each of these writes a few rows, whatever
-//! the size of the bucket.
+//! The rows of snapshots: finding, taking and removing them. Each of these writes a few rows,
+//! whatever the size of the bucket.
 //!
 //! Not here: what snapshots show (see `past`), the commands (see `snapshot_change` and
 //! `snapshot_schedule`).
@@ -18,7 +18,8 @@ use crate::state::{Bucket, RowsExt, StateError, Txn, end_of, holder, usage, work
 /// Maximum number of manual snapshots of an account.
 const ACCOUNT_SNAPSHOTS_MAX: u64 = 2000;
 
-/// How long a snapshot is kept for a rollback or clone, in milliseconds. Each new attempt renews it.
+/// How long a snapshot is kept for a rollback or clone, in milliseconds. Each new attempt renews
+/// it.
 const RESERVED_MS: u64 = 3 * 24 * 3600 * 1000;
 
 /// A snapshot's id and row.

@@ -1,8 +1,8 @@
 //! Takes, deletes and links the snapshots of a bucket, and creates the buckets of clones.
 //!
 //! Invariants:
-//! * A bucket's row names its newest snapshot, and has the document `HAS_SNAPSHOTS` exactly if there
-//!   is one.
+//! * A bucket's row names its newest snapshot, and has the document `HAS_SNAPSHOTS` exactly if
+//!   there is one.
 //! * A snapshot's row lists exactly the links to it.
 //!
 //! Not here: filling a clone (see `rollback`), when a schedule acts (see `snapshot_schedule`).

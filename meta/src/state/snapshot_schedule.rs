@@ -1,9 +1,9 @@
 //! When a schedule takes snapshots, and when they expire.
 //!
 //! A snapshot is the last state before the changes that its successor has. So it expires only when
-//! that successor is older than the whole period, and the newest one never does. Then a change after
-//! a quiet month can be undone for as long as any other. A snapshot with a link stays, and so does
-//! one that is reserved for a rollback or clone.
+//! that successor is older than the whole period, and the newest one never does. Then a change
+//! after a quiet month can be undone for as long as any other. A snapshot with a link stays, and so
+//! does one that is reserved for a rollback or clone.
 //!
 //! Not here: who looks at the schedules (see `workers::snapshot_schedule`).
 

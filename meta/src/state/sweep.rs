@@ -1,7 +1,7 @@
 //! Drops the saved rows that no snapshot reads any more, and releases their data.
 //!
-//! A saved row is read by the snapshots between the key's previous row and its own id. New snapshots
-//! have higher ids, so a row that none reads is never read again.
+//! A saved row is read by the snapshots between the key's previous row and its own id. New
+//! snapshots have higher ids, so a row that none reads is never read again.
 //!
 //! Not here: what begins a sweep (see `snapshot`).
 

@@ -266,8 +266,8 @@ pub(crate) fn delete(
     replace_current(txn, bucket, key, cause, condition, |_| Ok(None))
 }
 
-/// Writes or deletes the row in `key`. The caller releases the old object only afterwards, because a
-/// snapshot may become one of its holders here.
+/// Writes or deletes the row in `key`. The caller releases the old object only afterwards, because
+/// a snapshot may become one of its holders here.
 fn write_current(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,

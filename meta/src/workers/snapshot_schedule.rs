@@ -1,4 +1,5 @@
-//! Goes through the schedules of snapshots, and proposes a command for each that has something to do.
+//! Goes through the schedules of snapshots, and proposes a command for each that has something to
+//! do.
 //!
 //! Not here: what is due (see `state::snapshot_schedule`).
 

@@ -102,6 +102,9 @@ pub(crate) async fn open_target(
             "The owner for the bucket to be logged and the target bucket must be the same.";
         return Err(invalid_target(name, message));
     }
+    if info.settings.is_snapshot_link() {
+        return Err(invalid_target(name, "The target bucket is a read-only link to a snapshot."));
+    }
 
     let request = RequestContext::delivery(gateway, source, &logging.target, key);
     let read = |bucket: AuthorizedBucket| async move {

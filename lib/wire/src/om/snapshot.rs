@@ -64,8 +64,8 @@ pub enum SnapshotKind {
 }
 
 impl SnapshotKind {
-    /// Returns the maximum number of such snapshots in a bucket. Each kind has places of its own, so
-    /// manual snapshots stop neither a rollback nor the schedule.
+    /// Returns the maximum number of such snapshots in a bucket. Each kind has places of its own,
+    /// so manual snapshots stop neither a rollback nor the schedule.
     pub const fn count_max(self) -> usize {
         match self {
             Self::Manual => 200,

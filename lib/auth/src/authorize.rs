@@ -78,6 +78,16 @@ pub struct AccessRules<'a> {
     pub permissions: Option<&'a Permissions>,
 }
 
+impl AccessRules<'_> {
+    fn context<'a>(
+        &self,
+        question: &'a AccessQuery<'a>,
+        owner: Option<&'a str>,
+    ) -> PolicyContext<'a> {
+        PolicyContext { is_snapshot: self.is_snapshot, ..PolicyContext::new(question, owner) }
+    }
+}
+
 /// Decides whether the requester may perform the action.
 pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     if !question.has_resource() {
@@ -139,11 +149,10 @@ fn authorize_in_snapshot(question: &AccessQuery<'_>, rules: &AccessRules<'_>) ->
             && !question.requester.user().is_some_and(is_owner)
     });
 
-    let versions = [None, question.key.map(|_| AccessQuery::ANY_VERSION)];
     let mut verdict = AccessVerdict::Denied(VerdictReason::NoRule);
     for rules in std::iter::once(&without_acls).chain(with_acls) {
-        for (action, version_id) in question.action.in_snapshot().into_iter().zip(versions) {
-            match authorize_action(&AccessQuery { action, version_id, ..*question }, rules) {
+        for action in question.action.in_snapshot() {
+            match authorize_action(&AccessQuery { action, ..*question }, rules) {
                 denied @ AccessVerdict::Denied(_) => return denied,
                 _ if verdict == AccessVerdict::NeedsObject => {}
                 other => verdict = other,
@@ -175,7 +184,7 @@ fn authorize_member(
     };
     let owner = rules.owner.or(question.requester.user_id());
     let (mut allowed_by, mut may_be_allowed, mut may_be_denied) =
-        match permissions.judge(&PolicyContext::new(question, owner)) {
+        match permissions.judge(&rules.context(question, owner)) {
             OwnVerdict::Denied(reason) => return AccessVerdict::Denied(reason),
             OwnVerdict::Open { allowed_by, may_be_allowed, may_be_denied } => {
                 (allowed_by, may_be_allowed, may_be_denied)
@@ -186,7 +195,7 @@ fn authorize_member(
     // link, because the source can be in another volume than the bucket that they mean.
     if rules.source.is_some() {
         let question = &AccessQuery { bucket: rules.source, ..*question };
-        match permissions.find_denial(&PolicyContext::new(question, owner)) {
+        match permissions.find_denial(&rules.context(question, owner)) {
             Ok(is_open) => may_be_denied |= is_open,
             Err(reason) => return AccessVerdict::Denied(reason),
         }
@@ -197,11 +206,7 @@ fn authorize_member(
         && question.requester.user_id() == rules.owner
     {
         let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
-        let context = PolicyContext {
-            is_direct: true,
-            skips_everybody: rules.is_snapshot,
-            ..PolicyContext::new(question, owner)
-        };
+        let context = PolicyContext { is_direct: true, ..rules.context(question, owner) };
         match policy.find(Effect::Allow, &context) {
             PolicyMatch::Statement(position) => {
                 (allowed_by, may_be_allowed) = (Some(VerdictReason::Statement(position)), true);
@@ -258,7 +263,7 @@ fn authorize_account(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> Acc
     {
         return verdict;
     }
-    match policy.find(Effect::Deny, &PolicyContext::new(question, rules.owner)) {
+    match policy.find(Effect::Deny, &rules.context(question, rules.owner)) {
         PolicyMatch::Statement(position) => {
             AccessVerdict::Denied(VerdictReason::Statement(position))
         }
@@ -276,12 +281,12 @@ pub fn is_denied_explicitly(question: &AccessQuery<'_>, rules: &AccessRules<'_>)
     let is_denied_by_own =
         [question.bucket].into_iter().chain(rules.source.map(Some)).any(|bucket| {
             let question = &AccessQuery { bucket, ..*question };
-            let context = PolicyContext::new(question, owner);
+            let context = rules.context(question, owner);
             rules.permissions.is_some_and(|own| own.find_denial(&context) != Ok(false))
         });
     let is_denied_by_bucket = rules.policy.is_some_and(|policy| {
         let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
-        policy.find(Effect::Deny, &PolicyContext::new(question, owner)) != PolicyMatch::Nothing
+        policy.find(Effect::Deny, &rules.context(question, owner)) != PolicyMatch::Nothing
     });
     rules.is_blocked || rules.has_unknown_rule || is_denied_by_own || is_denied_by_bucket
 }
@@ -338,8 +343,7 @@ fn find_permission(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> Acces
         let is_restricted = rules.block.restrict_public_buckets
             && policy.is_public()
             && question.requester.service().is_none();
-        let context = PolicyContext::new(question, rules.owner);
-        let context = PolicyContext { skips_everybody: rules.is_snapshot, ..context };
+        let context = rules.context(question, rules.owner);
         match policy.find(Effect::Allow, &context) {
             PolicyMatch::Statement(position) if is_about_policy(question.action) => {
                 return AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(position));

@@ -112,10 +112,6 @@ impl ServiceCall<'_> {
 }
 
 impl<'a> AccessQuery<'a> {
-    /// Stands for the version of a snapshot's object, which may be any. A condition on the version
-    /// then holds in a denial, and never in a permission.
-    pub(crate) const ANY_VERSION: &'static str = "*";
-
     /// Returns a question that names no bucket and has no arguments.
     pub fn of_service(
         requester: Requester<'a>,

@@ -158,8 +158,9 @@ pub(crate) struct PolicyContext<'a> {
     pub(crate) is_bucket_denial: bool,
     /// Whether the policy is the requester's own, and not that of a bucket or a trust policy.
     pub(crate) is_own_policy: bool,
-    /// Whether statements that allow something to everybody are passed over.
-    pub(crate) skips_everybody: bool,
+    /// Whether the question is about a snapshot. A bucket's permissions for everybody then do not
+    /// count, and an object may be any version.
+    pub(crate) is_snapshot: bool,
 }
 
 impl<'a> PolicyContext<'a> {
@@ -172,7 +173,7 @@ impl<'a> PolicyContext<'a> {
             is_denial: false,
             is_bucket_denial: false,
             is_own_policy: false,
-            skips_everybody: false,
+            is_snapshot: false,
         }
     }
 

@@ -10,7 +10,6 @@ use super::pattern::Pattern;
 use super::work::WorkBudget;
 use crate::action::{ActionScope, ActionSet};
 use crate::identity::UserIdentity;
-use crate::question::AccessQuery;
 
 /// The beginning of the ARNs of buckets and objects.
 pub(super) const S3_ARN: &str = "arn:aws:s3:::";
@@ -153,7 +152,7 @@ impl Statement {
 
     /// Returns whether its principals include the requester.
     pub(super) fn names_requester(&self, context: &PolicyContext<'_>) -> bool {
-        if context.skips_everybody && self.is_for_everybody() {
+        if context.is_snapshot && !context.is_own_policy && self.is_for_everybody() {
             return false;
         }
         // `NotPrincipal` with an account exempts its root, and none of its users. An exemption is a
@@ -190,7 +189,9 @@ impl Statement {
         for condition in
             self.conditions.iter().filter(|condition| condition.dependence == dependence)
         {
-            if context.question.version_id == Some(AccessQuery::ANY_VERSION)
+            // A condition on an unknown version holds in a denial, and never in a permission.
+            if context.is_snapshot
+                && context.question.action.scope() == ActionScope::Object
                 && condition.keys().any(ConditionKey::is_version_id)
             {
                 if self.effect == Effect::Allow {

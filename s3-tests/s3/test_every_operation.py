@@ -50,7 +50,6 @@ SNAPSHOT_OPERATIONS = {
     "FinishClone": ("snapshot:Clone", "source action=finish-clone name=a bucket=clone"),
     "DeleteSnapshot": ("snapshot:Delete", "source action=delete name=a"),
 }
-NOT_IN_MODEL |= set(SNAPSHOT_OPERATIONS)
 
 
 @pytest.fixture(scope="module")

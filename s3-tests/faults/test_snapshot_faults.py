@@ -12,7 +12,7 @@ from faults.test_disk import fill_up
 from faults.test_erasure_coding import ask, containers, stored_bytes
 from faults.test_restore import confirm, reconcile, restart_from, stored
 from harness.admin import admin, is_healthy
-from harness.clients import error_of, keys_of, pattern, put, refusal, set_versioning
+from harness.clients import body_of, error_of, keys_of, pattern, put, refusal, set_versioning
 from harness.damage import find_on_disk, flip
 from harness.disk_set import DEADLINE_S
 from harness.disks import small_disk
@@ -43,7 +43,7 @@ def command(server, *words):
 
 def failing(holds, keys):
     """Calls `holds` for many keys at a time, and returns those for which it is false."""
-    with concurrent.futures.ThreadPoolExecutor(16) as pool:
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
         return [key for key, result in zip(keys, pool.map(holds, keys)) if not result]
 
 
@@ -120,13 +120,13 @@ def test_one_command_undoes_all_that_a_stolen_key_can_do(make_disk_server):
     large = {f"large/{number}": pattern(MIB, number) for number in range(20)}
     small = {f"{number % 7}/{number}": pattern(3000, number) for number in range(20, 10_000)}
     bodies, to_code = large | small, put_apart(server, app.s3, large)
-    # Raw requests take much less time than those of boto3.
-    send = snapshots.by(app).request
-    assert failing(lambda key: send("PUT", key, body=small[key]).status == 200, small) == []
+    # boto3 reuses its connections. One for each request would use up the machine's ports.
+    client = app.s3
+    assert failing(lambda key: put(client, "box", key, small[key]), small) == []
     command(server, "schedule", "s3://box", "--every", "1d", "--keep", "7")
     (name,) = snapshots.names()
 
-    assert failing(lambda key: send("PUT", key, body=b"ransom").status == 200, bodies) == []
+    assert failing(lambda key: put(client, "box", key, b"ransom"), bodies) == []
     attack_snapshots(app, name)
     assert (snapshots.names(), snapshots.held_bytes()) == ([name], sum(map(len, bodies.values())))
 
@@ -141,7 +141,7 @@ def test_one_command_undoes_all_that_a_stolen_key_can_do(make_disk_server):
     s3.delete_bucket_lifecycle(Bucket="box")
     command(server, "rollback", "s3://box", name, "--yes")
     assert keys_of(s3, "box") == sorted(bodies)
-    assert failing(lambda key: send("GET", key).body == bodies[key], bodies) == []
+    assert failing(lambda key: body_of(client, "box", key) == bodies[key], bodies) == []
 
     # A clone of the coded objects takes no space, and is the last to hold their data.
     before = stored_bytes(server)

@@ -17,7 +17,11 @@ use node::config::Config;
 use node::disk_set::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
 use node::{Endpoints, SetupError};
 use platform::disk::block_file;
-use wire::reconcile::{ConfirmRestore, GetReconciliation, OpenStore, OrphanHold};
+use wire::ids::OmGroupId;
+use wire::reconcile::{
+    ConfirmRestore, GetReconciliation, OpenStore, OrphanHold, ReconciliationStatus,
+    StartReconciliation,
+};
 
 use crate::admin::CliContext;
 use crate::admin::reconcile;
@@ -41,6 +45,11 @@ pub(crate) struct RecoverArgs {
     /// be repeated.
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     only: Vec<PathBuf>,
+    /// The OM group to recover [default: that of the backup or of this node, or the one without a
+    /// leader]. Group 0 is recovered together with SCM.
+    #[arg(long, value_name = "N", conflicts_with = "confirm")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(OmGroupId::COUNT_MAX)))]
+    om_group: Option<u8>,
     /// Report, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -74,6 +83,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         sources: args.from.iter().chain(&args.only).map(open_source).collect::<Result<_, _>>()?,
         is_only: !args.only.is_empty(),
         lost: args.lost.clone(),
+        om_group: args.om_group.map(OmGroupId),
     };
     let only_opens =
         args.open && !args.dry_run && options.sources.is_empty() && options.lost.is_empty();
@@ -151,7 +161,18 @@ fn running_store(args: &RecoverArgs, config: &Config) -> anyhow::Result<CliConte
     Ok(CliContext { api, is_json: false })
 }
 
+/// Returns the status of the groups that answer, and prints the buckets that the recovery affected.
+async fn report_buckets(context: &CliContext) -> anyhow::Result<ReconciliationStatus> {
+    let status = context.api.call(GetReconciliation {}).await?;
+    if !status.affected_buckets.is_empty() {
+        println!("The recovery has affected these buckets. They keep their objects:");
+        status.affected_buckets.iter().for_each(|line| println!("  {line}"));
+    }
+    Ok(status)
+}
+
 async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
+    report_buckets(context).await?;
     println!(
         "{}",
         match context.api.call(OpenStore {}).await?.was_awaited {
@@ -164,11 +185,16 @@ async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
 }
 
 async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
-    let status = context.api.call(GetReconciliation {}).await?;
+    let status = report_buckets(context).await?;
     if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
         println!("Comparing the metadata with the datanodes first.");
+        // It begins in all groups that answer. The confirmation names the others.
+        let started = context.api.call(StartReconciliation {}).await;
+        if status.silent_groups.is_empty() {
+            started?;
+        }
         // Datanodes that are lost never answer, and one that returns later is adopted all the same.
-        let pass = reconcile::run_pass(context, true).await?.last_pass;
+        let pass = reconcile::follow_pass(context, true).await?.last_pass;
         if pass.is_some_and(|pass| pass.unanswered > 0) {
             println!(
                 "The replicas on absent disks were left out. They are used again if they return."

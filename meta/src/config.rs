@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use client::service::OmService;
 use platform::disk::DiskIo;
 use platform::worker::Workers;
 use wire::block::Replication;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, OmGroupId};
 use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};
 use wire::om::{SnapshotSchedule, StorageClass};
@@ -20,6 +21,10 @@ pub struct OmConfig {
     pub disk: Arc<dyn DiskIo>,
     /// This replica's identity and peers in OM's Raft group.
     pub replica: consensus::ReplicaConfig,
+    /// The OM group that it is a replica of.
+    pub group: OmGroupId,
+    /// The client of group 0, which every other group needs.
+    pub first_group: Option<Arc<dyn OmService>>,
     /// Set if all replicas run in this process. They then cannot check one another's clock.
     pub shared_clock: Option<crate::SharedClock>,
     /// The cluster. A directory that belongs to another cluster is refused.
@@ -95,6 +100,8 @@ impl OmConfig {
         Self {
             disk,
             replica: consensus::ReplicaConfig::default(),
+            group: OmGroupId::FIRST,
+            first_group: None,
             cluster_id,
             cluster_key,
             cache_bytes: Self::CACHE_BYTES,

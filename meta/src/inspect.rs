@@ -12,6 +12,7 @@ use wire::version_id::VersionIdKey;
 
 use crate::state::Reply;
 use crate::state::command::Command;
+use crate::state::groups::{GroupRecords, UsedElsewhereRow};
 use crate::state::schema::{self, KeyRow, TABLES, decode};
 
 /// Returns the names of all tables, in their order.
@@ -52,6 +53,13 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_ALERTS => {
             text::<std::collections::BTreeMap<String, String>>(table, row_key, value)
         }
+        schema::META if row_key == schema::META_GROUPS => {
+            text::<GroupRecords>(table, row_key, value)
+        }
+        schema::META if row_key == schema::META_COPIED => {
+            text::<wire::om::StoreState>(table, row_key, value)
+        }
+        schema::USED_ELSEWHERE => text::<UsedElsewhereRow>(table, row_key, value),
         schema::HISTORY => Some(u64::from_le_bytes(value.try_into().ok()?).to_string()),
         schema::META => text::<u64>(table, row_key, value),
         schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),

@@ -8,25 +8,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use client::service::{ScmService, call_scm};
+use client::service::{ScmService, call_scm, wrong_reply};
 use parking_lot::{Mutex, RwLock};
 use platform::watch;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use wire::block::{
     BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation,
     Replication, TokenKey,
 };
 use wire::clock;
 use wire::erasure::{CodedContainer, WriteCoding};
-use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
+use wire::ids::{BlockId, ContainerId, Generation, LeaseId, OmGroupId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
-use wire::scm::{BlockListRequest, LocateContainers};
+use wire::names::BucketName;
+use wire::recovery::OmEra;
+use wire::scm::{BlockListRequest, CallInEra, LocateContainers};
 use wire::status::{Failure, Status};
 
 use crate::claims::TargetClaims;
+use crate::error::failure_of;
 use crate::locations::LocationCache;
 use crate::state::Lent;
 use crate::state::schema::LeaseRow;
@@ -52,6 +56,7 @@ const KEY_LIFE_LEFT_MS: u64 = 2 * BLOCK_TOKEN_LIFE_MS;
 pub(crate) struct LeaderMemory {
     /// The term that this memory belongs to. 0 if this replica has never led.
     term: u64,
+    pub(crate) era: OmEra,
     scm: Arc<dyn ScmService>,
     /// Maximum size of a block, which write tokens state.
     block_bytes_max: u64,
@@ -72,6 +77,18 @@ pub(crate) struct LeaderMemory {
     pub(crate) iam_reads: AccountTurns,
     /// The turns to change an account's entities. So apply has one such command of it at a time.
     pub(crate) iam_changes: AccountTurns,
+    /// Locked while a further group creates or deletes a bucket, or corrects the directory.
+    pub(crate) directory: tokio::sync::Mutex<()>,
+    /// The turns of accounts to wait for that lock.
+    pub(crate) directory_turns: AccountTurns,
+    /// Locked while a further group copies the settings of group 0.
+    pub(crate) copying: tokio::sync::Mutex<()>,
+    /// When each further group has last reported to group 0, and whether it took buckets then.
+    pub(crate) reported_at: Mutex<BTreeMap<OmGroupId, (Instant, bool)>>,
+    /// When group 0 has lately seen buckets deleted, and in which group.
+    pub(crate) freed_names: Mutex<BTreeMap<BucketName, (Instant, OmGroupId)>>,
+    /// How many buckets group 0 has given to the groups in turn.
+    pub(crate) buckets_placed: AtomicUsize,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
     /// Locked while a preview of lifecycle rules waits for its turn among the scans, and reads. So
@@ -127,6 +144,7 @@ impl LeaseDemand {
 impl LeaderMemory {
     pub(crate) fn new(
         term: u64,
+        era: OmEra,
         scm: Arc<dyn ScmService>,
         replications: &[Replication],
         block_bytes_max: u64,
@@ -137,6 +155,7 @@ impl LeaderMemory {
 
         Self {
             term,
+            era,
             scm,
             block_bytes_max,
             token_keys: RwLock::default(),
@@ -146,6 +165,12 @@ impl LeaderMemory {
             last_seen: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
             damaged: Mutex::default(),
+            directory: tokio::sync::Mutex::default(),
+            directory_turns: AccountTurns::default(),
+            copying: tokio::sync::Mutex::default(),
+            reported_at: Mutex::default(),
+            freed_names: Mutex::default(),
+            buckets_placed: AtomicUsize::new(0),
             iam_reads: AccountTurns::default(),
             iam_changes: AccountTurns::default(),
             lifecycle: Mutex::default(),
@@ -232,7 +257,16 @@ impl LeaderMemory {
         &self,
         request: C,
     ) -> Result<C::Reply, Failure> {
-        match tokio::time::timeout(SCM_TIMEOUT, call_scm(self.scm.as_ref(), request)).await {
+        let (scm, era) = (self.scm.as_ref(), self.era);
+        let call = async {
+            // Group 0 is recovered with SCM, so its earlier eras are fenced together with SCM's.
+            if era.floor == 0 || era.group.is_first() {
+                return call_scm(scm, request).await;
+            }
+            let reply = call_scm(scm, CallInEra { era, request: Box::new(request.into()) }).await?;
+            C::unwrap_reply(*reply).ok_or_else(|| failure_of(wrong_reply()))
+        };
+        match tokio::time::timeout(SCM_TIMEOUT, call).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Failure::new(Status::Retry, "scm does not answer")),
         }

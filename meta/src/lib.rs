@@ -12,6 +12,8 @@
 //!  server.rs         opens OM; proposals and views
 //!  leader.rs         follows the terms of leadership
 //!  leader_memory.rs  what the leader keeps in memory
+//!  first_group.rs    what a further OM group asks of group 0
+//!  directory.rs      the names of buckets in several groups
 //!  locations.rs      where containers are
 //!  lock_clock.rs     which time is believed
 //!  seal.rs           encrypted secrets, signing keys
@@ -34,7 +36,9 @@
 mod calls;
 mod claims;
 mod config;
+mod directory;
 mod error;
+mod first_group;
 pub mod inspect;
 mod leader;
 mod leader_memory;

@@ -16,6 +16,8 @@ pub(crate) struct Metrics {
     pub(crate) failures: Counter,
     /// Time from command to reply, in seconds: log, sync and apply.
     pub(crate) command_seconds: Histogram,
+    /// Buckets that were created through S3.
+    pub(crate) buckets_created: Counter,
     /// Blocks handed to SCM for deletion.
     pub(crate) blocks_handed_over: Counter,
     /// Blocks that reconciliation has freed, because no key owns them.
@@ -41,6 +43,7 @@ impl Metrics {
             rejections: counter!("meta_rejections_total"),
             failures: counter!("meta_failures_total"),
             command_seconds: histogram!("meta_command_seconds"),
+            buckets_created: counter!("meta_buckets_created_total"),
             blocks_handed_over: counter!("meta_deletion_blocks_total"),
             orphans_freed: counter!("meta_orphans_freed_total"),
             deletion_backlog: gauge!("meta_deletion_backlog_blocks"),

@@ -14,6 +14,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client::batch::CallBatcher;
 use client::service::{CallError, ScmService};
 use consensus::{
     Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError,
@@ -28,6 +29,7 @@ use wire::group::{GroupInfo, MemberRole};
 use wire::host::HostPort;
 use wire::ids::BucketId;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
+use wire::recovery::OmEra;
 use wire::status::{Failure, Status};
 use wire::worker::{OM_STATE_WORKER, WorkerStatus};
 
@@ -64,6 +66,8 @@ pub struct Om {
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::ClockFileKeeper,
     change_signals: ChangeSignals,
+    /// None in group 0.
+    access_checks: Option<Arc<CallBatcher>>,
 }
 
 /// The status of OM, for operators.
@@ -104,7 +108,7 @@ fn group_config(config: &OmConfig) -> GroupConfig {
         cache_bytes: config.cache_bytes,
         workers: config.workers.clone(),
         worker_name: OM_STATE_WORKER,
-        ..GroupConfig::new("om", config.disk.clone(), config.cluster_id.0)
+        ..GroupConfig::new(config.group.name(), config.disk.clone(), config.cluster_id.0)
     };
     config.replica.configure(&mut group_config);
     group_config
@@ -136,7 +140,7 @@ impl Om {
         let lock_clock = Arc::new(lock_clock);
         let om = Arc::new(Self {
             leadership,
-            memory: RwLock::new(Arc::new(new_memory(0, &scm, &config))),
+            memory: RwLock::new(Arc::new(new_memory(0, 0, &scm, &config))),
             scm,
             sealer: Sealer::new(&config.cluster_key),
             metrics: Metrics::new(),
@@ -144,6 +148,7 @@ impl Om {
             lock_clock,
             clock_keeper: lock_clock::ClockFileKeeper::default(),
             change_signals: ChangeSignals::default(),
+            access_checks: config.first_group.clone().map(CallBatcher::new),
             group,
             config,
         });
@@ -235,6 +240,10 @@ impl Om {
         &self.change_signals
     }
 
+    pub(crate) fn access_checks(&self) -> Option<&Arc<CallBatcher>> {
+        self.access_checks.as_ref()
+    }
+
     pub(crate) fn sealer(&self) -> &Sealer {
         &self.sealer
     }
@@ -247,6 +256,11 @@ impl Om {
         &self.metrics
     }
 
+    /// Returns the floor of this replica's era.
+    pub(crate) fn era_floor(&self) -> u64 {
+        self.group().status().position.era.floor
+    }
+
     /// Returns the leader's memory for `term`. It is empty if the term is new.
     pub(crate) fn memory_of(&self, term: u64) -> Arc<LeaderMemory> {
         let known = self.memory.read().clone();
@@ -257,7 +271,7 @@ impl Om {
         let mut memory = self.memory.write();
         // A late call for an earlier term must not erase what was learnt in the later one.
         if memory.term() < term {
-            *memory = Arc::new(new_memory(term, &self.scm, &self.config));
+            *memory = Arc::new(new_memory(term, self.era_floor(), &self.scm, &self.config));
         }
         memory.clone()
     }
@@ -446,6 +460,14 @@ impl Om {
         read(&*self.view().await?).map_err(|error| self.state_error(error))
     }
 
+    /// Reads a few rows of what this replica has applied.
+    pub(crate) fn read_applied<T>(
+        &self,
+        read: impl FnOnce(&ReadView) -> Result<T, StateError>,
+    ) -> Result<T, CallError> {
+        read(&self.applied_view()?).map_err(|error| self.state_error(error))
+    }
+
     /// Runs a read on a blocking thread, unless it is short.
     pub(crate) async fn read_many<T: Send + 'static>(
         &self,
@@ -494,6 +516,7 @@ fn has_peer_clocks(group: &Group<OmState>, config: &OmConfig) -> bool {
     all > 1 && 2 * here <= all
 }
 
-fn new_memory(term: u64, scm: &Arc<dyn ScmService>, config: &OmConfig) -> LeaderMemory {
-    LeaderMemory::new(term, scm.clone(), &config.replications, config.block_bytes_max)
+fn new_memory(term: u64, floor: u64, scm: &Arc<dyn ScmService>, config: &OmConfig) -> LeaderMemory {
+    let era = OmEra { group: config.group, floor };
+    LeaderMemory::new(term, era, scm.clone(), &config.replications, config.block_bytes_max)
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use admin::AdminContext;
 use admin_api::{Problem, ProblemCode, Severity};
-use client::failover::OmClient;
+use client::router::OmRouter;
 use client::service::call_om;
 use futures_util::future::join_all;
 use gateway::{Alert, send_alert};
@@ -52,7 +52,7 @@ type Notes = BTreeMap<String, Option<String>>;
 
 /// The worker that sends alerts.
 pub(crate) struct Alerts {
-    om: Arc<OmClient>,
+    om: Arc<OmRouter>,
     admin: Arc<AdminContext>,
     /// What the titles call this node.
     source: String,
@@ -201,7 +201,7 @@ pub async fn report_refused_start(config: &Config, error: &anyhow::Error) {
 }
 
 impl Alerts {
-    pub(crate) fn new(om: Arc<OmClient>, admin: Arc<AdminContext>, source: String) -> Self {
+    pub(crate) fn new(om: Arc<OmRouter>, admin: Arc<AdminContext>, source: String) -> Self {
         Self { om, admin, source, unrecorded: Notes::new(), tracker: ProblemTracker::default() }
     }
 
@@ -248,7 +248,7 @@ impl Worker for Alerts {
         });
 
         let (mut sent, mut failure) = (0, None);
-        if state.targets.is_empty() || (has_leader && !set.voters(Group::Om).has_leader()) {
+        if state.targets.is_empty() || (has_leader && !set.voters(Group::OM).has_leader()) {
             self.tracker.changing.clear();
         } else {
             match self.admin.problems().await {

@@ -1,5 +1,5 @@
 //! Reads backups of the metadata from the replicas of this process, for the admin API and for
-//! scheduled backups.
+//! scheduled backups. If no node can have all groups, it fetches the others from their leaders.
 //!
 //! A follower may lag behind. So a backup begins only when its replica has applied what the leader
 //! had committed when the backup was asked for.
@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{BackupStream, Backups};
-use client::service::{OmService, ScmService};
+use client::router::OmRouter;
+use client::service::ScmService;
 use futures_util::{StreamExt, stream};
 use platform::scan::ScanSpeed;
 use tokio::time::{sleep, timeout};
@@ -28,13 +29,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct LocalBackups {
     pub(crate) disk_set: Arc<DiskSet>,
     /// Client of OM, wherever its leader runs.
-    pub(crate) om_client: Arc<dyn OmService>,
+    pub(crate) om_client: Arc<OmRouter>,
     /// Client of SCM, wherever its leader runs.
     pub(crate) scm_client: Arc<dyn ScmService>,
 }
 
 impl LocalBackups {
-    /// Returns the bytes of a backup, or `None` if this process has no replica of the group.
+    /// Returns whether an operator has added an OM group, or has moved group 0 apart from SCM.
+    pub(crate) fn are_groups_apart(&self) -> bool {
+        self.om_client.known().iter().any(|it| !it.id.is_first() || !it.record.nodes.is_empty())
+    }
+
+    /// Returns the bytes of a backup, or `None` if another node must be asked.
     pub(crate) fn stream(
         &self,
         group: Group,
@@ -42,7 +48,10 @@ impl LocalBackups {
         speed: ScanSpeed,
     ) -> Option<BackupStream> {
         // This stream reads nothing until it is polled.
-        let pieces = self.disk_set.voters(group).backup(speed)?;
+        let Some(pieces) = self.disk_set.voters(group).backup(speed) else {
+            let is_urgent = !matches!(speed, ScanSpeed::Background);
+            return self.are_groups_apart().then(|| self.disk_set.fetch_backup(group, is_urgent));
+        };
 
         let backups = self.clone();
         let begin = async move {
@@ -56,7 +65,7 @@ impl LocalBackups {
     }
 
     async fn catch_up(&self, group: Group, needs_leader: bool) -> Result<(), Failure> {
-        let leader = leader_info(&*self.om_client, &*self.scm_client, group);
+        let leader = leader_info(&self.om_client, &*self.scm_client, group);
         let leader = timeout(CATCH_UP_TIMEOUT, leader).await.ok().flatten();
         let Some(leader) = leader else {
             let message = "no leader answers, so this node's metadata may be out of date";
@@ -82,11 +91,7 @@ impl LocalBackups {
 
 impl Backups for LocalBackups {
     fn begin(&self, group: &str) -> Option<BackupStream> {
-        let group = match group {
-            "om" => Group::Om,
-            "scm" => Group::Scm,
-            _ => return None,
-        };
+        let group = Group::named(group)?;
         // An operator may want to save the last replica of a group that has lost its majority.
         self.stream(group, false, ScanSpeed::Full)
     }

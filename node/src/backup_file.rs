@@ -42,7 +42,7 @@ pub(crate) fn part(file: &dyn BlockFile, group: Group) -> anyhow::Result<Range<u
     if found != trailer(om_bytes) || om_bytes > end {
         bail!("its end is damaged, or a newer version of Ferrozone wrote it");
     }
-    Ok(if group == Group::Om { 0..om_bytes } else { om_bytes..end })
+    Ok(if group == Group::OM { 0..om_bytes } else { om_bytes..end })
 }
 
 /// Makes a new file durable, then reads the backup of each group back from the disk and checks it.

@@ -1,7 +1,8 @@
 //! Makes backups of the metadata in `backup.dir`, one in each `backup.interval`.
 //!
 //! The names of the files are the only record: each has the cluster, the node and the time. So the
-//! schedule survives restarts, and several nodes can share a directory.
+//! schedule survives restarts, and several nodes can share a directory. A node saves the OM group
+//! that it holds. Group 0 shares its file with SCM, and any other has its name in that of the file.
 //!
 //! Invariants:
 //! * A file gets its name only after it was synced, read back and verified.
@@ -49,9 +50,17 @@ struct BackupDir {
     path: PathBuf,
     /// What the names of this node's backups begin with.
     prefix: String,
+    /// The OM group that they hold.
+    group: Group,
 }
 
 impl BackupDir {
+    /// Returns the same node's backups of an OM group. These must be those of group 0.
+    fn of_group(&self, group: Group) -> Self {
+        let name = group.added().map(|id| format!("{}-", id.name())).unwrap_or_default();
+        Self { path: self.path.clone(), prefix: format!("{}{name}", self.prefix), group }
+    }
+
     /// Returns the times of the backups, the newest first. Creates the directory if it is missing.
     fn list(&self) -> anyhow::Result<Vec<UnixMs>> {
         let list = || {
@@ -94,7 +103,7 @@ impl BackupDir {
         time_ms: UnixMs,
         keep: usize,
     ) -> anyhow::Result<()> {
-        sync_and_verify(part, &Group::ALL)?;
+        sync_and_verify(part, &self.group.of_same_era())?;
         let file = self.file(time_ms);
         fs::current()
             .rename(&self.part(), &file)
@@ -117,30 +126,45 @@ pub(crate) fn time_text(time_ms: UnixMs) -> String {
 }
 
 /// The worker that makes the backups. Its backlog is the number of backups that are overdue. It
-/// has none on a node that has joined and lacks a voter, which leaves the backups to other nodes.
+/// has none on a node of a cluster that lacks a voter, which leaves the backups to other nodes.
 pub(crate) struct BackupSchedule {
     dir: BackupDir,
     interval: Duration,
     keep: usize,
     has_begun: bool,
-    has_joined: bool,
+    /// Whether a missing replica is a failure, because the configuration names one.
+    needs_replica: bool,
 }
 
 impl BackupSchedule {
     /// Returns the worker, if this node makes scheduled backups.
     pub(crate) fn of(config: &Config, cluster: ClusterId) -> Option<Self> {
         let has_metadata = config.has_role(Role::Om) && config.has_role(Role::Scm);
-        let path = config.backup.dir.clone().filter(|_| has_metadata || config.joined.is_some())?;
+        let path = config.backup.dir.clone().filter(|_| has_metadata || config.is_cluster())?;
 
         let (cluster, ..) = cluster.0.as_fields();
         let node = config.node.name.replace('/', "-");
-        let dir = BackupDir { path, prefix: format!("ferrozone-{cluster:08x}-{node}-") };
+        let dir = BackupDir {
+            path,
+            prefix: format!("ferrozone-{cluster:08x}-{node}-"),
+            group: Group::OM,
+        };
         let (interval, keep) = (config.backup.interval.0, config.backup.keep);
-        Some(Self { dir, interval, keep, has_begun: false, has_joined: config.joined.is_some() })
+        Some(Self {
+            dir,
+            interval,
+            keep,
+            has_begun: false,
+            needs_replica: has_metadata && config.joined.is_none(),
+        })
     }
 
-    async fn back_up_if_due(&self, backups: &LocalBackups) -> anyhow::Result<Progress> {
-        let dir = self.dir.clone();
+    async fn back_up_if_due(
+        &self,
+        backups: &LocalBackups,
+        group: Group,
+    ) -> anyhow::Result<Progress> {
+        let dir = self.dir.of_group(group);
         let times = task::spawn_blocking(move || dir.list()).await??;
 
         // A backup with a date in the future must not put off the next one.
@@ -151,16 +175,17 @@ impl BackupSchedule {
         if due == 0 {
             return Ok(Progress { backlog: Some(0), ..Progress::done(0) });
         }
-        let hold = call_om(&*backups.om_client, GetReconciliation {}).await?.hold;
+        let om = backups.om_client.group(group.added().unwrap_or_default());
+        let hold = call_om(&*om, GetReconciliation {}).await?.hold;
         let is_unconfirmed = hold.is_some_and(|hold| hold != OrphanHold::DamagedRows)
             || call_scm(&*backups.scm_client, GetRestoreUnconfirmed {}).await?;
 
         let written = self
-            .back_up(backups, now_ms, if is_unconfirmed { usize::MAX } else { self.keep })
+            .back_up(backups, group, now_ms, if is_unconfirmed { usize::MAX } else { self.keep })
             .await;
         if written.is_err() {
             // The file may have filled the disk. If it stays, the next attempt removes it.
-            let part = self.dir.part();
+            let part = self.dir.of_group(group).part();
             let _ = task::spawn_blocking(move || fs::current().remove_file(&part)).await;
         }
         written.with_context(|| match newest_ms {
@@ -173,10 +198,11 @@ impl BackupSchedule {
     async fn back_up(
         &self,
         backups: &LocalBackups,
+        group: Group,
         now_ms: UnixMs,
         keep: usize,
     ) -> anyhow::Result<()> {
-        let part = self.dir.part();
+        let part = self.dir.of_group(group).part();
         let created = task::spawn_blocking(move || {
             // The backup holds encrypted secrets and the names of all users and keys.
             // Others may write to the directory, so no file or link with this name is reused.
@@ -185,11 +211,13 @@ impl BackupSchedule {
         });
         let file = created.await??;
 
-        let om_bytes = append_backup(&file, backups, Group::Om, ScanSpeed::Background).await?;
-        append_backup(&file, backups, Group::Scm, ScanSpeed::Background).await?;
-        append(&file, trailer(om_bytes)).await?;
+        let om_bytes = append_backup(&file, backups, group, ScanSpeed::Background).await?;
+        if group == Group::OM {
+            append_backup(&file, backups, Group::Scm, ScanSpeed::Background).await?;
+            append(&file, trailer(om_bytes)).await?;
+        }
 
-        let dir = self.dir.clone();
+        let dir = self.dir.of_group(group);
         task::spawn_blocking(move || dir.commit(&file, now_ms, keep)).await?
     }
 }
@@ -203,16 +231,18 @@ impl Worker for BackupSchedule {
     }
 
     async fn turn(&mut self, backups: &Arc<LocalBackups>) -> Result<Progress, Failure> {
-        let is_absent = |group| backups.disk_set.voters(group).is_empty();
-        if self.has_joined && Group::ALL.into_iter().any(is_absent) {
-            return Ok(Progress::done(0));
-        }
+        let is_held = |group: &Group| !backups.disk_set.voters(*group).is_empty();
+        let group = match backups.are_groups_apart() {
+            true => Group::possible().filter(|group| *group != Group::Scm).find(is_held),
+            false => (self.needs_replica || Group::ALL.iter().all(is_held)).then_some(Group::OM),
+        };
+        let Some(group) = group else { return Ok(Progress::done(0)) };
 
         // The first turn is empty. Its time lets the status see if the directory hangs.
         if !std::mem::replace(&mut self.has_begun, true) {
             return Ok(Progress { done: 0, backlog: Some(0), has_more: true });
         }
-        let progress = self.back_up_if_due(backups).await;
+        let progress = self.back_up_if_due(backups, group).await;
         progress.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))
     }
 }
@@ -254,7 +284,11 @@ mod tests {
     #[test]
     fn a_backup_that_does_not_verify_gets_no_name_and_deletes_no_other() {
         let temporary = tempfile::tempdir().unwrap();
-        let dir = BackupDir { path: temporary.path().to_owned(), prefix: "a-".to_owned() };
+        let dir = BackupDir {
+            path: temporary.path().to_owned(),
+            prefix: "a-".to_owned(),
+            group: Group::OM,
+        };
         std::fs::write(dir.file(1000), "old").unwrap();
         std::fs::write(dir.file(2000), "old").unwrap();
         for foreign in ["a-b-19700101T000003Z.backup", "a-19700101T000004Z.backup.gz", "a-x.backup"]

@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::failover::{OmClient, ScmClient};
-use client::service::{OmService, ScmService, call_om, call_scm};
+use client::router::OmRouter;
+use client::service::{ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use wire::group::GroupInfo;
 use wire::host::HostPort;
@@ -81,12 +82,13 @@ pub(crate) fn read_datanodes(config: &Config) -> BTreeSet<HostPort> {
 /// Returns a group as its leader sees it. The first call only finds the leader, to which the client
 /// then sends the second.
 pub(crate) async fn leader_info(
-    om: &dyn OmService,
+    om: &OmRouter,
     scm: &dyn ScmService,
     group: Group,
 ) -> Option<GroupInfo> {
     match group {
-        Group::Om => {
+        Group::Om(id) => {
+            let om = &*om.group(id);
             call_om(om, GetLifecyclePaused {}).await.ok()?;
             call_om(om, GetGroup {}).await.ok()
         }
@@ -100,6 +102,7 @@ pub(crate) async fn leader_info(
 /// Regularly asks for the members, tells the clients, and saves them. If no node answers, it logs
 /// which ones were asked, because the configuration may name the wrong ones.
 pub(crate) struct Contacts {
+    /// The client of group 0, which knows the members of the other groups.
     om: Arc<OmClient>,
     configured: Vec<HostPort>,
     file: PathBuf,

@@ -12,6 +12,7 @@ use datanode::{Datanode, DatanodeConfig};
 use gateway::GatewayConfig;
 use meta::OmConfig;
 use scm::ScmConfig;
+use wire::ids::OmGroupId;
 
 /// How a datanode is called, and how it calls others.
 pub struct DatanodeLinks {
@@ -39,7 +40,7 @@ pub trait Hooks: Debug + Send + Sync {
     fn configure_gateway(&self, _config: &mut GatewayConfig, _om: &mut Arc<dyn OmService>) {}
 
     /// Gets a replica of OM that has opened in `dir`.
-    fn opened_om(&self, _dir: &Path, _om: Arc<dyn OmService>) {}
+    fn opened_om(&self, _dir: &Path, _group: OmGroupId, _om: Arc<dyn OmService>) {}
 
     /// Gets a replica of SCM that has opened in `dir`.
     fn opened_scm(&self, _dir: &Path, _scm: Arc<dyn ScmService>) {}

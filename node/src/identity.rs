@@ -124,7 +124,7 @@ impl ClusterIdentity {
 /// Returns the cluster whose data this node holds, according to its own directories.
 pub(crate) fn cluster_of_data(config: &Config) -> Option<ClusterId> {
     // Skip an empty directory, because it may be a mount point in which nothing must be created.
-    let dirs = [Group::Om, Group::Scm]
+    let dirs = [Group::OM, Group::Scm]
         .map(|group| config.replica_dir(group))
         .into_iter()
         .filter(|dir| fs::is_file(&dir.join(consensus::IDENTITY)));

@@ -2,6 +2,7 @@
 //!
 //! Not here: starting the services (`roles`), the calls on the wire (`client::http`).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -9,10 +10,10 @@ use client::failover::{Connector, OmClient, Routing, ScmClient};
 use client::http::tls::Tls;
 use client::http::{
     DatanodeLookup, DatanodeStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
-    datanodes_router, gateway_router, node_router, om_relay_router, om_router, scm_relay_router,
-    scm_router,
+    datanodes_router, gateway_router, node_router, om_group_router, scm_relay_router, scm_router,
 };
 use client::relay::Relay;
+use client::router::GroupConnector;
 use client::service::{
     DatanodeService, Datanodes, GatewayService, NodeService, OmService, ScmService,
 };
@@ -21,20 +22,25 @@ use peers::{HttpPeers, peer_router};
 use wire::block::DatanodeAddress;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::upgrade::FeatureLevel;
 
 use crate::config::Config;
 use crate::contacts;
 
+/// The OM groups of which this process may have replicas.
+type LocalOms = BTreeMap<OmGroupId, Arc<dyn OmService>>;
+
 /// What this process serves to other nodes, apart from its gateway.
 pub(crate) struct ServedRoles {
-    pub(crate) om: Option<Arc<dyn OmService>>,
+    pub(crate) om: LocalOms,
     pub(crate) scm: Option<Arc<dyn ScmService>>,
     pub(crate) peers: Vec<Arc<dyn PeerEndpoint>>,
     pub(crate) datanodes: Option<Arc<DatanodeLookup>>,
 }
 
 /// How this node reaches others and is reached by them.
+#[derive(Clone)]
 pub(crate) struct Network {
     /// Certificates, if the nodes use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
@@ -77,14 +83,13 @@ impl Network {
         });
 
         let mut router = node_router(node, verifier.clone());
-        if self.peers.is_some() && !served.peers.is_empty() {
+        if self.peers.is_some() {
             router = router.merge(peer_router(served.peers, verifier.clone()));
         }
 
-        if let Some(om) = served.om {
-            let relay = Relay::new(om.clone(), self.om_connector(Some(om.clone())));
-            router = router.merge(om_router(om, verifier.clone()));
-            router = router.merge(om_relay_router(relay, verifier.clone()));
+        for (group, om) in served.om {
+            let relay = Relay::new(om.clone(), self.om_connector(group, Some(om.clone())));
+            router = router.merge(om_group_router(group, om, relay, verifier.clone()));
         }
         if let Some(scm) = served.scm {
             let relay = Relay::new(scm.clone(), self.scm_connector(Some(scm.clone())));
@@ -116,13 +121,16 @@ impl Network {
     }
 
     /// Returns a function that connects to an OM, which may be the one in this process.
-    fn om_connector(&self, local: Option<Arc<dyn OmService>>) -> Connector<dyn OmService> {
+    fn om_connector(
+        &self,
+        group: OmGroupId,
+        local: Option<Arc<dyn OmService>>,
+    ) -> Connector<dyn OmService> {
         let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
         Box::new(move |peer, routing| match (&local, &stubs, routing) {
             (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Routing::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Routing::Through) => {
-                Arc::new(OmStub::through(stubs.clone(), peer.clone()))
+            (_, Some(stubs), _) => {
+                Arc::new(OmStub::of_group(stubs.clone(), peer.clone(), group, routing))
             }
             (Some(local), None, _) => local.clone(),
             (None, None, _) => {
@@ -131,10 +139,19 @@ impl Network {
         })
     }
 
-    /// Returns a client of OM that knows the addresses of peers and follows the leader that they
-    /// name.
+    /// Returns a function that makes the client of an added OM group, which knows no peers yet.
+    pub(crate) fn group_connector(&self, local: LocalOms) -> GroupConnector {
+        let network = self.clone();
+        Box::new(move |group| {
+            let connect = network.om_connector(group, local.get(&group).cloned());
+            OmClient::with_connector(Vec::new(), connect)
+        })
+    }
+
+    /// Returns a client of OM's group 0 that knows the addresses of peers and follows the leader
+    /// that they name.
     pub(crate) fn om(&self, config: &Config, local: Option<Arc<dyn OmService>>) -> Arc<OmClient> {
-        let connect = self.om_connector(local.clone());
+        let connect = self.om_connector(OmGroupId::FIRST, local.clone());
 
         match (config.is_cluster(), local.clone()) {
             (false, Some(local)) => match (&self.stubs, &self.advertised) {

@@ -286,8 +286,10 @@ impl Node {
 
     /// Returns whether the store is closed after a recovery.
     pub async fn is_closed(&self) -> bool {
-        let status =
-            client::service::call_om(&*self.roles.om, wire::reconcile::GetReconciliation {});
+        let status = client::service::call_om(
+            &**self.roles.om.first(),
+            wire::reconcile::GetReconciliation {},
+        );
         status.await.is_ok_and(|status| status.is_closed)
     }
 

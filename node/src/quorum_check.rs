@@ -1,4 +1,5 @@
-//! Checks every second that this node can reach a quorum of OM, for `/healthz/ready`.
+//! Checks every second that this node can reach a quorum of OM, for `/healthz/ready`. Only
+//! group 0 counts. A node of a cluster learns of the other groups from it.
 //!
 //! Not here: how long a node stays ready without one (`admin::Readiness`).
 
@@ -6,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::Readiness;
-use client::failover::OmClient;
-use client::service::call_om;
+use client::service::{OmService, call_om};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::timeout;
 use wire::operator::GetGroup;
 use wire::status::Failure;
 use wire::upgrade::GetFeatureLevel;
+
+use crate::disk_set::DiskSet;
 
 /// The rest between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,25 +22,30 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The worker that makes the checks.
-pub(crate) struct QuorumCheck(pub(crate) Readiness);
+pub(crate) struct QuorumCheck {
+    pub(crate) om: Arc<dyn OmService>,
+    pub(crate) readiness: Readiness,
+}
 
 impl Worker for QuorumCheck {
-    type Owner = OmClient;
+    type Owner = DiskSet;
 
-    fn spec(&self, _: &OmClient) -> Spec {
+    fn spec(&self, _: &DiskSet) -> Spec {
         let essential = Some("the node would no longer report that it is ready");
         Spec { essential, ..Spec::new("quorum-check", "checks", CHECK_INTERVAL) }
     }
 
-    async fn turn(&mut self, om: &Arc<OmClient>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, set: &Arc<DiskSet>) -> Result<Progress, Failure> {
         // A replica leads only while it has a quorum, and it answers however busy its disk is. If
         // another one answers, the read makes the client look for the leader.
+        let om = &*self.om;
         let check = async {
-            call_om(&**om, GetGroup {}).await.is_ok_and(|group| group.leader == Some(group.raft_id))
-                || call_om(&**om, GetFeatureLevel {}).await.is_ok()
+            call_om(om, GetGroup {}).await.is_ok_and(|group| group.leader == Some(group.raft_id))
+                || call_om(om, GetFeatureLevel {}).await.is_ok()
         };
-        if timeout(CHECK_TIMEOUT, check).await == Ok(true) {
-            self.0.record_quorum();
+        // In a cluster, the list of groups takes the place of these calls, unless it is late.
+        if set.learn_om_groups().await || timeout(CHECK_TIMEOUT, check).await == Ok(true) {
+            self.readiness.record_quorum();
         }
         Ok(Progress::done(1))
     }

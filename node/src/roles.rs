@@ -10,6 +10,7 @@
 //! Not here: what runs on each disk (`disk_set`); the clients and routes (`network`); the gateway
 //! and the operators' port (`node`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::{Gateways, Readiness};
@@ -17,6 +18,7 @@ use anyhow::{Context, bail};
 use client::failover::{OmClient, ScmClient};
 use client::http::tls::Tls;
 use client::http::{self, GatewayStub, NodeStub, Transport as Stubs};
+use client::router::OmRouter;
 use client::service::{Datanodes, GatewayService, NodeService};
 use platform::net::Listener;
 use platform::worker::Workers;
@@ -25,6 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use wire::cluster_key::ClusterKey;
 use wire::domain::NodeHardware;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
@@ -54,8 +57,8 @@ pub(crate) struct RoleContext<'a> {
 pub(crate) struct Roles {
     /// The disks, with all replicas and datanodes of this process.
     pub(crate) disk_set: Arc<DiskSet>,
-    /// Client of OM, wherever its leader runs.
-    pub(crate) om: Arc<OmClient>,
+    /// Client of all groups of OM, wherever their leaders run.
+    pub(crate) om: Arc<OmRouter>,
     /// Client of SCM, wherever its leader runs.
     pub(crate) scm: Arc<ScmClient>,
     /// Clients of the datanodes, wherever they run.
@@ -81,7 +84,9 @@ impl Roles {
         let RoleContext { config, cluster, tls, workers, readiness } = &context;
         let cluster_key = ClusterKey::new(cluster.id, cluster.key()?);
         let nodes = OtherNodes::of(config, &cluster_key, tls.clone())?;
-        let surveys = ask_other_nodes(config, nodes.as_deref()).await.context(SetupError)?;
+        let groups = config.groups().chain(survey.added_groups()).collect();
+        let surveys =
+            ask_other_nodes(config, groups, nodes.as_deref()).await.context(SetupError)?;
 
         let listener = match config.internal.transport {
             Transport::InProcess if !config.is_cluster() => None,
@@ -91,7 +96,7 @@ impl Roles {
         let network = Network::new(config, cluster_key.clone(), tls.clone(), bound)?;
         let address = network.advertised.clone().filter(|_| network.stubs.is_some());
 
-        let (links, served) = link(config, &network, address.clone(), nodes);
+        let (links, served, first_om) = link(config, &network, address.clone(), nodes);
         let (om, scm, datanodes) = (links.om.clone(), links.scm.clone(), links.datanodes.clone());
         let disk_set =
             DiskSet::start(config, cluster, (survey, &surveys), links, workers, readiness).await;
@@ -111,10 +116,11 @@ impl Roles {
             address: address.clone(),
             hardware: Box::new(hardware),
         };
+        let check = QuorumCheck { om: om.first().clone(), readiness: (*readiness).clone() };
         let mut node_workers = vec![workers.start(&scm, report)];
-        node_workers.push(workers.start(&om, QuorumCheck((*readiness).clone())));
+        node_workers.push(workers.start(&disk_set, check));
         if config.is_cluster() {
-            node_workers.push(workers.start(&scm, Contacts::new(om.clone(), config)));
+            node_workers.push(workers.start(&scm, Contacts::new(first_om, config)));
             let (health, node) = (datanodes.health().clone(), config.node.name.clone());
             let links = LinkCheck { health, node, address: address.clone() };
             node_workers.push(workers.start(&scm, links));
@@ -172,16 +178,16 @@ impl Roles {
     }
 }
 
-/// Returns how the roles on the disks call services, and how other nodes call these roles.
+/// Returns how the roles on the disks call services, how other nodes call these roles, and the
+/// client of OM's group 0.
 fn link(
     config: &Config,
     network: &Network,
     address: Option<HostPort>,
     nodes: Option<Arc<OtherNodes>>,
-) -> (DiskSetLinks, ServedRoles) {
-    let [om_voters, scm_voters] =
-        [Group::Om, Group::Scm].map(|group| Voters::new(group, network.peers.clone()));
-    let voters_of = |group| if group == Group::Om { &om_voters } else { &scm_voters };
+) -> (DiskSetLinks, ServedRoles, Arc<OmClient>) {
+    let voters = Group::possible().map(|it| (it, Voters::new(it, network.peers.clone())));
+    let voters = Arc::new(BTreeMap::from_iter(voters));
 
     // A node calls its own datanodes directly, unless a single server is told to use HTTP.
     let datanodes = Arc::new(network.datanodes());
@@ -195,18 +201,24 @@ fn link(
         Some(id) => Vec::from_iter(local.local(id)),
         None => local.all_local(),
     };
+
+    let groups = Vec::from_iter(config.possible_groups());
+    let om_of = |group: &Group| match group {
+        Group::Om(id) => Some((*id, voters[group].clone() as _)),
+        Group::Scm => None,
+    };
     let served = ServedRoles {
-        om: config.has_role(Role::Om).then(|| om_voters.clone() as _),
-        scm: config.has_role(Role::Scm).then(|| scm_voters.clone() as _),
-        peers: config.groups().map(|group| voters_of(group).clone() as _).collect(),
+        om: groups.iter().filter_map(om_of).collect(),
+        scm: config.has_role(Role::Scm).then(|| voters[&Group::Scm].clone() as _),
+        peers: groups.iter().map(|group| voters[group].clone() as _).collect(),
         datanodes: config.has_role(Role::Datanode).then(|| Arc::new(lookup) as _),
     };
-    let om = network.om(config, served.om.clone());
+
+    let first = network.om(config, served.om.get(&OmGroupId::FIRST).cloned());
+    let connect = config.is_cluster().then(|| network.group_connector(served.om.clone()));
+    let om = OmRouter::new(first.clone(), connect);
     let scm = network.scm(config, served.scm.clone());
-    (
-        DiskSetLinks { om_voters, scm_voters, om, scm, datanodes, local_datanodes, address, nodes },
-        served,
-    )
+    (DiskSetLinks { voters, om, scm, datanodes, local_datanodes, address, nodes }, served, first)
 }
 
 /// Asks the other nodes what they hold, before this node's replicas vote. Refuses to start them if
@@ -217,9 +229,10 @@ fn link(
 /// (`consensus`).
 async fn ask_other_nodes(
     config: &Config,
+    groups: Vec<Group>,
     nodes: Option<&OtherNodes>,
 ) -> anyhow::Result<NodeSurveys> {
-    let Some(nodes) = nodes.filter(|_| config.groups().count() > 0) else {
+    let Some(nodes) = nodes.filter(|_| !groups.is_empty()) else {
         return Ok(NodeSurveys::new());
     };
     let surveys = nodes.survey_with([nodes.own.clone()]).await;
@@ -231,10 +244,10 @@ async fn ask_other_nodes(
         );
     }
 
-    for group in config.groups() {
+    for group in groups {
         let own_id = config.membership(group)?.map(|membership| membership.member.raft_id);
         for (address, survey) in &surveys {
-            let mut replicas = survey.groups[group.index()].replicas.iter();
+            let mut replicas = survey.of(group.name()).replicas.iter();
             let is_same = |raft_id| survey.node == config.node.name || own_id == Some(raft_id);
             if let Some(info) = replicas.find(|info| is_same(info.raft_id)) {
                 bail!(

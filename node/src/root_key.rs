@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::failover::OmClient;
+use client::router::OmRouter;
 use client::service::{CallError, call_om};
 use parking_lot::RwLock;
 use platform::worker::{Progress, Spec, Worker};
@@ -29,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Compares the node's copy with OM's, at the start and as a worker.
 #[derive(Clone)]
 pub(crate) struct RootKeyKeeper {
-    om: Arc<OmClient>,
+    om: Arc<OmRouter>,
     user: UserInfo,
     key: Arc<RwLock<RootKey>>,
     /// What the disks have. `None` unless the node has joined, because its files are the operator's.
@@ -39,7 +39,7 @@ pub(crate) struct RootKeyKeeper {
 impl RootKeyKeeper {
     pub(crate) fn new(
         config: &Config,
-        om: Arc<OmClient>,
+        om: Arc<OmRouter>,
         user: UserInfo,
         file: RootKeyFile,
     ) -> Self {

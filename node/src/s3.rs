@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
+use client::router::OmRouter;
 use client::service::{CallError, OmService, ScmService, call_scm};
 use client::session::Session;
 use gateway::{
@@ -52,7 +53,7 @@ pub(crate) async fn open_gateway(
         }
         outcome => outcome.context("make the root user known")?,
     }
-    create_buckets(config, cluster, &session).await?;
+    create_buckets(config, cluster, &roles.om, &session).await?;
     crate::minio_targets::store(config, &root_user(cluster).id, &session).await?;
     session.close().await;
     // If kept, it would be renewed, although OM has just ended it.
@@ -131,6 +132,7 @@ pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
 async fn create_buckets(
     config: &Config,
     cluster: &ClusterIdentity,
+    om: &OmRouter,
     session: &Session,
 ) -> anyhow::Result<()> {
     let owner = root_user(cluster);
@@ -161,6 +163,15 @@ async fn create_buckets(
                 tracing::warn!(
                     bucket = %name,
                     "the disk is full: if this bucket does not exist yet, it is not made now"
+                );
+            }
+            // The start depends on group 0 alone.
+            Err(CallError::Failed(failure)) if om.refresh().await.is_ok_and(|it| it.len() > 1) => {
+                tracing::warn!(
+                    bucket = %name,
+                    %failure,
+                    "an OM group did not answer: if this bucket does not exist yet, it is not \
+                     made now"
                 );
             }
             Err(error) => return Err(error).with_context(|| format!("create bucket {name}")),

@@ -45,7 +45,7 @@ impl Upgrade {
     pub(crate) fn new(config: &Config, backups: LocalBackups) -> Self {
         let dir = config.backup.dir.as_ref().unwrap_or(&config.data_dir).join("before-upgrade");
         let is_held = |group: &Group| config.groups().any(|held| held == *group);
-        let groups = [Group::Om, Group::Scm].into_iter().filter(is_held).collect();
+        let groups = [Group::OM, Group::Scm].into_iter().filter(is_held).collect();
         Self { backups, groups, dir, node: config.node.name.replace('/', "-") }
     }
 
@@ -54,7 +54,7 @@ impl Upgrade {
         let mut is_backed_up = false;
         loop {
             // The wait for a leader is logged elsewhere.
-            let rest = match self.is_old(Group::Om).await {
+            let rest = match self.is_old(Group::OM).await {
                 Ok(false) => return,
                 Err(_) => POLL_INTERVAL,
                 Ok(true) => match self.advance(&mut is_backed_up).await {
@@ -90,8 +90,8 @@ impl Upgrade {
         if groups.contains(&Group::Scm) {
             call_scm(&*self.backups.scm_client, raise.clone()).await?;
         }
-        if groups.contains(&Group::Om) && !self.is_old(Group::Scm).await? {
-            call_om(&*self.backups.om_client, raise).await?;
+        if groups.contains(&Group::OM) && !self.is_old(Group::Scm).await? {
+            call_om(&**self.backups.om_client.first(), raise).await?;
         }
         Ok(())
     }
@@ -144,7 +144,9 @@ impl Upgrade {
 
     async fn is_old(&self, group: Group) -> anyhow::Result<bool> {
         let level = match group {
-            Group::Om => call_om(&*self.backups.om_client, GetFeatureLevel {}).await?,
+            Group::Om(id) => {
+                call_om(&*self.backups.om_client.group(id), GetFeatureLevel {}).await?
+            }
             Group::Scm => call_scm(&*self.backups.scm_client, GetFeatureLevel {}).await?,
         };
         Ok(level < LEVEL)

@@ -315,7 +315,7 @@ mod tests {
             "GET /api/v1/volumes?after=a%20b%26c&max=5 "
         );
         assert_eq!(
-            encode(RemoveMember { group: Service::Om, raft_id: 4, force: false }),
+            encode(RemoveMember { group: Service::OM, raft_id: 4, force: false }),
             "DELETE /api/v1/groups/om/members/4?force=false "
         );
     }

@@ -35,6 +35,12 @@ pub enum ProblemCode {
     SnapshotFailing,
     /// The metadata on a node's hard disks is outgrowing its memory.
     MetadataNeedsSsd,
+    /// An OM group that gets new buckets is near a billion keys.
+    OmGroupNearlyFull,
+    /// An OM group was added, and does not have a voter on each of its nodes yet.
+    OmGroupNotFounded,
+    /// An OM group has not named its buckets since group 0 was recovered.
+    OmGroupUnlisted,
     /// The clock of OM's leader has jumped forward, or the node was off for long.
     ClockJumped,
     /// The clock of OM's leader is behind a time that it has seen.
@@ -157,6 +163,10 @@ pub enum Reason {
     NoSuchEncryptionKey,
     /// The datanode does not exist.
     NoSuchDatanode,
+    /// No node with this name is known.
+    NoSuchNode,
+    /// The OM group does not exist.
+    NoSuchOmGroup,
     /// The container does not exist.
     NoSuchContainer,
     /// The gateway does not exist.
@@ -165,7 +175,7 @@ pub enum Reason {
     NoSuchTarget,
     /// No gateway remembers the request.
     NoSuchRequest,
-    /// The path names something else that does not exist, such as a third Raft group.
+    /// The path names something else that does not exist, such as a third service.
     NoSuchResource,
     /// The first account cannot be suspended, imported or deleted.
     FirstAccount,
@@ -211,6 +221,10 @@ pub enum Reason {
     TooFewDatanodes,
     /// Without this member, its group would survive fewer failures.
     ToleranceLost,
+    /// The node holds another OM group.
+    NodeHasOmGroup,
+    /// The node is stopped or decommissioned.
+    NodeUnavailable,
     /// Not every node runs the new program.
     NodesNotUpgraded,
     /// No gateway runs, or this node has no replica of the group.

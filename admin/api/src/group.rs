@@ -1,29 +1,69 @@
 //! Endpoints for the Raft groups of OM and SCM: members, leaders and backups.
 
+use std::borrow::Cow;
+
 use http::Method;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use wire::group::{GroupInfo, Member};
+use wire::ids::OmGroupId;
 
 use crate::{ByteStream, Endpoint};
 
 /// A service that is replicated by a Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "&str")]
 pub enum Service {
-    /// The Ozone Manager.
-    Om,
+    /// A group of the Ozone Manager.
+    Om(OmGroupId),
     /// The Storage Container Manager.
     Scm,
 }
 
 impl Service {
+    /// The OM group that every store has.
+    pub const OM: Self = Self::Om(OmGroupId::FIRST);
+
     /// Returns the name that paths and people use.
-    pub const fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
-            Self::Om => "om",
+            Self::Om(id) => id.name(),
             Self::Scm => "scm",
         }
+    }
+
+    /// Returns the service with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        let groups = (0..OmGroupId::COUNT_MAX).map(|id| Self::Om(OmGroupId(id)));
+        groups.chain([Self::Scm]).find(|service| service.name() == name)
+    }
+}
+
+impl From<Service> for &str {
+    fn from(service: Service) -> Self {
+        service.name()
+    }
+}
+
+impl TryFrom<String> for Service {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        Self::named(&name).ok_or_else(|| format!("there is no group {name}"))
+    }
+}
+
+impl JsonSchema for Service {
+    fn schema_name() -> Cow<'static, str> {
+        "Service".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"oneOf": [
+            {"type": "string", "const": "om", "description": "The Ozone Manager."},
+            {"type": "string", "const": "scm", "description": "The Storage Container Manager."},
+            {"type": "string", "pattern": "^om[1-9][0-9]?$", "description": "A further OM group."},
+        ]})
     }
 }
 

@@ -6,15 +6,17 @@ use std::fmt;
 use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wire::block::Replication;
 use wire::domain::{DiskSetStatus, Drive, FailureDomain};
 use wire::group::GroupInfo;
+use wire::ids::OmGroupId;
 use wire::om::TargetInfo;
 use wire::operator::{
     CodingInfo, DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview,
     RepairInfo, ScmOverview,
 };
 
-use crate::{Endpoint, ProblemCode};
+use crate::{Endpoint, OmGroupStatus, ProblemCode};
 
 /// Returns the cluster's problems and a summary of its state.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -82,11 +84,11 @@ impl Problem {
 pub struct ClusterStatus {
     /// Problems, the worst first. Empty if there are none.
     pub problems: Vec<Problem>,
-    /// OM's Raft group.
+    /// OM's Raft group. If there are several, that of group 0.
     pub om_group: Option<GroupInfo>,
     /// SCM's Raft group.
     pub scm_group: Option<GroupInfo>,
-    /// OM.
+    /// OM, as the sum of its groups. `None` unless all of them answer.
     pub om: Option<OmOverview>,
     /// SCM.
     pub scm: Option<ScmOverview>,
@@ -121,6 +123,34 @@ pub struct ClusterStatus {
     /// The hardware of each disk of the running nodes, by the name of its datanode.
     #[serde(default)]
     pub drives: BTreeMap<String, Drive>,
+    /// All OM groups, if there are several and group 0 answers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub om_groups: Vec<OmGroupStatus>,
+}
+
+impl ClusterStatus {
+    /// Returns the OM groups other than group 0 that are founded.
+    pub fn further_om_groups(&self) -> impl Iterator<Item = &OmGroupStatus> {
+        self.om_groups.iter().filter(|group| group.is_founded && !group.id.is_first())
+    }
+
+    /// Returns the Raft groups of OM and SCM that have answered.
+    pub fn raft_groups(&self) -> impl Iterator<Item = &GroupInfo> {
+        let further = self.further_om_groups().flat_map(|group| &group.raft);
+        self.om_group.iter().chain(further).chain(&self.scm_group)
+    }
+
+    /// Returns the overview of each OM group that has answered.
+    pub fn om_overviews(&self) -> impl Iterator<Item = (OmGroupId, &OmOverview)> {
+        let only = self.om.iter().filter(|_| self.om_groups.is_empty());
+        let several = self.om_groups.iter().filter_map(|it| Some((it.id, it.overview.as_ref()?)));
+        only.map(|om| (OmGroupId::FIRST, om)).chain(several)
+    }
+
+    /// Returns the replication of new keys, if any OM group has answered.
+    pub fn default_replication(&self) -> Option<Replication> {
+        self.om_overviews().next().map(|(_, om)| om.default_replication)
+    }
 }
 
 /// What may fail now without an outage, and how much space is usable. It is the lesser of what the
@@ -186,6 +216,9 @@ pub struct Damage {
     /// away.
     #[serde(default)]
     pub unreachable: KeyList,
+    /// The OM groups that do not answer. Their keys and rows are missing here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_om_groups: Vec<OmGroupId>,
 }
 
 impl Damage {

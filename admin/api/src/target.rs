@@ -5,9 +5,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
-use wire::om::{ChangeTarget, ListTargets, Secret, TargetInfo, TargetSettings};
+use wire::om::{ChangeTarget, Secret, TargetInfo, TargetSettings};
 
 use crate::Endpoint;
+
+/// Lists the targets, and how far the deliveries of each bucket have come.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ListTargets {
+    /// Whether to leave out the buckets of OM groups that do not answer, instead of failing.
+    #[serde(default)]
+    pub allow_partial: bool,
+}
 
 impl Endpoint for ListTargets {
     const ROUTE: (Method, &str) = (Method::GET, "/api/v1/targets");

@@ -4,6 +4,7 @@ use http::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::upgrade::FeatureLevel;
 
 use crate::endpoint::Endpoint;
@@ -30,7 +31,7 @@ impl Endpoint for FinalizeUpgrade {
 /// How far an upgrade has come.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UpgradeStatus {
-    /// The feature level of OM.
+    /// The feature level of OM, which is the lowest among its groups.
     pub om_level: FeatureLevel,
     /// The feature level of SCM.
     pub scm_level: FeatureLevel,
@@ -40,12 +41,15 @@ pub struct UpgradeStatus {
     pub nodes: Vec<NodeVersion>,
     /// What keeps the upgrade from being finalized, each as a phrase.
     pub obstacles: Vec<String>,
+    /// The OM groups that do not answer. Their levels are unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_om_groups: Vec<OmGroupId>,
 }
 
 impl UpgradeStatus {
     /// Returns whether the cluster runs at the newest level.
     pub fn is_finalized(&self) -> bool {
-        self.om_level.min(self.scm_level) >= self.newest_level
+        self.om_level.min(self.scm_level) >= self.newest_level && self.silent_om_groups.is_empty()
     }
 }
 

@@ -16,6 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::operator::GetOmOverview;
 use wire::status::{Failure, Status};
 
@@ -48,7 +49,7 @@ pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGatew
     let found: Vec<NamedGateway> = match context.gateways() {
         Some(Gateways::Own(gateway)) => vec![("this server".to_owned(), gateway.clone())],
         Some(Gateways::Remote(connect)) => {
-            let addresses = context.om(GetOmOverview {}).await?.gateways;
+            let addresses = context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways;
             addresses.into_iter().map(|address| (address.to_string(), connect(address))).collect()
         }
         None => Vec::new(),

@@ -3,28 +3,40 @@
 //! Not here: the routes (see `routes`).
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use client::service::{NodeService, OmService, ScmService, call_om, call_scm};
+use admin_api::Reason;
+use client::router::{Merge, OmRouter};
+use client::service::{NodeService, ScmService, call_om, call_scm};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 use wire::cluster_key::ClusterKey;
 use wire::domain::DiskSetStatus;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::join::Fingerprint;
-use wire::om::{OmCall, UserId};
+use wire::om::{OmCall, OmGroupInfo, UserId};
 use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
 use wire::upgrade::ProcessInfo;
 
 use crate::access::Gateways;
 use crate::backup::Backups;
-use crate::error::ApiError;
+use crate::error::{ApiError, ApiResult};
 use crate::signature::{AdminVerifier, RootCredentials};
 
 /// Number of entries on a page if the call does not say.
 const PAGE_DEFAULT: u32 = 100;
+/// A service that has not answered after this long is reported as silent. Elections take one to two
+/// seconds.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a report waits for a further OM group. The rest of [`CALL_TIMEOUT`] is for its other
+/// calls.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The services that the admin API calls, and the check of its callers.
 pub struct AdminContext {
-    pub(crate) om: Arc<dyn OmService>,
+    pub(crate) om: Arc<OmRouter>,
     pub(crate) scm: Arc<dyn ScmService>,
     pub(crate) root_user: UserId,
     /// The status warns of disks that are fuller than this.
@@ -73,7 +85,7 @@ impl AdminContext {
     /// leader. `root_user` owns what is created without an owner. The status warns of disks that
     /// are fuller than `disk_full_percent`.
     pub fn new(
-        om: Arc<dyn OmService>,
+        om: Arc<OmRouter>,
         scm: Arc<dyn ScmService>,
         key: ClusterKey,
         root: Option<RootCredentials>,
@@ -189,8 +201,57 @@ impl AdminContext {
         call_om(&*self.om, call).await.map_err(ApiError::om)
     }
 
+    /// Calls exactly one OM group.
+    pub(crate) async fn om_of<C: OmCall>(&self, id: OmGroupId, call: C) -> ApiResult<C::Reply> {
+        call_om(&*self.om.group(id), call).await.map_err(ApiError::om)
+    }
+
+    /// Returns all OM groups, beginning with group 0.
+    pub(crate) async fn om_groups(&self) -> ApiResult<Vec<OmGroupInfo>> {
+        self.om.refresh().await.map_err(ApiError::om)
+    }
+
+    /// Fails if there is no such OM group.
+    pub(crate) async fn check_om_group(&self, id: OmGroupId) -> ApiResult<()> {
+        let is_in = |groups: Vec<OmGroupInfo>| groups.iter().any(|group| group.id == id);
+        if id.is_first() || is_in(self.om.known()) || is_in(self.om_groups().await?) {
+            return Ok(());
+        }
+        Err(ApiError::NotFound(Reason::NoSuchOmGroup, format!("OM group {id}")))
+    }
+
+    /// Merges the answers of all OM groups, and returns those that gave none. Group 0 must answer.
+    pub(crate) async fn om_partial<C: OmCall<Reply: Merge> + Clone>(
+        &self,
+        call: C,
+    ) -> ApiResult<(C::Reply, Vec<OmGroupId>)> {
+        let mut merged = self.om_of(OmGroupId::FIRST, call.clone()).await?;
+        let mut further = self.om_groups().await?;
+        further.retain(|group| group.record.is_founded && !group.id.is_first());
+        let calls =
+            further.iter().map(|it| timeout(GROUP_TIMEOUT, self.om_of(it.id, call.clone())));
+        let answers = join_all(calls).await;
+
+        let mut silent = Vec::new();
+        for (group, answer) in further.iter().zip(answers) {
+            match answer {
+                Ok(Ok(answer)) => merged.merge(answer),
+                _ => silent.push(group.id),
+            }
+        }
+        Ok((merged, silent))
+    }
+
     pub(crate) async fn scm<C: ScmCall>(&self, call: C) -> Result<C::Reply, ApiError> {
         call_scm(&*self.scm, call).await.map_err(ApiError::scm)
+    }
+}
+
+/// Gives a call [`CALL_TIMEOUT`], and returns its error as text.
+pub(crate) async fn with_timeout<T>(call: impl Future<Output = ApiResult<T>>) -> Result<T, String> {
+    match timeout(CALL_TIMEOUT, call).await {
+        Ok(outcome) => outcome.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::pin::Pin;
 
-use admin_api::{GetBackup, Reason};
+use admin_api::{GetBackup, Reason, Service};
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -22,7 +22,7 @@ pub type BackupStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send
 
 /// Access to the replicas of this process.
 pub trait Backups: Send + Sync {
-    /// Begins a backup of `om` or `scm`. `None` if this process has no replica of it.
+    /// Begins a backup of the group with this name. `None` if another node must be asked.
     fn begin(&self, group: &str) -> Option<BackupStream>;
 }
 
@@ -31,6 +31,9 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
+    if let Service::Om(id) = request.group {
+        context.check_om_group(id).await?;
+    }
     let group = request.group.name();
     let absent = || {
         ApiError::Conflict(

@@ -23,10 +23,9 @@ use wire::operator::{DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo};
 use wire::upgrade::{ListProcesses, ProcessInfo};
 
 use crate::activity::{collect, top_callers};
-use crate::api::AdminContext;
+use crate::api::{AdminContext, CALL_TIMEOUT};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::status::CALL_TIMEOUT;
 
 /// A part that is busy for this many percent of the time is saturated.
 const SATURATED_PERCENT: u64 = 85;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use admin_api::{Damage, GetDamage, KeyList, KeyRef};
-use wire::ids::{BlockId, ContainerId, LocalId};
+use wire::ids::{BlockId, ContainerId, LocalId, OmGroupId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, DamageScope, DatanodeInfo, DeleteDamagedKey, GetContainers,
     ListContainerKeys, ListContainers, ListDamagedRows, ListDatanodes, ListKeysOfBlocks,
@@ -37,12 +37,12 @@ async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
 
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
 pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Damage> {
-    let rows = context.om(ListDamagedRows { max: PAGE_MAX }).await?;
+    let (rows, silent) = context.om_partial(ListDamagedRows { max: PAGE_MAX }).await?;
 
     // A block that repair gives up meanwhile moves from the first list to the second.
-    let mut at_risk = keys(context, DamageScope::SomeReplicas, enough).await?;
-    let (mut lost, mut unreachable) = unreadable_keys(context, enough).await?;
-    add_keys_of_missing(context, &mut lost, &mut unreachable, enough).await?;
+    let mut at_risk = keys(context, DamageScope::SomeReplicas, enough, &silent).await?;
+    let (mut lost, mut unreachable) = unreadable_keys(context, enough, &silent).await?;
+    add_keys_of_missing(context, &mut lost, &mut unreachable, enough, &silent).await?;
     let (lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
 
     // Each key is named once, by its worst block.
@@ -57,6 +57,7 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
         rows,
         at_risk,
         unreachable,
+        silent_om_groups: silent,
     })
 }
 
@@ -72,9 +73,11 @@ impl KeySet {
     async fn add(
         &mut self,
         context: &AdminContext,
-        blocks: Vec<BlockId>,
+        mut blocks: Vec<BlockId>,
         enough: usize,
+        silent: &[OmGroupId],
     ) -> ApiResult<()> {
+        blocks.retain(|block| !silent.contains(&block.container.group()));
         if blocks.is_empty() {
             return Ok(());
         }
@@ -95,18 +98,19 @@ impl KeySet {
 }
 
 /// Returns the keys of unreadable blocks. The search ends after the page that brings their number
-/// to `enough`.
+/// to `enough`. It leaves out the `silent` groups.
 pub(crate) async fn keys(
     context: &AdminContext,
     scope: DamageScope,
     enough: usize,
+    silent: &[OmGroupId],
 ) -> ApiResult<KeyList> {
     let (mut found, mut after) = (KeySet::default(), None);
     loop {
         let blocks = context.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
         let is_last = blocks.len() < PAGE_MAX as usize;
         after = blocks.last().copied();
-        found.add(context, blocks, enough).await?;
+        found.add(context, blocks, enough, silent).await?;
         if is_last || found.has_more {
             return Ok(found.into_list());
         }
@@ -115,7 +119,11 @@ pub(crate) async fn keys(
 
 /// Returns the keys of blocks that no reachable replica can provide: those that are lost, and those
 /// that another replica may bring back.
-async fn unreadable_keys(context: &AdminContext, enough: usize) -> ApiResult<(KeySet, KeySet)> {
+async fn unreadable_keys(
+    context: &AdminContext,
+    enough: usize,
+    silent: &[OmGroupId],
+) -> ApiResult<(KeySet, KeySet)> {
     let (mut lost, mut unreachable) = (KeySet::default(), KeySet::default());
     let (scope, mut after) = (DamageScope::AllReplicas, None);
     loop {
@@ -125,8 +133,8 @@ async fn unreadable_keys(context: &AdminContext, enough: usize) -> ApiResult<(Ke
 
         let hopeful = containers_with_other_replicas(context, &blocks).await?;
         let (away, gone) = blocks.into_iter().partition(|block| hopeful.contains(&block.container));
-        unreachable.add(context, away, enough).await?;
-        lost.add(context, gone, enough).await?;
+        unreachable.add(context, away, enough, silent).await?;
+        lost.add(context, gone, enough, silent).await?;
         if is_last || lost.has_more {
             return Ok((lost, unreachable));
         }
@@ -175,6 +183,7 @@ async fn add_keys_of_missing(
     lost: &mut KeySet,
     unreachable: &mut KeySet,
     enough: usize,
+    silent: &[OmGroupId],
 ) -> ApiResult<()> {
     let health = Some(ContainerHealth::Missing);
     let request = ListContainers {
@@ -184,11 +193,12 @@ async fn add_keys_of_missing(
         datanode: None,
         health,
     };
-    let missing = context.scm(request).await?;
+    let mut missing = context.scm(request).await?;
     if missing.is_empty() {
         return Ok(());
     }
     unreachable.has_more |= missing.len() == PAGE_MAX as usize;
+    missing.retain(|found| !silent.contains(&found.container.group()));
 
     // After a restore, a datanode that SCM does not know yet may have the container.
     let datanodes = context.scm(ListDatanodes {}).await?;

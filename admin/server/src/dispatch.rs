@@ -148,7 +148,7 @@ async fn authenticate(
             }
         })
     };
-    let accounts = (&*context.om, &context.root_user);
+    let accounts = (&**context.om.first(), &context.root_user);
     let (signature, caller) =
         context.verifier.verify(&head, clock::now_ms(), accounts, authorize).await?;
 

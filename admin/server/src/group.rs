@@ -30,9 +30,10 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica
 /// that waits to be added or has just been removed may answer too, and knows little.
 pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<GroupInfo> {
+    check_exists(context, group).await?;
     let ask = || async {
         match group {
-            Service::Om => context.om(operator::GetGroup {}).await,
+            Service::Om(id) => context.om_of(id, operator::GetGroup {}).await,
             Service::Scm => context.scm(operator::GetGroup {}).await,
         }
     };
@@ -44,7 +45,7 @@ pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<Gr
     // Only a leader answers this cheap call, and the client then sends the next call there first.
     let lead = async {
         match group {
-            Service::Om => context.om(GetLifecyclePaused {}).await.map(drop),
+            Service::Om(id) => context.om_of(id, GetLifecyclePaused {}).await.map(drop),
             Service::Scm => context.scm(GetScrubRequest {}).await.map(drop),
         }
     };
@@ -54,13 +55,21 @@ pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<Gr
     }
 }
 
+async fn check_exists(context: &AdminContext, group: Service) -> ApiResult<()> {
+    match group {
+        Service::Om(id) => context.check_om_group(id).await,
+        Service::Scm => Ok(()),
+    }
+}
+
 async fn change(
     context: &AdminContext,
     group: Service,
     change: MembershipChange,
 ) -> ApiResult<GroupInfo> {
+    check_exists(context, group).await?;
     match group {
-        Service::Om => context.om(change).await?,
+        Service::Om(id) => context.om_of(id, change).await?,
         Service::Scm => context.scm(change).await?,
     }
     info(context, group).await
@@ -111,9 +120,10 @@ fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
 
 async fn transfer(context: &AdminContext, request: TransferLeadership) -> ApiResult<GroupInfo> {
     let TransferLeadership { group, raft_id } = request;
+    check_exists(context, group).await?;
     let request = operator::TransferLeadership { raft_id };
     match group {
-        Service::Om => context.om(request).await?,
+        Service::Om(id) => context.om_of(id, request).await?,
         Service::Scm => context.scm(request).await?,
     }
     info(context, group).await

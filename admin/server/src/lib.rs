@@ -8,6 +8,7 @@
 //!   the root credentials, or of a key of the first account. `caller`: what the last may do.
 //! * `iam`: accounts, users, policies and access keys.
 //! * `om`, `scm`, `group`, `namespace`: routes for one resource each. Each route calls OM or SCM.
+//! * `om_group`: lists, adds, moves and closes OM groups.
 //! * `locate`: finds a key's bytes from OM's block list and SCM's containers.
 //! * `openapi`: describes the routes to programs.
 //! * `access`: says why a request was refused, and what a user may do. The gateways know.
@@ -52,6 +53,7 @@ mod locate;
 mod metrics;
 mod namespace;
 mod om;
+mod om_group;
 mod openapi;
 mod operation;
 mod protection;
@@ -94,6 +96,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         locate::routes(),
         namespace::routes(),
         om::routes(),
+        om_group::routes(),
         openapi::routes(),
         rate_limit::routes(),
         restore::routes(),

@@ -4,6 +4,7 @@ use admin_api::{
     CreateBucket, CreateVolume, DeleteBucket, DeleteVolume, GetBucket, GetVolume, ListBuckets,
     ListVolumes, Page, Reason, SetBucketQuota, SetVolume,
 };
+use wire::ids::OmGroupId;
 use wire::operator::{
     self, CreateNamespaceBucket, DeleteNamespaceBucket, ListNamespaceBuckets, NamespaceBucket,
     VolumeInfo,
@@ -60,13 +61,30 @@ async fn delete_volume(context: &AdminContext, request: DeleteVolume) -> ApiResu
     context.om(operator::DeleteVolume { name: request.volume }).await
 }
 
+/// Lists buckets. If there are several OM groups, those of group 0 name their group too.
+async fn buckets(
+    context: &AdminContext,
+    request: ListNamespaceBuckets,
+) -> ApiResult<Vec<NamespaceBucket>> {
+    let mut buckets = context.om(request).await?;
+    if context.om.known().len() > 1 {
+        for bucket in buckets.iter_mut().filter(|bucket| bucket.source.is_none()) {
+            bucket
+                .om_group
+                .get_or_insert(operator::BucketGroup { id: OmGroupId::FIRST, is_down: false });
+        }
+    }
+    Ok(buckets)
+}
+
 async fn list_buckets(
     context: &AdminContext,
     request: ListBuckets,
 ) -> ApiResult<Page<NamespaceBucket>> {
     let max = page_size(request.max);
     let after = request.after.unwrap_or_default();
-    let items = context.om(ListNamespaceBuckets { volume: request.volume, after, max }).await?;
+    let items =
+        buckets(context, ListNamespaceBuckets { volume: request.volume, after, max }).await?;
     let next =
         items.last().map(|last| last.name.to_string()).filter(|_| items.len() >= max as usize);
     Ok(Page { items, next })
@@ -82,7 +100,7 @@ async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<Nam
     let GetBucket { volume, bucket: name } = request;
     let request =
         ListNamespaceBuckets { volume: volume.clone(), after: name.just_before(), max: 1 };
-    let found = context.om(request).await?.into_iter().find(|bucket| bucket.name == name);
+    let found = buckets(context, request).await?.into_iter().find(|bucket| bucket.name == name);
     found.ok_or_else(|| {
         ApiError::NotFound(Reason::NoSuchBucket, format!("bucket {name} in volume {volume}"))
     })

@@ -2,6 +2,7 @@
 
 use admin_api::{ListContainerKeys, Page, Reason};
 use wire::block::Replication;
+use wire::ids::OmGroupId;
 use wire::limits::BUCKET_CACHE_TTL;
 use wire::operator::{
     self, ConfirmTime, ContainerKey, GetContainers, GetOmOverview, SetDefaultReplication,
@@ -29,7 +30,7 @@ async fn set_default_replication(
 ) -> ApiResult<()> {
     let effective = match request.replication {
         None if request.bucket.is_some() => {
-            Some(context.om(GetOmOverview {}).await?.default_replication)
+            Some(context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.default_replication)
         }
         replication => replication,
     };

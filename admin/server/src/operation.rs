@@ -127,7 +127,9 @@ impl Parameter {
             && let Some(variants) = schema["oneOf"].as_array()
         {
             let known: Vec<_> = variants.iter().filter_map(|one| one["const"].as_str()).collect();
-            if !known.contains(&text) {
+            // A variant with a pattern is one of the others with a number, such as `om2`.
+            let is_numbered = variants.iter().any(|one| one["pattern"].is_string());
+            if !known.contains(&text.trim_end_matches(|it: char| is_numbered && it.is_numeric())) {
                 let known = known.join(" and ");
                 return Err(ApiError::NotFound(
                     Reason::NoSuchResource,
@@ -163,6 +165,7 @@ mod tests {
         assert_eq!(parse::<ListContainers>("after", "17"), Ok(17.into()));
         assert_eq!(parse::<RemoveMember>("force", "true"), Ok(true.into()));
         assert_eq!(parse::<RemoveMember>("group", "om"), Ok("om".into()));
+        assert_eq!(parse::<RemoveMember>("group", "om2"), Ok("om2".into()));
         assert!(matches!(parse::<RemoveMember>("raft_id", "x"), Err(ApiError::BadRequest(_))));
         assert!(matches!(parse::<RemoveMember>("group", "x"), Err(ApiError::NotFound(..))));
     }

@@ -4,7 +4,7 @@
 //!
 //! Only the leader describes a group. So what other replicas find comes with their worker reports.
 
-use admin_api::{Problem, ProblemCode};
+use admin_api::{Problem, ProblemCode, node_of};
 use wire::group::{GroupInfo, ProtectionState};
 use wire::upgrade::ProcessInfo;
 use wire::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
@@ -17,10 +17,12 @@ pub(crate) fn problems<'a>(
     reports: &[NodeWorkers],
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for group in groups {
-        problems.extend(unprotected(group));
-        problems.extend(worker_failures(group, reports));
-        problems.extend(snapshot_failures(group));
+    let groups = Vec::from_iter(groups);
+    for group in &groups {
+        let found = unprotected(group).into_iter().chain(worker_failures(group, &groups, reports));
+        // Alerts tell the problems of several OM groups apart by their subjects.
+        let subject = if matches!(&*group.group, "om" | "scm") { "" } else { &group.group };
+        problems.extend(found.chain(snapshot_failures(group)).map(|it| it.about(subject)));
     }
     problems
 }
@@ -83,8 +85,17 @@ fn unprotected(group: &GroupInfo) -> Option<Problem> {
     Some(warning(ProblemCode::StateUnprotected, what, action))
 }
 
-fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
-    let name = if group.group == "om" { OM_STATE_WORKER } else { SCM_STATE_WORKER };
+/// Returns the name of the OM group that a node's reports are about.
+fn om_group_on<'a>(node: &str, groups: &[&'a GroupInfo]) -> &'a str {
+    let mut of_om = groups.iter().filter(|group| group.group != "scm");
+    let found = of_om.find(|group| group.members.iter().any(|it| it.member.is_on(node_of(node))));
+    found.map_or("om", |group| &group.group)
+}
+
+fn worker_failures(group: &GroupInfo, all: &[&GroupInfo], reports: &[NodeWorkers]) -> Vec<Problem> {
+    let is_scm = group.group == "scm";
+    let name = if is_scm { SCM_STATE_WORKER } else { OM_STATE_WORKER };
+    let reports = reports.iter().filter(|it| is_scm || om_group_on(&it.node, all) == group.group);
     let action = match group.protection.state {
         ProtectionState::HasPeers => {
             "look after that disk. A damaged replica is replaced from the others by itself"
@@ -93,7 +104,7 @@ fn worker_failures(group: &GroupInfo, reports: &[NodeWorkers]) -> Vec<Problem> {
     };
 
     let mut problems = Vec::new();
-    for report in reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS) {
+    for report in reports.filter(|report| report.age_ms < REPORT_STALE_MS) {
         let workers = report.workers.iter().filter(|worker| worker.name == name);
         for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
             let what = format!("{} on node {}: {error}", group.group, report.node);

@@ -2,12 +2,15 @@
 //! recoveries and backups.
 
 use admin_api::{Problem, ProblemCode, Reason};
+use client::router::Merge;
 use futures_util::join;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, ProtectionState};
+use wire::ids::OmGroupId;
+use wire::om::{OmCall, OmGroupInfo};
 use wire::reconcile::{
     ConfirmRestore, GetReconciliation, GetRestoreUnconfirmed, OpenStore, OrphanHold,
-    RestoreConfirmed, StartReconciliation,
+    ReconciliationStatus, RestoreConfirmed, StartReconciliation,
 };
 use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 
@@ -22,42 +25,109 @@ const BACKUP_SILENCE_MS: u64 = 3600 * 1000;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::new(AdminContext::om::<GetReconciliation>),
+        Route::new(reconciliation),
         Route::new(AdminContext::om::<StartReconciliation>),
         Route::new(open),
         Route::new(confirm),
     ]
 }
 
+/// Makes a call in each OM group. Returns the answers, and the added groups that gave none.
+async fn ask_each<C: OmCall>(
+    context: &AdminContext,
+    call: C,
+) -> ApiResult<(Vec<(OmGroupId, C::Reply)>, Vec<OmGroupId>)> {
+    let (mut answers, mut silent) = (Vec::new(), Vec::new());
+    for (id, outcome) in context.om.ask_all(call).await.map_err(ApiError::om)? {
+        match outcome {
+            Ok(answer) => answers.push((id, answer)),
+            Err(error) if id.is_first() => return Err(ApiError::om(error)),
+            Err(_) => silent.push(id),
+        }
+    }
+    Ok((answers, silent))
+}
+
+async fn reconciliation(
+    context: &AdminContext,
+    request: GetReconciliation,
+) -> ApiResult<ReconciliationStatus> {
+    let (mut answers, silent_groups) = ask_each(context, request).await?;
+    let mut whole = ReconciliationStatus { silent_groups, ..answers.remove(0).1 };
+    answers.into_iter().for_each(|(_, status)| whole.merge(status));
+    Ok(whole)
+}
+
 async fn open(context: &AdminContext, request: OpenStore) -> ApiResult<RestoreConfirmed> {
-    Ok(RestoreConfirmed { was_awaited: context.om(request).await? })
+    let (answers, missed) = ask_each(context, request).await?;
+    unless_missed(answers.iter().any(|(_, was_closed)| *was_closed), &missed, "open")
 }
 
 /// Confirms SCM first, because it must accept the deletions that OM then hands over. If OM fails,
 /// the status keeps warning, and a repeat completes the confirmation.
 async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<RestoreConfirmed> {
-    let status = context.om(GetReconciliation {}).await?;
-    if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
+    let (groups, mut missed) = ask_each(context, GetReconciliation {}).await?;
+    if groups.iter().any(|(_, it)| it.hold == Some(OrphanHold::Restore) && it.last_pass.is_none()) {
         let message = "the metadata was not compared with the datanodes yet: ferrozone admin \
                        reconcile start --wait";
         return Err(ApiError::Conflict(Reason::Refused, message.to_owned()));
     }
 
-    let by_scm = context.scm(request.clone()).await?;
-    let by_om = context.om(request).await?;
-    Ok(RestoreConfirmed { was_awaited: by_scm || by_om })
+    let mut was_awaited = context.scm(request.clone()).await?;
+    for (id, _) in groups {
+        match context.om_of(id, request.clone()).await {
+            Ok(by_om) => was_awaited |= by_om,
+            Err(error) if id.is_first() => return Err(error),
+            Err(_) => missed.push(id),
+        }
+    }
+    unless_missed(was_awaited, &missed, "confirmed")
+}
+
+/// Fails if some groups were not reached. `state` is what the others are now.
+fn unless_missed(
+    was_awaited: bool,
+    missed: &[OmGroupId],
+    state: &str,
+) -> ApiResult<RestoreConfirmed> {
+    if missed.is_empty() {
+        return Ok(RestoreConfirmed { was_awaited });
+    }
+    let names = Vec::from_iter(missed.iter().map(|id| format!("OM group {id}"))).join(", ");
+    let message = format!(
+        "{names} did not answer. All other groups are {state}. Start or recover what is down, and \
+         repeat this command"
+    );
+    Err(ApiError::Conflict(Reason::Refused, message))
 }
 
 /// Returns the warnings about an unconfirmed restore and about scheduled backups.
 pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> {
     let (om, scm, nodes) = join!(
-        context.om(GetReconciliation {}),
+        context.om_of(OmGroupId::FIRST, GetReconciliation {}),
         context.scm(GetRestoreUnconfirmed {}),
         context.scm(ListWorkers {})
     );
 
+    let mut problems = era_problems(OmGroupId::FIRST, om?, scm?);
+    let now_ms = clock::now_ms();
+    let nodes = nodes?;
+    problems.extend(no_backup_node(&nodes));
+    problems.extend(groups_without_backups(&nodes, &context.om.known()));
+    for NodeWorkers { node, workers, .. } in &nodes {
+        let backups = workers.iter().filter(|worker| worker.name == BACKUP_WORKER);
+        problems.extend(backups.filter_map(|worker| backup_problem(node, worker, now_ms)));
+    }
+    Ok(problems)
+}
+
+/// Returns the problems of an OM group that is closed or unconfirmed.
+pub(crate) fn era_problems(
+    id: OmGroupId,
+    om: ReconciliationStatus,
+    is_scm_unconfirmed: bool,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let om = om?;
     if om.is_closed {
         problems.push(critical(
             ProblemCode::StoreClosed,
@@ -76,7 +146,7 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
              PATH. Otherwise run ferrozone recover DIR... --confirm (docs/recovery.md)",
         ));
     }
-    if om.hold == Some(OrphanHold::Restore) || scm? {
+    if om.hold == Some(OrphanHold::Restore) || is_scm_unconfirmed {
         problems.push(warning(
             ProblemCode::RestoreUnconfirmed,
             "the metadata was recovered, and that is not confirmed. Until it is, no space is freed, \
@@ -87,14 +157,19 @@ pub(crate) async fn problems(context: &AdminContext) -> ApiResult<Vec<Problem>> 
         ));
     }
 
-    let now_ms = clock::now_ms();
-    let nodes = nodes?;
-    problems.extend(no_backup_node(&nodes));
-    for NodeWorkers { node, workers, .. } in &nodes {
-        let backups = workers.iter().filter(|worker| worker.name == BACKUP_WORKER);
-        problems.extend(backups.filter_map(|worker| backup_problem(node, worker, now_ms)));
+    if !om.affected_buckets.is_empty() {
+        problems.push(warning(
+            ProblemCode::MetadataLost,
+            format!("the recovery has affected buckets: {}", om.affected_buckets.join("; ")),
+            "they keep their objects, also after the confirmation. If you have newer metadata, \
+             recover from that instead (docs/recovery.md)",
+        ));
     }
-    Ok(problems)
+
+    for problem in problems.iter_mut().filter(|_| !id.is_first()) {
+        problem.what = format!("{}: {}", id.name(), problem.what.replace("the store", "the group"));
+    }
+    problems
 }
 
 /// Returns a problem if only nodes without voters are set up to make scheduled backups.
@@ -113,6 +188,30 @@ fn no_backup_node(nodes: &[NodeWorkers]) -> Option<Problem> {
             "set backup.dir on all nodes, because the metadata moves between them",
         )
     })
+}
+
+/// Returns a problem for each of several OM groups that the scheduled backups leave out.
+fn groups_without_backups(nodes: &[NodeWorkers], groups: &[OmGroupInfo]) -> Vec<Problem> {
+    let group_of = |node: &NodeWorkers| {
+        let added = groups.iter().find(|it| it.record.members.contains_key(&node.node));
+        added.map_or(OmGroupId::FIRST, |it| it.id)
+    };
+    // A worker learns of a group that its node has just got only at its next turn.
+    let is_saving = |node: &&NodeWorkers| {
+        let mut workers = node.workers.iter().filter(|it| it.name == BACKUP_WORKER);
+        workers.any(|it| it.backlog.is_some() || !group_of(node).is_first())
+    };
+    let saved = Vec::from_iter(nodes.iter().filter(is_saving).map(group_of));
+
+    let left_out = groups.iter().filter(|it| it.record.is_founded && !saved.contains(&it.id));
+    let problem = |group: &OmGroupInfo| {
+        warning(
+            ProblemCode::BackupFailing,
+            format!("no scheduled backups of OM group {} are made", group.id),
+            "set backup.dir on all nodes, because each saves only the group that it holds",
+        )
+    };
+    left_out.filter(|_| !saved.is_empty()).map(problem).collect()
 }
 
 /// Returns the problems with the stamps and the automatic backups of a group. Those of a sole voter's

@@ -219,7 +219,8 @@ async fn loss(context: &AdminContext, request: GetDatanodeLoss) -> ApiResult<Los
 /// Returns the first keys whose damage keeps a datanode from leaving.
 async fn damaged_keys(context: &AdminContext, request: GetDatanodeDamage) -> ApiResult<KeyList> {
     let datanode = find(context, &request.id).await?.datanode.id;
-    let mut keys = damage::keys(context, DamageScope::Needing(datanode), LOSS_KEYS_MAX).await?;
+    let mut keys =
+        damage::keys(context, DamageScope::Needing(datanode), LOSS_KEYS_MAX, &[]).await?;
     keys.truncate(LOSS_KEYS_MAX);
     Ok(keys)
 }
@@ -274,7 +275,14 @@ async fn add_keys(
     }
 
     let request = operator::ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
-    let keys = context.om(request).await?;
+    let keys = match context.om(request).await {
+        // The group may have been lost together with the datanode.
+        Err(_) if !container.group().is_first() => {
+            loss.more_keys = true;
+            return Ok(());
+        }
+        keys => keys?,
+    };
     let named: BTreeSet<String> = keys
         .blocks
         .into_iter()

@@ -1,6 +1,6 @@
 //! The cluster at a glance. Problems come first, in words that an operator can act on.
 //!
-//! All calls run at once and end after [`CALL_TIMEOUT`], because a page about a broken cluster must
+//! All calls run at once and end after a few seconds, because a page about a broken cluster must
 //! always come.
 //!
 //! Invariants:
@@ -9,32 +9,36 @@
 //! * No advice promises a repair that cannot happen, or deletes a key that may be read.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use admin_api::{ClusterStatus, Damage, GetStatus, KeyRef, Problem, ProblemCode, Service};
-use futures_util::future::join;
+use admin_api::{
+    ClusterStatus, Damage, GetStatus, KeyRef, OmGroupStatus, Problem, ProblemCode, Service,
+};
+use client::router::Merge;
+use futures_util::future::{join, join_all};
 use futures_util::join;
-use tokio::time::timeout;
 use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::erasure::GetCoding;
 use wire::group::{GroupInfo, MemberRole};
 use wire::health::Health;
+use wire::ids::OmGroupId;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
-use wire::om::ListTargets;
+use wire::om::{ListTargets, OmGroupInfo, TargetInfo};
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
     ListDatanodes, LivenessInfo, OmOverview, OperationalInfo, Redundancy, RepairInfo,
 };
+use wire::reconcile::GetReconciliation;
 use wire::scm::DiskReport;
 use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
 use wire::upgrade::ListProcesses;
 use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers};
 
-use crate::api::AdminContext;
+use crate::api::{AdminContext, with_timeout};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::group;
+use crate::om_group;
 use crate::protection;
 use crate::restore;
 use crate::routes::Route;
@@ -43,9 +47,6 @@ use crate::tolerance;
 use crate::upgrade;
 use crate::wording::{critical, size, warning};
 
-/// A service that has not answered after this long is reported as silent. Elections take one to two
-/// seconds.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Freed blocks are reported if they wait this much longer than their grace.
 const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
 /// Maximum number of keys that a problem names.
@@ -73,11 +74,12 @@ impl AdminContext {
 }
 
 pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
-    let om_group = with_timeout(group::info(context, Service::Om));
+    let om_group = with_timeout(group::info(context, Service::OM));
+    let om_group = join(om_group, ask_further_groups(context));
     let scm_group = with_timeout(group::info(context, Service::Scm));
     let scm_group = join(scm_group, with_timeout(context.scm(ListWorkers {})));
-    let om = with_timeout(context.om(GetOmOverview {}));
-    let om = join(with_timeout(context.om(ListTargets {})), om);
+    let om = with_timeout(context.om_of(OmGroupId::FIRST, GetOmOverview {}));
+    let om = join(with_timeout(context.om_of(OmGroupId::FIRST, ListTargets {})), om);
     let scm = with_timeout(context.scm(GetScmOverview {}));
     let scm = join(with_timeout(context.scm(GetCoding {})), scm);
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
@@ -91,12 +93,13 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let ((om_group, (scm_group, workers)), om, scm, datanodes, repair, paused, lifecycle, damage) =
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let ((lifecycle, restore), (paused, upgrade), (coding, scm)) = (lifecycle, paused, scm);
-    let ((targets, om), (datanodes, processes)) = (om, datanodes);
+    let ((targets, om), (datanodes, processes), (om_group, further)) = (om, datanodes, om_group);
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
         ("om", om.as_ref().err()),
         ("om", targets.as_ref().err()),
+        ("om", further.as_ref().err()),
         ("scm", scm_group.as_ref().err()),
         ("scm", scm.as_ref().err()),
         ("scm", datanodes.as_ref().err()),
@@ -143,33 +146,19 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     }
     // If that is unknown, a service does not answer, which is a problem already.
     problems.extend(upgrade.unwrap_or_default());
-    let groups = om_group.iter().chain(&scm_group);
-    let workers = workers.unwrap_or_default();
-    problems.extend(protection::problems(groups, &workers));
-    problems.extend(crate::activity::access_log_problems(&workers));
-
-    let targets = targets.unwrap_or_default();
-    problems.extend(target::problems(&targets));
-    problems.extend(target::alert_problem(&workers));
-
-    let paused = paused.unwrap_or_default();
-    problems.extend(paused.iter().map(|name| paused_worker(name)));
-    if lifecycle == Ok(true) {
-        problems.push(paused_worker(LIFECYCLE_WORKER));
-    }
 
     let processes = processes.unwrap_or_default();
-    problems.extend(processes.iter().filter_map(protection::needs_ssd));
+    let on_hard_disks = Vec::from_iter(processes.iter().filter_map(protection::needs_ssd));
     let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
     let racks = in_racks.filter_map(|process| {
         Some((process.address.as_ref()?.to_string(), process.hardware.rack.clone()))
     });
 
-    let status = ClusterStatus {
+    let mut status = ClusterStatus {
         problems,
         om_group: om_group.ok(),
         scm_group: scm_group.ok(),
-        om: om.ok(),
+        om: om.ok().filter(|_| further.is_ok()),
         scm: scm.ok(),
         datanodes: datanodes.unwrap_or_default(),
         repair: repair.ok(),
@@ -181,11 +170,36 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         drives: processes.iter().flat_map(|process| process.hardware.drives.clone()).collect(),
         disk_set: context.all_disk_sets(processes),
         coding: coding.ok(),
-        targets,
+        targets: targets.unwrap_or_default(),
+        om_groups: Vec::new(),
     };
+    let mut pinned = Vec::new();
+    if let Ok((first, further)) = further {
+        pinned.extend((!first.record.nodes.is_empty()).then_some(first.id));
+        pinned.extend(further.iter().map(|group| group.status.id));
+        add_further_groups(&mut status, first, further);
+    }
+
+    let workers = workers.unwrap_or_default();
+    let mut problems = protection::problems(status.raft_groups(), &workers);
+    problems.extend(crate::activity::access_log_problems(&workers));
+    problems.extend(target::problems(&status.targets));
+    problems.extend(target::alert_problem(&workers));
+
+    let paused = paused.unwrap_or_default();
+    problems.extend(paused.iter().map(|name| paused_worker(name)));
+    if lifecycle == Ok(true) {
+        problems.push(paused_worker(LIFECYCLE_WORKER));
+    }
+    status.problems.extend(problems.into_iter().chain(on_hard_disks));
+
     let mut status = diagnose(status, &paused, clock::now_ms(), context.disk_full_percent);
     if context.token_issuer.get().is_some() {
         status.problems.iter_mut().for_each(advise_joining);
+    }
+    for id in pinned {
+        let own = status.problems.iter_mut().filter(|problem| problem.subject == id.name());
+        own.for_each(|problem| advise_moving(problem, id));
     }
     Ok(status)
 }
@@ -204,10 +218,82 @@ fn advise_joining(problem: &mut Problem) {
     });
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {
-    match timeout(CALL_TIMEOUT, call).await {
-        Ok(outcome) => outcome.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
+/// Replaces advice about voters by that for an OM group whose nodes an operator has chosen.
+fn advise_moving(problem: &mut Problem, id: OmGroupId) {
+    let advice = match problem.code {
+        ProblemCode::VoterSilent | ProblemCode::LearnerSilent => {
+            "start that node. If it is lost, name the group's nodes with another in its place"
+        }
+        ProblemCode::TwoVoters | ProblemCode::VotersShareNode => "give the group three nodes",
+        _ => return,
+    };
+    problem.action = format!("{advice}: ferrozone admin om-group move {id} --nodes A,B,C");
+}
+
+/// The answers of an OM group other than group 0.
+struct FurtherGroup {
+    status: OmGroupStatus,
+    targets: Vec<TargetInfo>,
+    problems: Vec<Problem>,
+}
+
+/// Returns the record of group 0, and the answers of the other OM groups.
+async fn ask_further_groups(
+    context: &AdminContext,
+) -> Result<(OmGroupInfo, Vec<FurtherGroup>), String> {
+    let mut groups = with_timeout(context.om_groups()).await?.into_iter();
+    let first = groups.next().ok_or("it names no group")?;
+    Ok((first, join_all(groups.map(|info| ask_further_group(context, info))).await))
+}
+
+async fn ask_further_group(context: &AdminContext, info: OmGroupInfo) -> FurtherGroup {
+    let (id, is_founded) = (info.id, info.record.is_founded);
+    let details = with_timeout(async {
+        if !is_founded {
+            return Ok(Default::default());
+        }
+        let era = context.om_of(id, GetReconciliation {}).await?;
+        Ok((context.om_of(id, ListTargets {}).await?, restore::era_problems(id, era, false)))
+    });
+
+    let (mut status, details) = join(om_group::ask(context, info), details).await;
+    status.error = status.error.or_else(|| details.as_ref().err().cloned());
+    let (targets, problems) = details.unwrap_or_default();
+    FurtherGroup { status, targets, problems }
+}
+
+/// Adds the other OM groups to a status of group 0.
+fn add_further_groups(status: &mut ClusterStatus, first: OmGroupInfo, further: Vec<FurtherGroup>) {
+    if !further.is_empty() {
+        status.om_groups.push(om_group::describe(
+            first,
+            status.om_group.clone(),
+            status.om.clone(),
+        ));
+    }
+
+    // The other groups take over the state of a recovered group 0, which is said only once.
+    // But each has its own doubts and affected buckets.
+    let codes = status.problems.iter().map(|problem| problem.code);
+    let of_first = Vec::from_iter(codes.filter(|code| *code != ProblemCode::MetadataLost));
+    for FurtherGroup { status: group, targets, problems } in further {
+        let name = group.id.name();
+        let own = problems.into_iter().filter(|problem| !of_first.contains(&problem.code));
+        status.problems.extend(own.map(|problem| problem.about(name)));
+        status.targets.merge(targets);
+        match (&mut status.om, &group.overview) {
+            (Some(total), Some(overview)) => total.merge(overview.clone()),
+            _ if group.is_founded => status.om = None,
+            _ => {}
+        }
+
+        let mut unsearched = status.damage.iter().flat_map(|damage| &damage.silent_om_groups);
+        if group.error.is_none() && unsearched.any(|id| *id == group.id) {
+            let what = format!("the search for damage failed in {name}");
+            let action = "ask again; if it fails again, look at the log of its leader";
+            status.problems.push(warning(ProblemCode::CheckFailed, what, action).about(name));
+        }
+        status.om_groups.push(group);
     }
 }
 
@@ -284,11 +370,11 @@ pub(crate) fn diagnose(
     now_ms: UnixMs,
     disk_full_percent: u64,
 ) -> ClusterStatus {
-    let mut problems = Vec::new();
+    let mut problems = om_group::problems(&status);
     tolerance::conclude(&mut status);
     problems.extend(tolerance::disk_problems(&status));
     let space_advice = free_space_advice(status.om.as_ref(), paused, now_ms);
-    for group in status.om_group.iter().chain(&status.scm_group) {
+    for group in status.raft_groups() {
         let mut found = Vec::new();
         check_group(group, tolerance::is_lone_server(&status), &mut found);
         found.extend(tolerance::voter_problem(&status, group));
@@ -314,8 +400,7 @@ pub(crate) fn diagnose(
 
     if let Some(scm) = &status.scm {
         // Ignore replication that new keys do not use: a cluster of one datanode is healthy.
-        let only_one =
-            status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
+        let only_one = status.default_replication() == Some(Replication::One);
         let awaiting = scm.awaiting.iter().enumerate().filter(|(index, _)| {
             !(only_one && scm.awaiting_types.get(*index) != Some(&Replication::One))
         });
@@ -327,7 +412,7 @@ pub(crate) fn diagnose(
             )
         }));
 
-        if status.om.as_ref().is_some_and(|om| scm.without_room.contains(&om.default_replication)) {
+        if status.default_replication().is_some_and(|it| scm.without_room.contains(&it)) {
             let full: Vec<String> = status.datanodes.iter().filter_map(full_datanode).collect();
             let named =
                 if full.is_empty() { String::new() } else { format!(" ({})", full.join(", ")) };
@@ -348,27 +433,15 @@ pub(crate) fn diagnose(
         check_damage(damage, paused, status.repair.as_ref(), &mut problems);
     }
 
-    if let Some(om) = &status.om
-        && let Some(oldest_ms) = om.deletion_oldest_ms
-    {
-        let age_ms = now_ms.saturating_sub(oldest_ms);
-        let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
-        if age_ms > grace_ms.saturating_add(DELETION_LATE_MS) {
-            problems.push(warning(
-                ProblemCode::DeletionLate,
-                format!("freed blocks have waited {} h for their deletion", age_ms / 3_600_000),
-                unless_paused(
-                    paused,
-                    "deletion",
-                    "space comes back once SCM and the datanodes that hold them answer",
-                ),
-            ));
+    for (id, om) in status.om_overviews() {
+        let mut found = Vec::from_iter(late_deletion(om, paused, now_ms));
+        check_clock(om, &mut found);
+        found.extend(late_lifecycle(om).filter(|_| !paused.contains(LIFECYCLE_WORKER)));
+        for problem in found.iter_mut().filter(|_| !id.is_first()) {
+            problem.what = format!("{}: {}", id.name(), problem.what.replace("om's", "its"));
+            problem.subject = id.name().to_owned();
         }
-    }
-
-    if let Some(om) = &status.om {
-        check_clock(om, &mut problems);
-        problems.extend(late_lifecycle(om).filter(|_| !paused.contains(LIFECYCLE_WORKER)));
+        problems.extend(found);
     }
 
     status.problems.extend(problems);
@@ -392,6 +465,19 @@ fn name_drive(problem: &mut Problem, status: &ClusterStatus) {
     {
         problem.action = format!("the drive was last seen as {drive}; {}", problem.action);
     }
+}
+
+fn late_deletion(om: &OmOverview, paused: &BTreeSet<String>, now_ms: UnixMs) -> Option<Problem> {
+    let age_ms = now_ms.saturating_sub(om.deletion_oldest_ms?);
+    let grace_ms = om.delete_grace_ms.unwrap_or(DELETE_GRACE_DEFAULT_MS);
+    let promise = "space comes back once SCM and the datanodes that hold them answer";
+    (age_ms > grace_ms.saturating_add(DELETION_LATE_MS)).then(|| {
+        warning(
+            ProblemCode::DeletionLate,
+            format!("freed blocks have waited {} h for their deletion", age_ms / 3_600_000),
+            unless_paused(paused, "deletion", promise),
+        )
+    })
 }
 
 fn late_lifecycle(om: &OmOverview) -> Option<Problem> {
@@ -615,6 +701,10 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
     });
     let behind: Vec<&str> = behind.map(|member| member.member.node.as_str()).collect();
     if !behind.is_empty() {
+        let command = match Service::named(name) {
+            Some(Service::Om(id)) if !id.is_first() => format!("om members --group {id}"),
+            _ => format!("{name} members"),
+        };
         problems.push(warning(
             ProblemCode::VoterBehind,
             format!(
@@ -624,7 +714,7 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
             ),
             format!(
                 "a voter that was away catches up by itself. Otherwise look at its log, and at the \
-                 speed and the free space of its disk: ferrozone admin {name} members"
+                 speed and the free space of its disk: ferrozone admin {command}"
             ),
         ));
     }
@@ -935,6 +1025,38 @@ pub(crate) mod tests {
         assert!(after(25).unwrap().what.contains("for 25 h"));
     }
 
+    /// Returns the problems of a store whose groups have these overviews and are open or not.
+    fn problems_of(groups: [(OmOverview, bool); 2]) -> Vec<Problem> {
+        let mut status = status_of(overview(0, None));
+        for ((om, is_open), id) in groups.into_iter().zip([0, 1].map(OmGroupId)) {
+            let group = OmGroupStatus { id, is_open, is_founded: true, ..Default::default() };
+            status.om_groups.push(OmGroupStatus { overview: Some(om), ..group });
+        }
+        diagnose(status, &BTreeSet::new(), 0, 90).problems
+    }
+
+    #[test]
+    fn a_nearly_full_group_should_be_closed_once_another_is_open() {
+        let (full, half) = (|| overview(800_000_000, None), || overview(500_000_000, None));
+        let alone = om_group::problems(&status_of(full()));
+        assert!(alone[0].action.contains("om-group add") && alone[0].action.contains("close 0"));
+
+        assert!(problems_of([(half(), true), (full(), true)])[0].action.starts_with("close"));
+        assert!(problems_of([(half(), false), (full(), true)])[0].action.starts_with("add"));
+        assert_eq!(problems_of([(half(), true), (full(), false)]), []);
+        assert_eq!(problems_of([(half(), true), (half(), true)]), []);
+    }
+
+    #[test]
+    fn each_om_group_has_its_own_clock() {
+        let held = OmOverview { is_clock_held: true, ..overview(1, None) };
+        let [problem] = &problems_of([(overview(1, None), true), (held, true)])[..] else {
+            panic!()
+        };
+        assert_eq!((problem.code, problem.subject.as_str()), (ProblemCode::ClockJumped, "om1"));
+        assert!(problem.what.starts_with("om1: the clock of its leader"), "{problem:?}");
+    }
+
     pub(crate) fn overview(keys: u64, delete_grace_ms: Option<u64>) -> OmOverview {
         OmOverview {
             lifecycle_pass_ms: None,
@@ -978,6 +1100,7 @@ pub(crate) mod tests {
             drives: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
+            om_groups: Vec::new(),
         }
     }
 
@@ -1053,6 +1176,7 @@ pub(crate) mod tests {
         let rows = wire::operator::DamagedRows { count: 0, rows: Vec::new() };
         let mut status = status_of(overview(1, None));
         status.damage = Some(Damage {
+            silent_om_groups: Vec::new(),
             unreadable_keys: (0..1000).map(key).collect(),
             has_more_keys: false,
             rows,

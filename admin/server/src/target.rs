@@ -27,12 +27,22 @@ const SLOW_LAG_MS: u64 = 15 * 60_000;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::new(AdminContext::om::<ListTargets>),
+        Route::new(list),
         Route::new(set),
         Route::new(change),
         Route::new(failures),
         Route::new(test),
     ]
+}
+
+async fn list(
+    context: &AdminContext,
+    request: admin_api::ListTargets,
+) -> ApiResult<Vec<TargetInfo>> {
+    match request.allow_partial {
+        true => Ok(context.om_partial(ListTargets {}).await?.0),
+        false => context.om(ListTargets {}).await,
+    }
 }
 
 async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {

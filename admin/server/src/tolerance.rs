@@ -69,7 +69,9 @@ fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
 /// Returns what may fail if new objects have `replicas`. `None` if a service has not answered.
 fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Option<Tolerance> {
     let repair = status.repair.as_ref()?;
-    let groups = [status.om_group.as_ref()?, status.scm_group.as_ref()?];
+    let further = status.further_om_groups().map(|group| &group.raft);
+    let groups = [&status.om_group, &status.scm_group].into_iter().chain(further);
+    let groups = &groups.map(Option::as_ref).collect::<Option<Vec<_>>>()?[..];
 
     // Find out whether all replicas and voters are there.
     let is_pair = has_two_disks(status.disk_set.as_ref(), &status.datanodes);
@@ -78,7 +80,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
         && domain_sizes(status, failure_domain(status)).len() >= if is_pair { 2 } else { replicas };
     let spare_voters = metadata_losses(groups, |voter| voter.member.raft_id);
     let has_all_voters = match is_pair {
-        true => groups.into_iter().flat_map(voters).all(keeps_up),
+        true => groups.iter().copied().flat_map(voters).all(keeps_up),
         false => spare_voters > 0,
     };
 
@@ -104,8 +106,9 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
     let (mut is_reduced, mut survives) = (false, None);
     let sentence = if replicas == 1 {
         "No disk may fail, because objects have one replica".to_owned()
-    } else if groups.iter().any(|group| voters(group).count() == 1) {
-        "The metadata's disk must not fail, because it has the only voter".to_owned()
+    } else if let Some(group) = groups.iter().find(|group| voters(group).count() == 1) {
+        let of = if groups.len() > 2 { format!(" of {}", group.group) } else { String::new() };
+        format!("The metadata's disk must not fail, because it has the only voter{of}")
     } else if !has_all_replicas || !has_all_voters {
         is_reduced = true;
         format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
@@ -144,7 +147,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
 
 /// Returns how many disks may be lost, so that all data with several replicas and a voter or a backup
 /// of each group are left.
-fn losses_survived(status: &ClusterStatus, groups: [&GroupInfo; 2]) -> u32 {
+fn losses_survived(status: &ClusterStatus, groups: &[&GroupInfo]) -> u32 {
     let copies = |group: &GroupInfo| {
         let is_beside_voter = |disk: &str| voters(group).any(|voter| voter.member.node == disk);
         let backups = group.recovery.backups.iter();
@@ -152,7 +155,8 @@ fn losses_survived(status: &ClusterStatus, groups: [&GroupInfo; 2]) -> u32 {
             + backups.filter(|it| it.is_current && !is_beside_voter(&it.disk)).count()
     };
     let disks = domain_sizes(status, FailureDomain::Disk).len();
-    let most = copies(groups[0]).min(copies(groups[1])).min(disks).min(3).saturating_sub(1) as u32;
+    let most =
+        groups.iter().copied().map(copies).fold(disks.min(3), usize::min).saturating_sub(1) as u32;
 
     let Some(coding) = &status.coding else { return most.min(1) };
     let redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
@@ -180,7 +184,7 @@ fn data_survives_two(status: &ClusterStatus, kind: FailureDomain) -> bool {
 /// Returns how many places may fail at once before OM or SCM loses its majority, if those with the
 /// most voters do.
 fn metadata_losses<'a, P: Ord>(
-    groups: [&'a GroupInfo; 2],
+    groups: &[&'a GroupInfo],
     place_of: impl Fn(&'a MemberInfo) -> P,
 ) -> u32 {
     let of_group = |group: &'a GroupInfo| {
@@ -197,7 +201,7 @@ fn metadata_losses<'a, P: Ord>(
         };
         counts.iter().rev().take_while(is_survived).count() as u32
     };
-    of_group(groups[0]).min(of_group(groups[1]))
+    groups.iter().copied().map(of_group).min().unwrap_or(0)
 }
 
 fn shares_device(status: &ClusterStatus) -> bool {
@@ -229,7 +233,7 @@ pub(crate) fn is_lone_server(status: &ClusterStatus) -> bool {
     let is_there = |voter: &MemberInfo| {
         voter.member.has_no_address() || node.is_none_or(|node| *node == voter.member.address)
     };
-    let mut all_voters = status.om_group.iter().chain(&status.scm_group).flat_map(voters);
+    let mut all_voters = status.raft_groups().flat_map(voters);
     status.disk_set.is_some() && are_on_one_node(&status.datanodes) && all_voters.all(is_there)
 }
 
@@ -255,7 +259,7 @@ fn failing_unit(status: &ClusterStatus) -> &'static str {
 fn widest_survived(
     status: &ClusterStatus,
     repair: &RepairInfo,
-    groups: [&GroupInfo; 2],
+    groups: &[&GroupInfo],
 ) -> FailureDomain {
     let survives_node = failure_domain(status) >= FailureDomain::Node
         && repair.redundancy.sharing_node == 0
@@ -272,7 +276,7 @@ fn widest_survived(
     let survives_rack = failure_domain(status) == FailureDomain::Rack
         && repair.misplaced == 0
         && status.datanodes.iter().all(|info| !info.rack.is_empty())
-        && groups.into_iter().flat_map(voters).all(|voter| rack_of(voter).is_some())
+        && groups.iter().copied().flat_map(voters).all(|voter| rack_of(voter).is_some())
         && metadata_losses(groups, rack_of) > 0;
 
     match (survives_node, survives_rack) {
@@ -469,6 +473,28 @@ pub(crate) mod tests {
     fn storing(status: ClusterStatus, replication: Replication) -> ClusterStatus {
         let (code, stored) = (replication.code(), vec![stored(replication)]);
         ClusterStatus { coding: Some(CodingInfo { code, stored, ..Default::default() }), ..status }
+    }
+
+    #[test]
+    fn the_weakest_om_group_decides_what_may_fail() {
+        let nodes_that_may_fail = |voters: Option<&str>, is_founded| {
+            let mut status = cluster(FailureDomain::Node, "abcdef", "abc");
+            let raft = voters.and_then(|it| cluster(FailureDomain::Node, "a", it).om_group);
+            let id = wire::ids::OmGroupId(1);
+            status.om_groups.push(admin_api::OmGroupStatus {
+                id,
+                is_founded,
+                raft,
+                ..Default::default()
+            });
+            concluded(&status).tolerance.map(|it| it.nodes)
+        };
+        assert_eq!(nodes_that_may_fail(Some("def"), true), Some(1));
+        for voters in ["d", "de", "dde"] {
+            assert_eq!(nodes_that_may_fail(Some(voters), true), Some(0), "{voters}");
+        }
+        assert_eq!(nodes_that_may_fail(None, true), None);
+        assert_eq!(nodes_that_may_fail(None, false), Some(1));
     }
 
     fn concluded(status: &ClusterStatus) -> ClusterStatus {

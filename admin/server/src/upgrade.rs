@@ -12,6 +12,8 @@ use admin_api::{
     FinalizeUpgrade, GetUpgrade, NodeVersion, Problem, ProblemCode, Reason, Service, UpgradeStatus,
 };
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
+use wire::om::OmGroupInfo;
 use wire::operator::{GetOmOverview, ListDatanodes, OperationalInfo};
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel};
 
@@ -26,11 +28,18 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> {
-    let expected = expected_nodes(context).await?;
-    let (om_level, scm_level) = levels(context).await?;
+    let groups = context.om_groups().await?;
+    let expected = expected_nodes(context, &groups).await?;
+    let (om_level, scm_level, silent) = levels(context).await?;
     let processes = context.scm(ListProcesses {}).await?;
 
     let mut status = compare(om_level, scm_level, expected, processes);
+    status.obstacles.extend(silent.iter().map(|id| format!("{} does not answer", id.name())));
+    status.silent_om_groups = silent;
+    // It would begin at the old level.
+    let unfounded = groups.iter().filter(|group| !group.record.is_founded);
+    status.obstacles.extend(unfounded.map(|it| format!("{} is not founded yet", it.id.name())));
+
     if status.is_finalized() {
         status.obstacles.clear();
     } else if om_level < FeatureLevel::FIRST_RELEASE {
@@ -64,7 +73,7 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
 
 /// Returns a problem if the store waits for its upgrade, or if only the finalization is left.
 pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>> {
-    let (om_level, scm_level) = levels(context).await?;
+    let (om_level, scm_level, _) = levels(context).await?;
     if om_level.min(scm_level) >= FeatureLevel::NEWEST {
         return Ok(None);
     }
@@ -88,16 +97,20 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
     }))
 }
 
-/// Returns the levels of OM and SCM.
-async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel)> {
-    Ok((context.om(GetFeatureLevel {}).await?, context.scm(GetFeatureLevel {}).await?))
+/// Returns the levels of OM and SCM, and the OM groups whose levels are unknown.
+async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel, Vec<OmGroupId>)> {
+    let (om_level, silent) = context.om_partial(GetFeatureLevel {}).await?;
+    Ok((om_level, context.scm(GetFeatureLevel {}).await?, silent))
 }
 
 /// Returns the names of the nodes with a replica, a datanode or a gateway, by their addresses. What
 /// has no address is in the only process.
-async fn expected_nodes(context: &AdminContext) -> ApiResult<BTreeMap<HostPort, String>> {
+async fn expected_nodes(
+    context: &AdminContext,
+    groups: &[OmGroupInfo],
+) -> ApiResult<BTreeMap<HostPort, String>> {
     let mut nodes = BTreeMap::new();
-    for address in context.om(GetOmOverview {}).await?.gateways {
+    for address in context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways {
         nodes.insert(address.clone(), address.to_string());
     }
 
@@ -109,7 +122,9 @@ async fn expected_nodes(context: &AdminContext) -> ApiResult<BTreeMap<HostPort, 
         }
     }
 
-    for service in [Service::Om, Service::Scm] {
+    let reported = groups.iter().flat_map(|group| group.record.members.clone());
+    nodes.extend(reported.map(|(node, address)| (address, node)));
+    for service in [Service::OM, Service::Scm] {
         let members = group::info(context, service).await?.members;
         let members = members.into_iter().map(|info| info.member).filter(|it| !it.has_no_address());
         nodes.extend(members.map(|member| (member.address, member.node)));
@@ -141,7 +156,14 @@ fn compare(
         Some(level) => (*level < newest_level).then(|| format!("{node} runs an older program")),
     };
     let obstacles = nodes.iter().filter_map(obstacle).collect();
-    UpgradeStatus { om_level, scm_level, newest_level, nodes, obstacles }
+    UpgradeStatus {
+        om_level,
+        scm_level,
+        newest_level,
+        nodes,
+        obstacles,
+        silent_om_groups: Vec::new(),
+    }
 }
 
 #[cfg(test)]

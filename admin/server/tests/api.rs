@@ -32,8 +32,8 @@ use wire::gateway::{
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, VersionId,
-    WriteId,
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId,
+    VersionId, WriteId,
 };
 use wire::names::BucketName;
 use wire::om::{
@@ -54,6 +54,7 @@ struct FakeServices {
     failure: Mutex<Option<Failure>>,
     rejection: Mutex<Option<Rejection>>,
     gateways: Mutex<Vec<HostPort>>,
+    is_group_1_founded: Mutex<bool>,
 }
 
 fn datanode(node: &str, liveness: LivenessInfo) -> DatanodeInfo {
@@ -191,6 +192,15 @@ impl OmService for FakeServices {
         use OmRequest as Q;
 
         Ok(match request {
+            Q::ListOmGroups(_) => {
+                let info = |id, is_founded, nodes| om::OmGroupInfo {
+                    id: OmGroupId(id),
+                    record: om::OmGroupRecord { is_founded, nodes, ..Default::default() },
+                };
+                let second = info(1, *self.is_group_1_founded.lock(), vec!["n1".to_owned()]);
+                OmReply::ListOmGroups(vec![info(0, true, Vec::new()), second])
+            }
+            Q::ChangeOmGroups(_) => OmReply::ChangeOmGroups(OmGroupId(1)),
             Q::ListRateLimits(_) => OmReply::ListRateLimits(Default::default()),
             Q::PutRateLimits(_) => OmReply::PutRateLimits(()),
             Q::ListJoinTokens(_) => OmReply::ListJoinTokens(Default::default()),
@@ -306,6 +316,7 @@ impl OmService for FakeServices {
             Q::SetBucketQuota(_) => OmReply::SetBucketQuota(()),
             Q::DeleteNamespaceBucket(_) => OmReply::DeleteNamespaceBucket(()),
             Q::ListNamespaceBuckets(list) => OmReply::ListNamespaceBuckets(vec![NamespaceBucket {
+                om_group: None,
                 is_blocked: false,
                 volume: list.volume.to_string(),
                 name: BucketName::new("abc").unwrap(),
@@ -552,7 +563,8 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     };
 
     let owner = UserId("root".into());
-    let context = AdminContext::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
+    let om = client::router::OmRouter::new(fake.clone(), None);
+    let context = AdminContext::new(om, fake.clone(), key.clone(), Some(root), owner, 90);
     context.set_backups(fake.clone());
     context.set_nodes(Box::new(|_| unreachable!("the fake has no processes")));
     let (fingerprint, address) = (wire::join::Fingerprint([1; 32]), "a:9002".parse().unwrap());
@@ -712,6 +724,29 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "/api/v1/buckets/abc/owner",
         "{}",
         "om InterveneInBucket",
+    ),
+    ("GET", "/api/v1/om-groups", "/api/v1/om-groups", "", "om GetOmOverview"),
+    ("POST", "/api/v1/om-groups", "/api/v1/om-groups", r#"{"nodes":["n1"]}"#, "om ListOmGroups"),
+    (
+        "PUT",
+        "/api/v1/om-groups/{id}/nodes",
+        "/api/v1/om-groups/1/nodes",
+        r#"{"nodes":["n1"]}"#,
+        "om ChangeOmGroups",
+    ),
+    (
+        "PUT",
+        "/api/v1/om-groups/{id}/open",
+        "/api/v1/om-groups/1/open",
+        r#"{"is_open":false}"#,
+        "om ChangeOmGroups",
+    ),
+    (
+        "PUT",
+        "/api/v1/volumes/{volume}/om-group",
+        "/api/v1/volumes/s3v/om-group",
+        r#"{"group":1}"#,
+        "om ChangeOmGroups",
     ),
     ("GET", "/api/v1/om", "/api/v1/om", "", "om GetOmOverview"),
     ("POST", "/api/v1/om/confirm-time", "/api/v1/om/confirm-time", "", "om ConfirmTime"),
@@ -1310,6 +1345,21 @@ async fn status_says_the_worst_first() {
     assert_eq!(found.problems.len(), 2);
     assert_eq!(found.problems[1].what, "scm does not answer: scm: nobody leads");
     assert_eq!(found.om, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn totals_are_unknown_while_a_founded_om_group_is_silent() {
+    for (is_founded, code) in [(false, "om_group_not_founded"), (true, "service_silent")] {
+        let api = api();
+        *api.fake.is_group_1_founded.lock() = is_founded;
+        let status = api.call("GET", "/api/v1/status", "").await.1;
+
+        let own = status["problems"].as_array().unwrap().iter().filter(|it| it["subject"] == "om1");
+        assert_eq!(Vec::from_iter(own.map(|it| &it["code"])), [code]);
+        assert_eq!([status["om"].is_null(), status["tolerance"].is_null()], [is_founded; 2]);
+        assert_eq!(status["damage"]["silent_om_groups"].is_array(), is_founded);
+        assert_eq!(status["om_groups"][0]["keys"], 2);
+    }
 }
 
 /// Signs a POST request with Signature Version 4. The query has at most one parameter.

@@ -5,13 +5,15 @@
 //! Not here: the file's format (`node::backup_file`), scheduled backups (`node`), the recovery
 //! (`crate::recover`).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use admin_api::{Client, GetBackup, GetGroup, Service};
+use admin_api::{Client, GetBackup, GetGroup, GetOmGroups, Service};
 use anyhow::Context;
 use node::backup_file::{sync_and_verify, trailer};
+use node::config::Group;
 use platform::disk::block_file;
 use serde_json::json;
+use wire::ids::OmGroupId;
 
 use super::CliContext;
 use crate::atomic_file::AtomicFile;
@@ -28,20 +30,21 @@ pub(super) async fn save(api: &Client, group: Service, file: &Path) -> anyhow::R
     Ok(length)
 }
 
-/// Saves the backups of both groups in `file`, which must not exist, and verifies them.
+/// Saves the backups of SCM and of OM's group 0 in `file`, which must not exist, and verifies them.
+/// Each added OM group gets a file beside it.
 pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Result<()> {
     let mut out = AtomicFile::begin(file, BACKUP_MODE)?;
-    let om_bytes = download(&context.api, Service::Om, &mut out).await?;
+    let om_bytes = download(&context.api, Service::OM, &mut out).await?;
     download(&context.api, Service::Scm, &mut out).await?;
     out.write(&trailer(om_bytes))?;
 
-    let om = sync_and_verify(&block_file(out.as_file().try_clone()?), &node::config::Group::ALL)?;
+    let om = sync_and_verify(&block_file(out.as_file().try_clone()?), &Group::ALL)?;
     let bytes = out.as_file().metadata().context("look at the backup")?.len();
     out.commit()?;
 
     // A node that is cut off from the others still serves its own replicas.
     let mut is_current = true;
-    for group in [Service::Om, Service::Scm] {
+    for group in [Service::OM, Service::Scm] {
         let info = context.api.call(GetGroup { group }).await;
         is_current &= info.is_ok_and(|info| info.leader.is_some());
     }
@@ -55,9 +58,41 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     if !is_current {
         text += "\nWARNING: this node knows no leader, so the backup may lack recent changes.";
     }
-    let output =
+    let mut output =
         json!({ "file": file, "bytes": bytes, "taken_ms": om.taken_ms, "is_current": is_current });
-    context.done(&output, &text)
+
+    // Without a leader of group 0, nobody knows the other groups.
+    let groups = match context.api.call(GetOmGroups::default()).await {
+        Err(_) if !is_current => {
+            text += " If the store has further OM groups, they were not saved.";
+            Vec::new()
+        }
+        groups => groups.context("list the OM groups")?,
+    };
+    let mut missed = Vec::new();
+    for id in groups.iter().filter(|it| it.is_founded && !it.id.is_first()).map(|it| it.id) {
+        match save_added(&context.api, id, file).await {
+            Ok(file) => {
+                text += &format!("\nOM group {id} is in {}.", file.display());
+                output["om_groups"][id.to_string()] = json!(file);
+            }
+            Err(error) => missed.push(format!("OM group {id} was not saved: {error:#}")),
+        }
+    }
+    context.done(&output, &text)?;
+    anyhow::ensure!(missed.is_empty(), missed.join("\n"));
+    Ok(())
+}
+
+/// Saves and verifies the backup of an added group. Returns its file, such as `FILE.om1`.
+async fn save_added(api: &Client, id: OmGroupId, beside: &Path) -> anyhow::Result<PathBuf> {
+    let mut name = beside.as_os_str().to_owned();
+    name.push(format!(".{}", id.name()));
+    let mut out = AtomicFile::begin(Path::new(&name), BACKUP_MODE)?;
+    download(api, Service::Om(id), &mut out).await?;
+    sync_and_verify(&block_file(out.as_file().try_clone()?), &[Group::Om(id)])?;
+    out.commit()?;
+    Ok(name.into())
 }
 
 async fn download(api: &Client, group: Service, out: &mut AtomicFile) -> anyhow::Result<u64> {

@@ -33,11 +33,12 @@ pub(super) async fn delete(
 
 pub(super) fn text(damage: &Damage) -> String {
     let keys = &damage.unreadable_keys;
-    if !damage.names_keys() && damage.rows.count == 0 {
+    if !damage.names_keys() && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
 
-    let mut parts = Vec::new();
+    let unknown = |id| format!("OM group {id} does not answer, so its objects were not checked.\n");
+    let mut parts = Vec::from_iter(damage.silent_om_groups.iter().map(unknown));
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "There are more.\n" } else { "" };
         let head = "Lost objects: no replica has all of their data intact. Put them again from a \
@@ -96,6 +97,7 @@ mod tests {
         let mut damage = Damage {
             unreadable_keys: vec![KeyRef { bucket: name("b"), key: name("x") }],
             has_more_keys: false,
+            silent_om_groups: Vec::new(),
             at_risk: Default::default(),
             unreachable: Default::default(),
             rows: DamagedRows { count: 1, rows: vec![row] },
@@ -113,5 +115,8 @@ mod tests {
         (damage.unreadable_keys, damage.rows) =
             (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
         assert_eq!(text(&damage), "No object is known to be lost or at risk.\n");
+
+        damage.silent_om_groups.push(wire::ids::OmGroupId(2));
+        assert_eq!(text(&damage), "OM group 2 does not answer, so its objects were not checked.\n");
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use admin_api::{
     DatanodeChanged, DecommissionDatanode, Endpoint, ForgetDatanode, GetDatanode,
-    GetDatanodeDamage, GetDatanodeLoss, Loss, RecommissionDatanode, Refusal, StartMaintenance,
+    GetDatanodeDamage, GetDatanodeLoss, GetOmGroups, Loss, RecommissionDatanode, Refusal,
+    StartMaintenance, node_of,
 };
 use clap::Subcommand;
 use node::config::Span;
@@ -203,20 +204,23 @@ async fn await_state(
             Ok(datanode) => {
                 last_response = tokio::time::Instant::now();
                 let damage = damage_text(context, &datanode).await;
-                if !waiting.should_wait() || datanode.operational == target_state {
+                let voter = voter_text(context, &datanode).await;
+                let is_done = datanode.operational == target_state && voter.is_none();
+                if !waiting.should_wait() || is_done {
                     let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
-                    let text = state_text(&datanode) + &damage;
+                    let text = voter.unwrap_or_else(|| state_text(&datanode) + &damage);
                     return Ok((datanode, text));
                 }
-                if !is_leaving_service(&datanode) {
+                if !is_leaving_service(&datanode) && datanode.operational != target_state {
                     return Err(Refusal::conflict(state_text(&datanode)).into());
                 }
 
                 // Report what is still missing, but only when that changes.
                 let repair = context.api.call(GetRepair {}).await.ok();
                 let all = context.api.call(ListDatanodes {}).await.unwrap_or_default();
-                let missing =
-                    damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
+                let missing = voter
+                    .or(damage)
+                    .unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
                 if last_message != missing {
                     eprintln!("{} s: {missing}", began.elapsed().as_secs());
                     last_message = missing;
@@ -269,7 +273,7 @@ pub(super) async fn call_retrying<E: Endpoint>(
 }
 
 /// Returns whether the same request may succeed in a moment.
-pub(super) fn is_transient(refusal: &Refusal) -> bool {
+pub(crate) fn is_transient(refusal: &Refusal) -> bool {
     matches!(refusal.code.as_str(), "unavailable" | "unreachable" | "outcome_unknown")
 }
 
@@ -296,6 +300,29 @@ async fn damage_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<St
             crate::show::printable(&damaged.to_string())
         )
     })
+}
+
+/// Names the OM group that still needs a node whose datanodes are all decommissioned. Such a group
+/// leaves the node only if another one is free.
+async fn voter_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<String> {
+    let is_empty = |info: &DatanodeInfo| info.operational == OperationalInfo::Decommissioned;
+    if !is_empty(datanode) || datanode.liveness == LivenessInfo::Dead {
+        return None;
+    }
+    let node = node_of(&datanode.node);
+    let all = context.api.call(ListDatanodes {}).await.ok()?;
+    if !all.iter().filter(|other| node_of(&other.node) == node).all(is_empty) {
+        return None;
+    }
+
+    let groups = context.api.call(GetOmGroups::default()).await.ok()?;
+    let mut pinned = groups.iter().filter(|group| !group.id.is_first() || !group.nodes.is_empty());
+    let id = pinned.find(|group| group.members.contains(node))?.id;
+    Some(format!(
+        "{} is decommissioned, but leave {node} running while it has a voter of OM group {id}. If \
+         that does not move by itself: `ferrozone admin om-group move {id} --nodes A,B,C`",
+        name(datanode)
+    ))
 }
 
 /// Says what still keeps a datanode from being switched off.

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
-use admin_api::{GetGroup, RemoveMember, Service};
+use admin_api::{GetGroup, GetOmGroups, Refusal, RemoveMember, Service};
 use anyhow::Context;
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, Member, MemberInfo};
+use wire::ids::OmGroupId;
 use wire::names::BucketName;
 use wire::operator::{
     ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
@@ -55,6 +56,15 @@ pub(super) enum GroupCommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub(super) struct OmArgs {
+    /// The OM group, if there are several [default: 0].
+    #[arg(long, global = true, value_name = "N", value_parser = super::om_group::parse_id)]
+    group: Option<OmGroupId>,
+    #[command(subcommand)]
+    command: OmCommand,
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum OmCommand {
     #[command(flatten)]
@@ -84,9 +94,19 @@ pub(super) enum ReplicationArg {
     Default,
 }
 
-pub(super) async fn run_om(context: &CliContext, command: OmCommand) -> anyhow::Result<()> {
-    let (replication, bucket) = match command {
-        OmCommand::Group(command) => return run(context, Service::Om, command).await,
+pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result<()> {
+    let id = args.group.unwrap_or_default();
+    let (replication, bucket) = match args.command {
+        OmCommand::Group(GroupCommand::AddPeer { .. }) if !id.is_first() => {
+            return Err(usage(format!("use: ferrozone admin om-group move {id} --nodes A,B,C")));
+        }
+        OmCommand::Group(GroupCommand::Show) if args.group.is_some() => {
+            return show_om_group(context, id).await;
+        }
+        OmCommand::Group(command) => return run(context, Service::Om(id), command).await,
+        _ if args.group.is_some() => {
+            return Err(usage("this command is for all OM groups: leave out --group"));
+        }
         OmCommand::ConfirmTime => return confirm_time(context).await,
         OmCommand::SetReplication { replication, bucket } => (replication, bucket),
     };
@@ -170,7 +190,7 @@ async fn show_members(context: &CliContext, service: Service) -> anyhow::Result<
 
 async fn show(context: &CliContext, service: Service) -> anyhow::Result<()> {
     let (text, overview) = match service {
-        Service::Om => {
+        Service::Om(_) => {
             let om = context.api.call(GetOmOverview {}).await?;
             (om_text(&om, clock::now_ms()), json!(om))
         }
@@ -183,6 +203,18 @@ async fn show(context: &CliContext, service: Service) -> anyhow::Result<()> {
 
     let text = format!("{text}\n{}", group_text(&group));
     context.print(&json!({ "overview": overview, "group": group }), &text)
+}
+
+/// Shows the contents of one OM group, where [`show`] has the sum of all.
+async fn show_om_group(context: &CliContext, id: OmGroupId) -> anyhow::Result<()> {
+    let group = context.api.call(GetGroup { group: Service::Om(id) }).await?;
+    let all = context.api.call(GetOmGroups::default()).await?;
+    let om = all.into_iter().find(|it| it.id == id).and_then(|it| it.overview);
+    let om =
+        om.ok_or_else(|| Refusal::new("unavailable", format!("OM group {id} does not answer")))?;
+
+    let text = format!("{}\n{}", om_text(&om, clock::now_ms()), group_text(&group));
+    context.print(&json!({ "overview": om, "group": group }), &text)
 }
 
 /// Returns a member's name for people. A single server has no node name in its group.

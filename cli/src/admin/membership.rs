@@ -38,7 +38,7 @@ pub(super) struct NewPeerArgs {
 pub(super) struct CatchUpArgs {
     /// How long a replica may take to catch up. Repeat the command to go on waiting.
     #[arg(long, default_value = "10m", value_parser = span)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 fn span(text: &str) -> Result<Duration, String> {
@@ -74,7 +74,7 @@ fn waiting_member(
     }
 
     let group = match service {
-        Service::Om => Group::Om,
+        Service::Om(id) => Group::Om(id),
         Service::Scm => Group::Scm,
     };
     let Some(membership) = config.membership(group)? else { return Ok(None) };

@@ -9,7 +9,7 @@
 //!   `upgrade`: versions and the feature level. `coding`: the erasure code. `target`: where events
 //!   and replicas go.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
-//!   users, groups, policies and access keys.
+//!   users, groups, policies and access keys. `om_group`: several OM groups.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -36,6 +36,7 @@ mod lifecycle;
 mod limit;
 mod locate;
 mod membership;
+mod om_group;
 pub(crate) mod reconcile;
 mod repair;
 mod scrub;
@@ -53,6 +54,7 @@ use serde::Serialize;
 use serde_json::Value;
 use wire::names::{BucketName, KeyName};
 
+pub(crate) use self::datanode::is_transient;
 use crate::address::parse_object;
 use crate::connection::ConnectionArgs;
 use crate::output::print_result;
@@ -103,8 +105,10 @@ enum AdminCommand {
     #[command(subcommand)]
     Bucket(iam::bucket::BucketCommand),
     /// Show and change the Ozone Manager: its state, its Raft group, its members.
+    Om(group::OmArgs),
+    /// Add, list, move and close the OM groups that share the buckets of a large cluster.
     #[command(subcommand)]
-    Om(group::OmCommand),
+    OmGroup(om_group::OmGroupCommand),
     /// Show and change the Storage Container Manager: its state, its Raft group, its members.
     #[command(subcommand)]
     Scm(group::GroupCommand),
@@ -197,6 +201,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Limit(args) => limit::run(&context, args).await?,
         AdminCommand::Bucket(command) => iam::bucket::run(&context, command).await?,
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
+        AdminCommand::OmGroup(command) => om_group::run(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
         AdminCommand::Datanode(command) => datanode::run(&context, command).await?,
         AdminCommand::Container(command) => container::run(&context, command).await?,

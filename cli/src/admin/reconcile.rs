@@ -49,11 +49,20 @@ async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u64> {
 }
 
 /// Begins a pass, and returns the status. With `wait`, that is when the pass has ended.
-pub(crate) async fn run_pass(
+async fn run_pass(context: &CliContext, wait: bool) -> anyhow::Result<ReconciliationStatus> {
+    context.api.call(StartReconciliation {}).await?;
+    let status = follow_pass(context, wait).await?;
+    if let Some(id) = status.silent_groups.first() {
+        anyhow::bail!("OM group {id} does not answer, so the pass has left it out");
+    }
+    Ok(status)
+}
+
+/// Returns the status of the groups that answer. If `wait`, it waits for the end of their pass.
+pub(crate) async fn follow_pass(
     context: &CliContext,
     wait: bool,
 ) -> anyhow::Result<ReconciliationStatus> {
-    context.api.call(StartReconciliation {}).await?;
     loop {
         let status = context.api.call(GetReconciliation {}).await?;
         if status.is_paused {
@@ -82,6 +91,9 @@ fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
         ),
     ];
 
+    for id in &status.silent_groups {
+        lines.push(("left out", format!("OM group {id}, which does not answer")));
+    }
     if let Some(pass) = &status.last_pass {
         let (ended, containers) = (ago(pass.ended_ms, now_ms), count(pass.containers, "container"));
         let freed = count(pass.freed, "block");

@@ -234,7 +234,7 @@ fn verdict(outcome: &ScrubOutcome, request: u64) -> (u8, String) {
     let doubtful = repair.unhealthy + repair.under_replicated + repair.redundancy.unconfirmed;
     let (code, data) = if is_unreadable {
         (Exit::Critical as u8, "Some data cannot be read: see ferrozone status.")
-    } else if doubtful > 0 || damage.names_keys() {
+    } else if doubtful > 0 || damage.names_keys() || !damage.silent_om_groups.is_empty() {
         (Exit::Warning as u8, "Not all replicas are known to be intact: see ferrozone status.")
     } else if unverified.is_empty() {
         (0, "No damage is left.")
@@ -361,6 +361,7 @@ mod tests {
             scrub: ScrubStatus { request: 7, is_paused: false, datanodes: vec![datanode] },
             repair: serde_json::from_value(repair).unwrap(),
             damage: Damage {
+                silent_om_groups: Vec::new(),
                 unreadable_keys: Vec::new(),
                 has_more_keys: false,
                 rows: DamagedRows { count: 0, rows: Vec::new() },

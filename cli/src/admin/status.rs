@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use admin_api::{ClusterStatus, GetStatus, Severity};
+use admin_api::{ClusterStatus, GetStatus, OmGroupStatus, Severity};
 use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
 use wire::operator::{LivenessInfo, RebuildProgress};
@@ -58,7 +58,10 @@ pub(super) fn text(status: &ClusterStatus, news: &str) -> String {
 fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     let silent = || "no answer".to_owned();
-    lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
+    if status.om_groups.is_empty() {
+        lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
+    }
+    lines.extend(status.om_groups.iter().map(|it| (it.id.name(), om_group(it))));
     lines.push(("scm", status.scm_group.as_ref().map_or_else(silent, group)));
     for (label, group) in [("om state", &status.om_group), ("scm state", &status.scm_group)] {
         let text = group.as_ref().and_then(|group| protection(&group.protection));
@@ -97,6 +100,8 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
                 }
             ),
         ));
+    } else if !status.om_groups.is_empty() {
+        lines.push(("objects", "unknown until every OM group answers".to_owned()));
     }
 
     if let Some(scm) = &status.scm {
@@ -172,6 +177,16 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
 
     lines
+}
+
+/// Describes one of several OM groups.
+fn om_group(status: &OmGroupStatus) -> String {
+    let contents = status
+        .overview
+        .iter()
+        .map(|om| format!("{} in {}", count(om.keys, "object"), count(om.buckets, "bucket")));
+    let parts = status.raft.iter().map(group).chain(contents);
+    Vec::from_iter(parts.chain([super::om_group::state(status)])).join("; ")
 }
 
 /// Describes a group as `3 voters, m1 leads, term 4`.
@@ -295,6 +310,7 @@ pub(super) mod tests {
             drives: Default::default(),
             coding: Default::default(),
             targets: Vec::new(),
+            om_groups: Vec::new(),
         };
 
         assert_eq!(

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use admin_api::{ListTargetFailures, SetTarget, TargetFailure, TestTarget};
+use admin_api::{ListTargetFailures, ListTargets, SetTarget, TargetFailure, TestTarget};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::json;
 use wire::names::BucketName;
 use wire::om::{
-    ChangeTarget, EventFormat, ListTargets, PutTarget, Secret, SubscriptionStatus, TargetAction,
-    TargetInfo, TargetKind, TargetSettings,
+    ChangeTarget, EventFormat, PutTarget, Secret, SubscriptionStatus, TargetAction, TargetInfo,
+    TargetKind, TargetSettings,
 };
 
 use super::iam::key::{secret_of_file, secret_of_variable};
@@ -222,7 +222,9 @@ impl TargetArgs {
 
 pub(super) async fn run(context: &CliContext, command: TargetCommand) -> anyhow::Result<()> {
     let (name, action, done) = match command {
-        TargetCommand::List => return context.show(ListTargets {}, |all| list_text(all)).await,
+        TargetCommand::List => {
+            return context.show(ListTargets { allow_partial: false }, |all| list_text(all)).await;
+        }
         TargetCommand::Set { name, target } => {
             return set(context, target.request(&name, "".as_ref())?).await;
         }

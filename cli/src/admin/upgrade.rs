@@ -39,6 +39,11 @@ fn conclusion(status: &UpgradeStatus) -> String {
         return format!("The cluster runs at feature level {newest_level}, which is the newest.\n");
     }
 
+    if !status.silent_om_groups.is_empty() {
+        let why = printable(&obstacles.join(", and "));
+        return format!("The feature level of the cluster is unknown, because {why}.\n");
+    }
+
     let state = match om_level == scm_level {
         true => {
             format!("The cluster runs at feature level {om_level}, so nodes can still go back.")

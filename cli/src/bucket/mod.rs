@@ -509,7 +509,7 @@ fn usage_of(bucket: &NamespaceBucket) -> (Vec<(&'static str, String)>, Map<Strin
     let objects = bucket.keys + hidden.noncurrent + hidden.uploads;
     let bytes = bucket.used_bytes + hidden.upload_bytes + hidden.snapshot_bytes;
 
-    let lines = vec![
+    let mut lines = vec![
         ("objects", used(objects.to_string(), quota.count.map(|count| count.to_string()))),
         ("space", used(size(bytes), quota.bytes.map(size))),
     ];
@@ -517,7 +517,9 @@ fn usage_of(bucket: &NamespaceBucket) -> (Vec<(&'static str, String)>, Map<Strin
         ("used".to_owned(), json!({"bytes": bytes, "objects": objects})),
         ("quota".to_owned(), json!({"bytes": quota.bytes, "objects": quota.count})),
     ];
-    (lines, Map::from_iter(result))
+    let group = bucket.om_group.as_ref().map(|group| group.id);
+    lines.extend(group.map(|id| ("om group", id.to_string())));
+    (lines, result.into_iter().chain(group.map(|id| ("om_group".to_owned(), json!(id)))).collect())
 }
 
 /// Shows the size of a bucket and all its settings. What the caller may not read, or the server

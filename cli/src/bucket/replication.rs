@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use admin_api::SetTarget;
+use admin_api::{ListTargets, SetTarget};
 use anyhow::Context;
 use clap::Args;
 use mirror::remote::RemoteBucket;
@@ -10,7 +10,7 @@ use node::config::Size;
 use s3_client::{Credentials, S3Client, Versioning};
 use serde_json::{Value, json};
 use wire::names::BucketName;
-use wire::om::{ListTargets, TargetKind, TargetSettings, account_id};
+use wire::om::{TargetKind, TargetSettings, account_id};
 
 use crate::admin::iam::key::secret_of_variable;
 use crate::admin::target::arn_of;
@@ -96,7 +96,7 @@ impl ReplicationArgs {
             format: None,
         };
         settings.check(name, Some(&secret)).map_err(usage)?;
-        let is_taken = api.call(ListTargets {}).await?.iter().any(|old| {
+        let is_taken = api.call(ListTargets { allow_partial: true }).await?.iter().any(|old| {
             old.name == name
                 && (old.settings.url != settings.url || old.settings.buckets != settings.buckets)
         });

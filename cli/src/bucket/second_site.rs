@@ -8,7 +8,7 @@
 
 use std::process::ExitCode;
 
-use admin_api::{BucketGrant, BucketRight, Client, CreateAccessKey, SetTarget};
+use admin_api::{BucketGrant, BucketRight, Client, CreateAccessKey, ListTargets, SetTarget};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use mirror::remote::RemoteBucket;
@@ -16,7 +16,7 @@ use node::config::Size;
 use s3_client::{S3Client, Versioning};
 use serde_json::{Value, json};
 use wire::names::BucketName;
-use wire::om::{ListTargets, TargetInfo, TargetKind, TargetSettings, account_id};
+use wire::om::{TargetInfo, TargetKind, TargetSettings, account_id};
 
 use super::replication::{prepare_bucket, rule};
 use super::{BucketSetting, items, stored_bucket};
@@ -57,7 +57,7 @@ pub(super) async fn run(
     args: SecondSiteArgs,
 ) -> anyhow::Result<ExitCode> {
     let first = Site::of(&connection.server_besides(&args.to)?)?;
-    let targets = first.api.call(ListTargets {}).await?;
+    let targets = first.api.call(ListTargets { allow_partial: true }).await?;
 
     let profile = Profile::named(&args.to)?;
     let url = profile.endpoint.clone().context("the profile has no endpoint")?;

@@ -30,7 +30,7 @@ const ADMIN_GROUPS: Groups = &[
     ("Access", "key user group policy account limit access encryption-key"),
     ("Bucket", "bucket lifecycle target"),
     ("Health", "damage repair scrub reconcile where delete-damaged backup"),
-    ("Cluster", "datanode coding failure-domain upgrade"),
+    ("Cluster", "datanode coding failure-domain om-group upgrade"),
     ("Low-level", "om scm container pipeline workers get"),
 ];
 

@@ -22,7 +22,7 @@ mod store;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use admin_api::{Client, ClientKey, Refusal};
+use admin_api::{Client, ClientKey, GetOmGroups, Refusal};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use http_client::CertificatePin;
@@ -208,7 +208,25 @@ pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<(
     for title in file::load(file, ANY_ACCOUNT).context(SetupError)?.imported_accounts() {
         apply_part(file, &api, &s3, |all| all.into_account(&title)).await?;
     }
-    apply_part(file, &api, &s3, |all| all).await
+    match apply_part(file, &api, &s3, |all| all).await {
+        // An OM group that is down may need this very node.
+        Err(error) if is_unavailable(&error) && has_several_om_groups(&api).await => {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "the provisioning file was applied only in part");
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+fn is_unavailable(error: &anyhow::Error) -> bool {
+    let response = error.downcast_ref().and_then(s3_client::Error::s3);
+    response.is_some_and(|response| response.status.is_server_error())
+        || error.downcast_ref().is_some_and(crate::admin::is_transient)
+}
+
+async fn has_several_om_groups(api: &Client) -> bool {
+    api.call(GetOmGroups::default()).await.is_ok_and(|groups| groups.len() > 1)
 }
 
 async fn apply_part(

@@ -11,7 +11,7 @@ use std::fmt;
 
 use admin_api::{
     CompareAccessKey, DeleteAccessKey, GetEntity, ImportAccessKey, ImportAccount, KeyComparison,
-    Refusal, RootKey, SetTarget,
+    Refusal, RootKey, SetTarget, silent_group_of,
 };
 use auth::{Policy, principals};
 use serde::Serialize;
@@ -19,7 +19,7 @@ use toml::Value;
 use wire::clock;
 use wire::names::BucketName;
 use wire::om::{Account, Edit, Entity, EntityKind, Secret, TargetInfo, account_id};
-use wire::operator::{HiddenUsage, Quota};
+use wire::operator::{HiddenUsage, NamespaceBucket, Quota};
 
 use super::entity;
 use super::export::quota_line;
@@ -47,6 +47,17 @@ pub(super) struct Plan {
     /// Whether a setting stays that the file may want suspended or pruned, because it cannot be read.
     #[serde(skip)]
     pub(super) is_partial: bool,
+}
+
+impl Plan {
+    /// Returns whether the OM group of a bucket is down, and notes that it stays as it is.
+    fn skips_silent(&mut self, bucket: &NamespaceBucket) -> bool {
+        let Some(id) = silent_group_of(bucket) else { return false };
+        let name = &bucket.name;
+        self.notes.push(format!("OM group {id} is down, so the bucket {name} stays as it is."));
+        self.is_partial = true;
+        true
+    }
 }
 
 /// A setting of a bucket, and its declared value.
@@ -457,6 +468,9 @@ impl Planner<'_> {
             if is_named || !self.store.manages(bucket) {
                 continue;
             }
+            if self.plan.skips_silent(bucket) {
+                continue;
+            }
             if bucket.keys > 0 || bucket.hidden != HiddenUsage::default() || bucket.is_blocked {
                 let reason = if bucket.is_blocked { "is blocked" } else { "is not empty" };
                 let note =
@@ -477,6 +491,7 @@ impl Planner<'_> {
                 self.conflicts.push(format!("The bucket {name} {problem}."));
                 return Ok(());
             }
+            Some(bucket) if self.plan.skips_silent(bucket) => return Ok(()),
             Some(bucket) if bucket.is_blocked => {
                 self.plan
                     .notes

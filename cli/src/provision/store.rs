@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use admin_api::{
     Client, DeleteAccessKey, DeleteBucket, GetAccount, ImportAccessKey, ImportAccount,
-    ListAccessKeys, ListAccounts, SetAccount, SetBucketQuota, SetTarget,
+    ListAccessKeys, ListAccounts, ListTargets, SetAccount, SetBucketQuota, SetTarget,
 };
 use anyhow::Context;
 use futures_util::future::join_all;
@@ -12,8 +12,8 @@ use s3_client::S3Client;
 use toml::Value;
 use wire::names::BucketName;
 use wire::om::{
-    AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, ListTargets,
-    PolicyDialect, PolicyDocument, TargetAction, TargetInfo,
+    AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, PolicyDialect,
+    PolicyDocument, TargetAction, TargetInfo,
 };
 use wire::operator::{NamespaceBucket, Quota};
 
@@ -133,7 +133,7 @@ impl<'a> Store<'a> {
 
         let buckets = all_buckets(self.api).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
-        let targets = self.api.call(ListTargets {}).await?;
+        let targets = self.api.call(ListTargets { allow_partial: true }).await?;
         Ok(Inventory { accounts, entities, losses, keys, buckets, targets })
     }
 

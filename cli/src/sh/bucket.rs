@@ -1,6 +1,8 @@
 //! `ferrozone sh bucket`: creates, lists, changes and deletes buckets of any volume.
 
-use admin_api::{CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetBucketQuota};
+use admin_api::{
+    CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetBucketQuota, silent_group_of,
+};
 use clap::Subcommand;
 use wire::clock::{self, UnixMs};
 use wire::om::UserId;
@@ -129,13 +131,16 @@ fn source(bucket: &NamespaceBucket) -> Option<String> {
 
 fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
     let rows = buckets.iter().map(|bucket| {
+        let known = |text| if silent_group_of(bucket).is_some() { "?".to_owned() } else { text };
         vec![
             bucket.name.to_string(),
             short_owner(&bucket.owner.0),
-            bucket.keys.to_string(),
-            or_dash(bucket.quota.count, |count| count.to_string()),
-            size(bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes),
-            or_dash(bucket.quota.bytes, size),
+            known(bucket.keys.to_string()),
+            known(or_dash(bucket.quota.count, |count| count.to_string())),
+            known(size(
+                bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes,
+            )),
+            known(or_dash(bucket.quota.bytes, size)),
             ago(bucket.created_ms, now_ms),
             source(bucket).unwrap_or_default(),
         ]
@@ -181,6 +186,7 @@ fn info_text(bucket: &NamespaceBucket) -> String {
     if let Some(source) = source(bucket) {
         lines.push(("link to", source));
     }
+    lines.extend(bucket.om_group.as_ref().map(|group| ("om group", group.id.to_string())));
     fields(&lines)
 }
 
@@ -193,6 +199,7 @@ mod tests {
     #[test]
     fn buckets_and_links_are_shown() {
         let bucket = NamespaceBucket {
+            om_group: None,
             is_blocked: false,
             volume: "s3v".to_owned(),
             name: BucketName::new("photos").unwrap(),

@@ -2,7 +2,7 @@
 //!
 //! Every write reports the Raft index at which it took place, and every read the index as of which
 //! it was answered: its *witness*. So the order of all operations is known and need not be searched
-//! for. What is checked:
+//! for. Each OM group has its own indexes. What is checked:
 //!
 //! ```text
 //!   order   an operation that began after an answer has no lower index than that answer; so a read
@@ -21,7 +21,9 @@
 
 mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::ids::OmGroupId;
 
 use crate::history::{Condition, History, KeyIndex, ListingPage, Op, OpId, OpRequest, OpResponse};
 
@@ -58,7 +60,9 @@ pub fn check(history: &History) -> Vec<String> {
     };
 
     checker.index_writes();
-    checker.check_order();
+    for group in BTreeSet::from(history.groups) {
+        checker.check_order(group);
+    }
     for op in &history.ops {
         checker.check_value(op);
     }
@@ -154,7 +158,7 @@ impl Checker<'_> {
 
     /// Compares real time with the order of indexes. One sweep over the events keeps the highest
     /// answered index.
-    fn check_order(&mut self) {
+    fn check_order(&mut self, group: OmGroupId) {
         enum Event {
             Begin(OpId, u64, bool),
             End(u64),
@@ -167,7 +171,7 @@ impl Checker<'_> {
             }
         };
 
-        for op in &self.history.ops {
+        for op in self.history.ops_in(group) {
             if let Some((index, is_write)) = op.response.witness() {
                 note(op.begun, op.ended, op.id, index, is_write);
             }
@@ -266,7 +270,7 @@ impl Checker<'_> {
     /// Returns the indexes between which a call without a witness took place.
     fn span(&self, op: &Op) -> (u64, u64) {
         let (mut low, mut high) = (0, u64::MAX);
-        for other in &self.history.ops {
+        for other in self.history.ops_in(self.history.group_of(op)) {
             let Some((index, is_write)) = other.response.witness() else { continue };
             if other.ended < op.begun {
                 low = low.max(index);
@@ -392,6 +396,19 @@ mod tests {
         script.get(second, 7, 9);
         script.now(OpRequest::Delete { key: 0 }, OpResponse::Deleted { index: 10 });
         script.now(OpRequest::Get { key: 0 }, OpResponse::Absent);
+        assert_eq!(check(&script.0), Vec::<String>::new());
+    }
+
+    #[test]
+    fn indexes_are_compared_only_within_a_group() {
+        let mut script = HistoryBuilder::new();
+        let key = crate::VERSIONED_KEYS;
+        script.now(OpRequest::Delete { key }, OpResponse::Deleted { index: 90 });
+        script.now(OpRequest::Get { key: 0 }, OpResponse::Absent);
+        script.put(5);
+        assert_eq!(check(&script.0).len(), 2);
+
+        script.0.groups[1] = OmGroupId(1);
         assert_eq!(check(&script.0), Vec::<String>::new());
     }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use wire::checksum::Etag;
+use wire::ids::OmGroupId;
 use wire::om::VersionName;
 
 /// An operation's number in its run.
@@ -17,6 +18,8 @@ pub type OpId = u64;
 
 /// A key of the run, by number. Its name does not matter.
 pub type KeyIndex = usize;
+/// The number of keys that belong to each bucket.
+pub(crate) const BUCKET_KEYS: usize = 1000;
 
 /// The condition under which a write may take place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,6 +132,21 @@ pub enum OpRequest {
 }
 
 impl OpRequest {
+    /// Returns the number of its bucket.
+    fn bucket(&self) -> usize {
+        match self {
+            Self::List => 0,
+            Self::Put { key, .. }
+            | Self::Delete { key }
+            | Self::Copy { to: key, .. }
+            | Self::Get { key }
+            | Self::ReadVersions { key, .. }
+            | Self::Restore { key, .. }
+            | Self::Remove { key, .. }
+            | Self::LockChange { key, .. } => key / BUCKET_KEYS,
+        }
+    }
+
     /// Returns the key to which the operation adds a version, if it is in a versioned bucket.
     pub(crate) fn writes_to(&self) -> Option<KeyIndex> {
         match self {
@@ -249,12 +267,24 @@ pub struct Op {
 pub struct History {
     /// By number.
     pub ops: Vec<Op>,
+    /// The OM group of each bucket. Only Raft indexes of the same group can be compared.
+    pub groups: [OmGroupId; 3],
     /// The operation whose content an ETag names.
     contents: BTreeMap<([u8; 16], u32), OpId>,
     events: u64,
 }
 
 impl History {
+    /// Returns the OM group whose log orders an operation.
+    pub(crate) fn group_of(&self, op: &Op) -> OmGroupId {
+        self.groups[op.request.bucket()]
+    }
+
+    /// Returns the operations of an OM group.
+    pub(crate) fn ops_in(&self, group: OmGroupId) -> impl Iterator<Item = &Op> {
+        self.ops.iter().filter(move |op| self.group_of(op) == group)
+    }
+
     /// Records that `etag` names the content of operation `id`.
     pub fn name_content(&mut self, etag: Etag, id: OpId) {
         self.contents.insert((etag.md5, etag.parts), id);

@@ -19,14 +19,12 @@ use wire::om::VersionName;
 use wire::version_id::VersionIdKey;
 
 use crate::history::{
-    Condition, History, KeyIndex, ListingPage, LockChange, OpId, OpRequest, OpResponse,
-    ReadVersions, Version, body_of,
+    BUCKET_KEYS, Condition, History, KeyIndex, ListingPage, LockChange, OpId, OpRequest,
+    OpResponse, ReadVersions, Version, body_of,
 };
 
 /// The buckets: one without versions, one with versions, and one with an object lock.
 pub const BUCKETS: [&str; 3] = ["plain", "versioned", "locked"];
-/// The number of keys that belong to each bucket.
-const BUCKET_KEYS: usize = 1000;
 /// The first key of the bucket with versions.
 pub const VERSIONED_KEYS: KeyIndex = BUCKET_KEYS;
 /// The first key of the bucket with an object lock.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin_api::Service;
 use checker::BUCKETS;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
@@ -17,14 +18,16 @@ use node::disk_set::allow_replacement;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
 use tokio::time::{Instant, sleep, timeout};
+use wire::ids::OmGroupId;
 use wire::reconcile::{ConfirmRestore, StartReconciliation};
 
 use crate::audit::{self, within};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
-use crate::registry::GROUPS;
+use crate::faults::close_all;
 use crate::run::Run;
 use crate::shape::{DiskSlot, NodeIndex};
+use crate::workload::create_bucket_in;
 
 /// How much of the last writes may be lost with all voters.
 const LOSS_MAX: Duration = Duration::from_secs(5);
@@ -43,6 +46,8 @@ pub(crate) fn subsets(count: u32, sizes: &[u32]) -> Vec<Vec<DiskSlot>> {
 /// The keys that were acknowledged, each with the time of that. Every other one is encrypted.
 #[derive(Default)]
 struct Keys {
+    /// The OM group of their bucket.
+    group: OmGroupId,
     acknowledged: RefCell<BTreeMap<String, Instant>>,
     count: Cell<u64>,
 }
@@ -52,6 +57,14 @@ fn content(key: &str) -> Vec<u8> {
 }
 
 impl Keys {
+    fn of(group: OmGroupId) -> Self {
+        Self { group, ..Self::default() }
+    }
+
+    fn bucket(&self) -> &'static str {
+        BUCKETS[usize::from(self.group.0)]
+    }
+
     /// Writes a new key, and returns whether that was acknowledged.
     async fn put(&self, run: &Run) -> bool {
         let number = self.count.replace(self.count.get() + 1);
@@ -60,7 +73,7 @@ impl Keys {
             headers.insert("x-amz-server-side-encryption", HeaderValue::from_static("AES256"));
         }
         let s3 = run.s3(run.cluster.gateways()[0]);
-        let put = s3.put_object_with(BUCKETS[0], &key, content(&key).into(), headers);
+        let put = s3.put_object_with(self.bucket(), &key, content(&key).into(), headers);
         let outcome = timeout(Duration::from_secs(10), run.cluster.outside.run(put)).await;
         let is_acknowledged = matches!(outcome, Ok(Ok(_)));
         self.acknowledged.borrow_mut().extend(is_acknowledged.then(|| (key, Instant::now())));
@@ -112,9 +125,9 @@ impl Keys {
             let is_lost = |block| log.receipts.lock()[block].iter().all(|it| lost.contains(it));
             let has_blocks = !log.blocks_of_keys.lock()[key].iter().any(is_lost);
             let read = async {
-                s3.head_object(BUCKETS[0], key).await?;
+                s3.head_object(self.bucket(), key).await?;
                 match has_blocks {
-                    true => s3.get_object(BUCKETS[0], key).await?.bytes(1 << 20).await,
+                    true => s3.get_object(self.bucket(), key).await?.bytes(1 << 20).await,
                     false => Ok(content(key).into()),
                 }
             };
@@ -132,7 +145,7 @@ async fn starts(run: &Rc<Run>, node: NodeIndex) -> bool {
     let cluster = &run.cluster;
     cluster.refusals.take();
     cluster.start(node);
-    let is_ready = || cluster.ready(Role::Om).contains(&node);
+    let is_ready = || cluster.ready(Role::Admin).contains(&node);
     let has_ended = async |_| {
         let has_ended = is_ready() || cluster.refusals.borrow().contains(&node);
         if has_ended { Ok(()) } else { Err("it neither serves nor refuses".to_owned()) }
@@ -153,7 +166,7 @@ async fn start(run: &Rc<Run>, node: NodeIndex) {
     }
 }
 
-/// Confirms the metadata, and waits until both groups have all their voters again.
+/// Confirms the metadata, and waits until all groups have their voters again.
 async fn confirm(run: &Rc<Run>) {
     let confirms = async |run: Rc<Run>| {
         let Err(why) = run.cluster.admin(ConfirmRestore {}).await else { return Ok(()) };
@@ -251,7 +264,7 @@ pub(crate) async fn roll_back(run: &Rc<Run>, subset: &[DiskSlot], is_late: bool)
 /// another. The next attempt must bring back everything.
 pub(crate) async fn recovery_crashes(run: &Rc<Run>) {
     let (cluster, keys) = (&run.cluster, Keys::default());
-    let replicas = cluster.registry().replicas(GROUPS[1]).await;
+    let replicas = cluster.registry().replicas(Service::OM).await;
     let lost: Vec<_> = replicas.iter().map(|(replica, _)| replica.disk).take(2).collect();
     keys.write_through(run, || set_gone(run, &lost)).await;
     cluster.end(1, CrashKind::Killed);
@@ -280,14 +293,14 @@ pub(crate) async fn recovery_crashes(run: &Rc<Run>) {
     }
 }
 
-/// Destroys the disks of some of three meta nodes under load. They come back empty.
-pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, count: NodeIndex) {
-    let (cluster, keys) = (&run.cluster, Keys::default());
+/// Destroys the disks of some of the three nodes of a group under load. They come back empty.
+pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, group: OmGroupId, count: usize) {
+    let (cluster, keys, nodes) = (&run.cluster, Keys::of(group), run.cluster.shape.om_nodes(group));
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     // The backups on the datanodes begin some seconds after the cluster.
     sleep(Duration::from_secs(15)).await;
     let lose = || {
-        for node in 1..=count {
+        for &node in &nodes[..count] {
             cluster.end(node, CrashKind::PowerLost);
             wipe(run, DiskSlot { node, number: 1 });
             cluster.start_after(node, Duration::from_secs(1));
@@ -300,10 +313,10 @@ pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, count: NodeIndex) {
         if keys.put(run).await {
             run.violation("empty nodes have begun anew".to_owned());
         }
-        cluster.stop(3).await;
-        recover(run, 3).await;
+        cluster.stop(nodes[2]).await;
+        recover(run, nodes[2]).await;
     }
-    start(run, 3).await;
+    start(run, nodes[2]).await;
     keys.wait_for_write(run).await;
     let before = if count > 1 { struck - LOSS_MAX } else { Instant::now() };
     keys.check(run, before, &[]).await;
@@ -311,30 +324,95 @@ pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, count: NodeIndex) {
     keys.check(run, before, &[]).await;
 }
 
-/// Recovers a cluster while two meta nodes are only switched off. Then they return before it runs.
-pub(crate) async fn voters_return(run: &Rc<Run>) {
-    let (cluster, keys) = (&run.cluster, Keys::default());
+/// Recovers a group while two of its nodes are only switched off. Then they return before it runs.
+pub(crate) async fn voters_return(run: &Rc<Run>, group: OmGroupId) {
+    let (cluster, keys, nodes) = (&run.cluster, Keys::of(group), run.cluster.shape.om_nodes(group));
+    let away = [nodes[0], nodes[1]];
     // Meta nodes learn of the datanodes some seconds after the start.
     sleep(Duration::from_secs(15)).await;
-    let switch_off = || [1, 2].into_iter().for_each(|node| cluster.end(node, CrashKind::PowerLost));
+    let switch_off = || away.into_iter().for_each(|node| cluster.end(node, CrashKind::PowerLost));
     let struck = keys.write_through(run, switch_off).await;
-    cluster.stop(3).await;
-    recover(run, 3).await;
+    cluster.stop(nodes[2]).await;
+    recover(run, nodes[2]).await;
 
     let count = keys.acknowledged.borrow().len();
-    [1, 2].into_iter().for_each(|node| cluster.start(node));
+    away.into_iter().for_each(|node| cluster.start(node));
     keys.write(run, Duration::from_secs(40)).await;
     if keys.acknowledged.borrow().len() > count {
         run.violation("voters from before a recovery have acknowledged a write".to_owned());
     }
 
-    start(run, 3).await;
+    start(run, nodes[2]).await;
     keys.wait_for_write(run).await;
     confirm(run).await;
     keys.check(run, struck - LOSS_MAX, &[]).await;
-    for disk in [1, 2].map(|node| cluster.disks.mounts.disk(DiskSlot { node, number: 1 })) {
+    for disk in away.map(|node| cluster.disks.mounts.disk(DiskSlot { node, number: 1 })) {
         if !disk.list().unwrap_or_default().iter().any(|name| name.starts_with("replaced-")) {
             run.violation("a retired voter was not set aside".to_owned());
         }
     }
+}
+
+/// Sets all machines of an OM group back in time. Unless it `has_backups`, the recovery lacks the
+/// newest containers, buckets and keys.
+pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups: bool) {
+    let (cluster, keys, nodes) = (&run.cluster, Keys::of(group), run.cluster.shape.om_nodes(group));
+    let disks = nodes.iter().flat_map(|&node| [0, 1].map(|number| DiskSlot { node, number }));
+    let (disks, mut old) = (Vec::from_iter(disks), Vec::new());
+    let imaged = keys.write_through(run, || old = images(run, &disks)).await;
+    close_all(run).await;
+    for id in cluster.shape.om_groups() {
+        create_bucket_in(run, id, &format!("newer-{id}")).await;
+    }
+    keys.write(run, Duration::from_secs(15)).await;
+
+    let before = if has_backups { Instant::now() - LOSS_MAX } else { imaged };
+    let stopped = if has_backups { nodes.clone() } else { cluster.nodes() };
+    stopped.iter().for_each(|node| cluster.end(*node, CrashKind::PowerLost));
+    mount(run, &old);
+    for disk in cluster.shape.data_disks().into_iter().filter(|_| !has_backups) {
+        for group in cluster.shape.raft_groups() {
+            let backup = format!("backup-{}", group.name());
+            drop(cluster.disks.mounts.disk(disk).directory(&backup).move_to(None));
+        }
+    }
+    run.note_fault(&format!("OM group {group} is rolled back"));
+    stopped.iter().for_each(|node| cluster.start(*node));
+
+    sleep(Duration::from_secs(20)).await;
+    run.reconnect();
+    if keys.put(run).await {
+        return run.violation(format!("OM group {group} went back in time, and still serves"));
+    }
+
+    join_all(nodes.iter().map(|node| cluster.stop(*node))).await;
+    recover(run, nodes[2]).await;
+    nodes.iter().for_each(|node| cluster.start(*node));
+    keys.wait_for_write(run).await;
+    confirm(run).await;
+    keys.check(run, before, &[]).await;
+}
+
+/// Lets clients write to one of two OM groups while the other has an accident. It must lose nothing.
+pub(crate) async fn beside(run: &Rc<Run>, struck: OmGroupId, accident: impl Future<Output = ()>) {
+    if !run.cluster.shape.has_om_groups() {
+        return accident.await;
+    }
+    let keys = Keys::of(OmGroupId(1 - struck.0));
+    tokio::join!(accident, keys.write(run, Duration::from_secs(30)));
+    keys.wait_for_write(run).await;
+    keys.check(run, Instant::now(), &[]).await;
+}
+
+/// Lets two OM groups look for empty containers and orphans. Neither knows the other's blocks.
+pub(crate) async fn foreign_containers(run: &Rc<Run>) {
+    let all = Vec::from_iter(run.cluster.shape.om_groups().into_iter().map(Keys::of));
+    join_all(all.iter().map(|keys| keys.write(run, Duration::from_secs(2)))).await;
+    close_all(run).await;
+    within(run, "sessions do not end", START_TIMEOUT, audit::end_sessions).await;
+    for _ in 0..4 {
+        run.cluster.admin(StartReconciliation {}).await.expect("the store is healthy");
+        sleep(Duration::from_millis(run.cluster.settings().delete_grace_ms)).await;
+    }
+    join_all(all.iter().map(|keys| keys.check(run, Instant::now(), &[]))).await;
 }

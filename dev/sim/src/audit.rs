@@ -14,6 +14,7 @@
 //!               are repaired (G2)
 //!   snapshots   they are unchanged after space was reclaimed; deleting them and the keys of their
 //!               bucket frees all its blocks
+//!   buckets     the directory names exactly the buckets of the other OM groups; no name is stuck
 //! ```
 //!
 //! A shard counts as a replica that holds its piece of each block.
@@ -46,11 +47,12 @@ use wire::operator::{
 };
 use wire::scm::ContainerState;
 
-use crate::registry::GROUPS;
 use crate::rot;
 use crate::run::Run;
 use crate::stale_commands::LackingBlocks;
-use crate::workload::{audit_snapshots, events, lifecycle, try_perform};
+use crate::workload::{
+    audit_buckets, audit_snapshots, events, lifecycle, try_perform, write_to_other_groups,
+};
 
 /// How soon after the last fault gateways must serve again (A1; elections, sessions,
 /// registrations).
@@ -104,6 +106,7 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     }
     reads(run).await;
     audit_snapshots(run).await;
+    audit_buckets(run).await;
     run.trace.line("audited".to_owned());
 }
 
@@ -149,15 +152,17 @@ async fn replaced(run: Rc<Run>) -> Result<(), String> {
     if present.eq(homes.clone()) { Ok(()) } else { Err(format!("SCM knows {homes:?}")) }
 }
 
-/// Checks that every gateway accepts a write.
+/// Checks that every gateway accepts a write for each OM group.
 pub(crate) async fn serves(run: &Run) {
     let (key, begun) = (run.plan.audit_key(), Instant::now());
     let put = OpRequest::Put { key, condition: Condition::None, bytes: 100, by_upload: false };
     run.reconnect();
     for gateway in run.cluster.gateways() {
-        while let Err(error) =
-            try_perform(run, gateway, put.clone(), RequestOptions::default()).await
-        {
+        let write = async || {
+            try_perform(run, gateway, put.clone(), RequestOptions::default()).await?;
+            write_to_other_groups(run, gateway).await
+        };
+        while let Err(error) = write().await {
             if begun.elapsed() > SERVING_TIMEOUT {
                 return run.violation(format!(
                     "gateway {gateway} takes no write {SERVING_TIMEOUT:?} after the last fault: {error}"
@@ -214,9 +219,9 @@ async fn read(run: &Run, request: OpRequest) -> OpResponse {
 /// Checks that each group has its voters on different disks, and that all of them have the same
 /// members, applied index and state hash.
 pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
-    let (registry, wanted) = (run.cluster.registry(), run.cluster.shape.voters());
-    for group in GROUPS {
-        let name = group.name();
+    let (registry, shape) = (run.cluster.registry(), &run.cluster.shape);
+    for group in shape.raft_groups() {
+        let (name, wanted) = (group.name(), shape.voters(group));
         let (_, leader) = registry.leader(group).await.ok_or(format!("{name} has no leader"))?;
         let members = |info: &wire::group::GroupInfo| -> Vec<_> {
             info.members.iter().map(|known| (known.member.raft_id, known.role)).collect()
@@ -350,7 +355,7 @@ pub(crate) struct OwnedBlocks {
 
 /// Ends the sessions of all gateways. Blocks that one could not release would otherwise stay until
 /// their loan expires, which takes far longer than a run. They also hold a conversion up.
-async fn end_sessions(run: Rc<Run>) -> Result<(), String> {
+pub(crate) async fn end_sessions(run: Rc<Run>) -> Result<(), String> {
     let sessions = run.cluster.log.sessions.lock().clone();
     for session in sessions {
         let ended = call_om(run.cluster.registry(), EndSession { session }).await;
@@ -514,7 +519,7 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
     let mut leaders: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     while !run.has_failed() {
         sleep(TERM_INTERVAL).await;
-        for group in GROUPS {
+        for group in run.cluster.shape.raft_groups() {
             for (replica, info) in run.cluster.registry().replicas(group).await {
                 let (group, disk) = (group.name(), replica.disk);
                 let now = TermAndVote { term: info.term, vote: info.vote };

@@ -14,6 +14,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use admin_api::{ClientKey, Endpoint, Refusal};
+use http::{HeaderMap, Method};
 use node::Node;
 use node::config::{Config, MetaNode, Replicas, Role, Size, Span};
 use node::disk_set::{Recovery, RecoveryOptions};
@@ -23,7 +24,7 @@ use node::identity::{ClusterIdentity, Credentials};
 use platform::machine::Machine;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use s3_client::{PayloadMode, S3Client};
+use s3_client::{Payload, PayloadMode, S3Client};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
@@ -161,7 +162,7 @@ impl Cluster {
         self.shape.nodes.keys().copied().collect()
     }
 
-    /// Returns the machines with OM and SCM.
+    /// Returns the machines with SCM and OM group 0.
     pub(crate) fn metas(&self) -> Vec<NodeIndex> {
         self.shape.with_role(Role::Om)
     }
@@ -226,6 +227,18 @@ impl Cluster {
         let client = admin_api::Client::new(endpoint.parse().expect("it is a URL"), None, key);
         let call = timeout(OPERATOR_TIMEOUT, self.outside.run(client.call(request)));
         call.await.unwrap_or_else(|_| Err(Refusal::new("outcome_unknown", "no answer in time")))
+    }
+
+    /// Returns the sum of a counter in the metrics of a healthy node.
+    pub(crate) async fn counter(&self, node: NodeIndex, name: &str) -> u64 {
+        let endpoint = format!("http://{}", address_of(node, ADMIN_PORT));
+        let http = S3Client::new(s3_client::Config::new(endpoint.parse().expect("it is a URL")));
+        let get =
+            http.request(Method::GET, ("metrics", ""), &[], HeaderMap::new(), Payload::empty());
+        let (_, text) = self.outside.run(get).await.expect("the node is healthy");
+
+        let value = |line: &str| line.strip_prefix(name)?.rsplit(' ').next()?.parse::<u64>().ok();
+        String::from_utf8_lossy(&text).lines().filter_map(value).sum()
     }
 
     // Processes.

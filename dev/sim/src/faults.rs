@@ -169,8 +169,8 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         }
         FaultKind::ResponsesLost => {
             network.lose_responses(
-                &cluster.metas(),
-                &cluster.gateways(),
+                &cluster.shape.all_om_nodes(),
+                &[cluster.gateways(), cluster.shape.further_groups.concat()].concat(),
                 rng.random_range(100..500),
             );
             heal_after(run, pause).await;
@@ -313,12 +313,27 @@ fn cut(run: &Run, left: &[NodeIndex], right: &[NodeIndex], rng: &mut ChaCha8Rng)
 async fn leader_and_peers(run: &Run, group: Service) -> Option<(NodeIndex, Vec<NodeIndex>)> {
     let leader = run.cluster.registry().leader(group).await?.0.disk.node;
     run.trace.line(format!("the leader of {} is {leader}", group.name()));
-    let peers = run.cluster.metas().into_iter().filter(|peer| *peer != leader);
-    Some((leader, peers.collect()))
+    let mut peers = nodes_of(run, group).await;
+    peers.retain(|peer| *peer != leader);
+    Some((leader, peers))
 }
 
-fn draw_group(rng: &mut ChaCha8Rng) -> Service {
-    if rng.random_ratio(3, 4) { Service::Om } else { Service::Scm }
+/// Returns the machines of a group. A further OM group may have moved, so its replicas are asked.
+async fn nodes_of(run: &Run, group: Service) -> Vec<NodeIndex> {
+    if matches!(group, Service::OM | Service::Scm) {
+        return run.cluster.metas();
+    }
+    let replicas = run.cluster.registry().replicas(group).await;
+    replicas.iter().map(|(replica, _)| replica.disk.node).collect()
+}
+
+fn draw_om_group(run: &Run, rng: &mut ChaCha8Rng) -> Service {
+    let shape = &run.cluster.shape;
+    if shape.has_om_groups() { Service::Om(pick(rng, shape.om_groups())) } else { Service::OM }
+}
+
+fn draw_group(run: &Run, rng: &mut ChaCha8Rng) -> Service {
+    if rng.random_ratio(3, 4) { draw_om_group(run, rng) } else { Service::Scm }
 }
 
 /// Cuts the leader off from its peers, or freezes it for a while. Clients of some gateways still
@@ -326,12 +341,12 @@ fn draw_group(rng: &mut ChaCha8Rng) -> Service {
 /// send many requests.
 async fn cut_leader(run: &Run, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
-    let Some((leader, peers)) = leader_and_peers(run, draw_group(rng)).await else { return };
+    let Some((leader, peers)) = leader_and_peers(run, draw_group(run, rng)).await else { return };
     let away = millis(rng, 2000..7000);
     run.is_busy.set(true);
     if rng.random_bool(0.3) {
         // A new leader takes long to learn that its entries are committed.
-        cluster.network.delay(&cluster.metas(), &cluster.nodes(), millis(rng, 1..120));
+        cluster.network.delay(&cluster.shape.all_om_nodes(), &cluster.nodes(), millis(rng, 1..120));
     }
 
     if rng.random_ratio(1, 4) {
@@ -370,7 +385,7 @@ async fn rot_copies(run: &Run, away: NodeIndex, rng: &mut ChaCha8Rng) {
 }
 
 async fn transfer(run: &Run, rng: &mut ChaCha8Rng) {
-    let group = draw_group(rng);
+    let group = draw_group(run, rng);
     let Some((_, info)) = run.cluster.registry().leader(group).await else { return };
     let raft_id = info.members.choose(rng).map(|successor| successor.member.raft_id);
     run.is_busy.set(true);
@@ -385,6 +400,14 @@ async fn close_one(run: &Run, rng: &mut ChaCha8Rng) {
     open.retain(|details| details.state == ContainerState::Open);
     if let Some(details) = open.choose(rng) {
         drop(run.cluster.admin(CloseContainer { id: details.container }).await);
+    }
+}
+
+/// Closes all open containers.
+pub(crate) async fn close_all(run: &Run) {
+    let containers = audit::containers(run).await.unwrap_or_default();
+    for container in containers.iter().filter(|it| it.state == ContainerState::Open) {
+        drop(run.cluster.admin(CloseContainer { id: container.container }).await);
     }
 }
 

@@ -29,7 +29,7 @@ use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
 use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::health::{DiskFigures, ProbedDisks};
-use wire::ids::{BlockId, SessionId};
+use wire::ids::{BlockId, OmGroupId, SessionId};
 use wire::names::KeyName;
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{DatanodeAction, DatanodeCommand, ScmReply, ScmRequest};
@@ -59,6 +59,8 @@ pub(crate) struct CallLog {
     /// How long a gateway loses in its next request for a key: after its look-up, or before its
     /// commit.
     pub(crate) holds: Mutex<BTreeMap<(NodeIndex, String), Duration>>,
+    /// How late further OM groups get the answers of group 0, by the name of the call.
+    pub(crate) late_answers: Mutex<BTreeMap<&'static str, Duration>>,
     /// The sessions that gateways have opened.
     pub(crate) sessions: Mutex<Vec<SessionId>>,
     /// Until when datanodes tell random figures of their health.
@@ -143,7 +145,13 @@ impl NodeHooks {
 
 impl Hooks for NodeHooks {
     fn configure_om(&self, config: &mut OmConfig) {
+        let first_level = config.replica.first_level;
         self.configure_replica(&mut config.replica);
+        if let Some(om) = &mut config.first_group {
+            // No old program has founded a further group.
+            config.replica.first_level = first_level;
+            *om = Arc::new(FirstGroupTap { log: self.log.clone(), om: om.clone() });
+        }
         config.session_silence_ms = self.settings.session_silence_ms;
         config.reconciliation_interval_ms = self.settings.check_period_ms;
     }
@@ -165,8 +173,8 @@ impl Hooks for NodeHooks {
         *om = Arc::new(GatewayTap { hooks: self.clone(), om: om.clone() });
     }
 
-    fn opened_om(&self, dir: &Path, om: Arc<dyn OmService>) {
-        self.add_replica(dir, ReplicaService::Om(om));
+    fn opened_om(&self, dir: &Path, group: OmGroupId, om: Arc<dyn OmService>) {
+        self.add_replica(dir, ReplicaService::Om(group, om));
     }
 
     fn opened_scm(&self, dir: &Path, scm: Arc<dyn ScmService>) {
@@ -189,6 +197,24 @@ impl Hooks for NodeHooks {
             Ok(tap(Box::new(move || peers.get(&address)), false))
         };
         links.peers = Arc::new(links.peers.with_connector(Box::new(connect)));
+    }
+}
+
+/// A further OM group's client of group 0.
+struct FirstGroupTap {
+    log: Arc<CallLog>,
+    om: Arc<dyn OmService>,
+}
+
+#[async_trait]
+impl OmService for FirstGroupTap {
+    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
+        let delay = self.log.late_answers.lock().get(request.name()).copied();
+        let outcome = self.om.handle(request).await;
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        outcome
     }
 }
 
@@ -226,7 +252,7 @@ impl OmService for GatewayTap {
 
         let reply = self.om.handle(request).await?;
         log.coding.note_commit(&committed);
-        if let OmReply::OpenSession(session) = &reply {
+        if let OmReply::OpenSession(session) | OmReply::OpenGroupSession(session) = &reply {
             log.sessions.lock().push(*session);
         }
         if let (OmReply::LookupKey(found), Some(key)) = (&reply, looked_up)

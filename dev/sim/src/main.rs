@@ -5,7 +5,8 @@
 //!   sim --seed N             one run, verbose with --trace; the last line has the result and a hash
 //!   sim --seeds A..B         many runs, --jobs at once; --twice compares two of each
 //!   sim --fresh N            the same with N seeds that are drawn now
-//!   sim ... --store disks    makes a choice in place of the seed; see also --coding and --faults
+//!   sim ... --store disks    makes a choice in place of the seed; see also --coding, --faults
+//!                            and --om-groups
 //!   sim --seed N --bug X     with a planted bug (in a build with debug assertions)
 //!   sim --planted [BUG...]   checks that planted bugs are caught
 //!   sim --scenarios          runs all cases of all scenarios; --seed 1 --scenario NAME runs one
@@ -19,6 +20,7 @@
 //! | --- | --- |
 //! | `plan`, `shape` | what a seed draws before its run |
 //! | `run`, `scenarios`, `accidents` | the course of a run with random faults, or with one named fault |
+//! | `slowness`, `group_scenarios` | scenarios with slow parts, and with several OM groups |
 //! | `cluster` | the nodes: their configurations, starts and ends |
 //! | `hardware`, `disks`, `network` | the file systems, disks and connections of their machines |
 //! | `workload` | clients, and the target of events |
@@ -37,6 +39,7 @@ mod cluster;
 mod coding_log;
 mod disks;
 mod faults;
+mod group_scenarios;
 mod hardware;
 mod hooks;
 mod logs;
@@ -230,6 +233,8 @@ fn run_scenarios(jobs: usize) -> Result<bool> {
     let passed = in_parallel(jobs, &cases, |(scenario, seed)| {
         let name = name_of(scenario);
         let outcome = run_seed(*seed, &[format!("--scenario={name}")])?;
+        let figures = outcome.output.lines().filter_map(|line| line.strip_prefix("measured: "));
+        figures.for_each(|figure| println!("scenario {name}, seed {seed}: {figure}"));
         match outcome.has_passed {
             true => println!("scenario {name}, seed {seed}: passed"),
             false => println!("scenario {name}, seed {seed}: FAILED\n{}", outcome.output),

@@ -22,7 +22,10 @@ pub(crate) struct Choices {
     /// Uses erasure coding, whose code changes.
     #[arg(long)]
     pub(crate) coding: bool,
-    /// Injects only these kinds of faults. Without --coding, nothing is coded then.
+    /// Adds a second OM group. The store is then a cluster, unless --store says otherwise.
+    #[arg(long)]
+    om_groups: bool,
+    /// Injects only these kinds of faults. Coding and OM groups are then used only on request.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<FaultKind>,
 }
@@ -38,6 +41,7 @@ impl Choices {
         let mut words = vec![format!("--seconds={}", self.seconds)];
         words.extend(self.store.map(|store| format!("--store={}", name_of(&store))));
         words.extend(self.coding.then(|| "--coding".to_owned()));
+        words.extend(self.om_groups.then(|| "--om-groups".to_owned()));
         words.extend(self.faults.iter().map(|kind| format!("--faults={}", name_of(kind))));
         words
     }
@@ -61,7 +65,8 @@ impl Plan {
         // The store.
         let mut rng = seed::stream(seed, "store");
         let kinds = [Server, Disks, Disks, Cluster, Cluster, Cluster, Roles, Roles, Roles, Roles];
-        let kind = choices.store.unwrap_or(pick(&mut rng, &kinds[usize::from(choices.coding)..]));
+        let unfit = if choices.om_groups { 3 } else { usize::from(choices.coding) };
+        let kind = choices.store.unwrap_or(pick(&mut rng, &kinds[unfit..]));
         let is_drawn = rng.random_ratio(1, 5) && choices.faults.is_empty();
         let is_coded = kind != Server && (choices.coding || is_drawn);
         let mut shape = Shape::draw(&mut rng, kind, is_coded);
@@ -93,6 +98,14 @@ impl Plan {
         }
         if shape.has_disk_sets() {
             workload.prepare_for_lost_disks();
+        }
+
+        // A second OM group.
+        let mut rng = seed::stream(seed, "OM groups");
+        let is_drawn = rng.random_ratio(1, 4) && choices.faults.is_empty();
+        if shape.is_cluster() && (choices.om_groups || is_drawn) {
+            shape.draw_second_group(&mut rng);
+            workload.prepare_for_second_group(&mut rng);
         }
         Self { shape, workload, swarm, is_coded }
     }

@@ -10,32 +10,29 @@ use std::time::Duration;
 
 use admin_api::Service;
 use async_trait::async_trait;
-use client::service::{CallError, OmService, ScmService, call_om, call_scm};
+use client::service::{CallError, OmService, ScmService, call_om, call_scm, wrong_reply};
 use datanode::Datanode;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use tokio::time::timeout;
 use wire::group::GroupInfo;
-use wire::ids::DatanodeId;
-use wire::om::{OmReply, OmRequest};
+use wire::ids::{DatanodeId, OmGroupId};
+use wire::om::{OmCall, OmReply, OmRequest, Route};
 use wire::operator::GetGroup;
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 
 use crate::shape::{DiskSlot, NodeIndex};
 
-/// Both groups, in the order in which operators change them.
-pub(crate) const GROUPS: [Service; 2] = [Service::Scm, Service::Om];
-
 /// How long a replica may take to describe itself. That needs neither its disk nor its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1);
 /// How long a leader may take for a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A replica of either group.
+/// A replica of any group.
 #[derive(Clone)]
 pub(crate) enum ReplicaService {
-    Om(Arc<dyn OmService>),
+    Om(OmGroupId, Arc<dyn OmService>),
     Scm(Arc<dyn ScmService>),
 }
 
@@ -59,7 +56,7 @@ pub(crate) struct Registry {
 impl Replica {
     async fn info(self, group: Service) -> Option<(Self, GroupInfo)> {
         let asked = match (self.service.clone(), group) {
-            (ReplicaService::Om(om), Service::Om) => {
+            (ReplicaService::Om(id, om), _) if group == Service::Om(id) => {
                 self.spawner.spawn(async move { call_om(&*om, GetGroup {}).await.ok() })
             }
             (ReplicaService::Scm(scm), Service::Scm) => {
@@ -123,6 +120,21 @@ impl Registry {
         self.homes.lock().get(&datanode).copied()
     }
 
+    /// Makes a call at the leader of one OM group.
+    pub(crate) async fn call_group<C: OmCall>(
+        &self,
+        group: OmGroupId,
+        call: C,
+    ) -> Result<C::Reply, CallError> {
+        C::unwrap_reply(self.send(group, call.into()).await?).ok_or_else(wrong_reply)
+    }
+
+    async fn send(&self, group: OmGroupId, request: OmRequest) -> Result<OmReply, CallError> {
+        let (leader, _) = self.leader(Service::Om(group)).await.ok_or_else(no_leader)?;
+        let ReplicaService::Om(_, om) = leader.service.clone() else { unreachable!("it leads OM") };
+        leader.run(async move { om.handle(request).await }).await?
+    }
+
     /// Returns the replicas of a group that answer, each with its view of the group.
     pub(crate) async fn replicas(&self, group: Service) -> Vec<(Replica, GroupInfo)> {
         let all = self.replicas.lock().clone();
@@ -137,12 +149,12 @@ impl Registry {
     }
 }
 
+/// A call goes to the group that an id in it names, or else to group 0.
 #[async_trait]
 impl OmService for Registry {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let (leader, _) = self.leader(Service::Om).await.ok_or_else(no_leader)?;
-        let ReplicaService::Om(om) = leader.service.clone() else { unreachable!("it leads OM") };
-        leader.run(async move { om.handle(request).await }).await?
+        let group = if let Route::Group(id) = request.route() { id } else { OmGroupId::FIRST };
+        self.send(group, request).await
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) struct Run {
     pub(crate) rotten_coded_blocks: RefCell<BTreeSet<BlockId>>,
     /// The keys that were written beside those which a lifecycle rule removes.
     pub(crate) kept_keys: RefCell<BTreeSet<String>>,
+    /// The buckets and keys of the objects that were left in buckets which clients try to delete.
+    pub(crate) contested_objects: RefCell<Vec<(&'static str, String)>>,
     pub(crate) is_load_over: Cell<bool>,
     /// Whether clients hardly pause, during faults that last only a moment.
     pub(crate) is_busy: Cell<bool>,
@@ -213,6 +215,7 @@ fn begin(seed: u64, plan: Plan, is_verbose: bool) -> Rc<Run> {
         rotten_blocks: RefCell::default(),
         rotten_coded_blocks: RefCell::default(),
         kept_keys: RefCell::default(),
+        contested_objects: RefCell::default(),
         is_load_over: Cell::default(),
         is_busy: Cell::default(),
         is_read_heavy: Cell::default(),
@@ -269,8 +272,9 @@ fn conclude(run: &Run) -> RunResult {
 
     let (segments, network_digest) = run.cluster.network.summary();
     let summary = format!(
-        "{:?}, {} s, {} operations, {} unanswered, {} faults, {segments} segments",
+        "{:?}{}, {} s, {} operations, {} unanswered, {} faults, {segments} segments",
         run.cluster.shape.kind,
+        if run.cluster.shape.has_om_groups() { " with OM groups" } else { "" },
         run.world.elapsed_ms() / 1000,
         history.ops.len(),
         run.unanswered.get(),

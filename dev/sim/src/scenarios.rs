@@ -5,24 +5,23 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use admin_api::CloseContainer;
 use checker::{Condition, OpRequest, RequestOptions};
 use futures_util::future::join_all;
 use platform::disk_time::DiskSpeed;
 use platform::simulated::DiskFaults;
 use tokio::time::{Instant, sleep};
-use wire::scm::ContainerState;
+use wire::ids::OmGroupId;
 
 use crate::accidents::{self, CRASH_STEP, subsets};
 use crate::audit::{self, within};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
-use crate::faults::{FaultSwarm, comes_back, disturb_disks};
+use crate::faults::{FaultSwarm, close_all, comes_back, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
 use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
-use crate::workload::{WorkloadPlan, try_perform};
-use crate::{seed, slowness};
+use crate::workload::{WorkloadPlan, audit_buckets, try_perform};
+use crate::{group_scenarios, seed, slowness};
 
 /// Length of a long upload in bytes. It has two blocks.
 pub(crate) const LONG_BYTES: u64 = 16 << 20;
@@ -56,6 +55,16 @@ pub(crate) enum Scenario {
     BadSectors,
     /// The disk of a datanode is put back to an earlier image.
     EarlierImage,
+    /// A store whose metadata disks are its limit grows from one OM group to three.
+    GroupsScale,
+    /// Many clients write to OM group 1, and the calls to group 0 are counted.
+    SharedChecks,
+    /// Keys are revoked while the checks of OM group 1 take long.
+    LateChecks,
+    /// OM group 1 learns of a reserved name after it has given the name back.
+    LateReservation,
+    /// Two OM groups reclaim space beside each other's closed containers.
+    ForeignContainers,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
     /// Two of four disks are destroyed.
@@ -72,6 +81,12 @@ pub(crate) enum Scenario {
     MetaNodesLost,
     /// Voters return that were declared lost.
     VotersReturn,
+    /// One, two or all of the three nodes of one of two OM groups lose their disks.
+    GroupNodesLost,
+    /// Voters of one of two OM groups return that were declared lost.
+    GroupVotersReturn,
+    /// One of two OM groups goes back in time, with or without its automatic backups.
+    GroupRolledBack,
 }
 
 impl Scenario {
@@ -89,7 +104,9 @@ impl Scenario {
     /// Returns the number of its cases. That many seeds in a row run them all.
     pub(crate) fn cases(self) -> u64 {
         let variants = match self {
-            Self::RolledBack | Self::MetadataDirsLost => 2,
+            Self::RolledBack | Self::MetadataDirsLost | Self::GroupVotersReturn => 2,
+            Self::GroupRolledBack => 4,
+            Self::GroupNodesLost => 6,
             Self::MetaNodesLost => 3,
             Self::SlowDisk => 9,
             Self::DiskReturns => 15,
@@ -100,8 +117,28 @@ impl Scenario {
         variants * self.subsets().len() as u64
     }
 
-    /// Runs it.
-    pub(crate) fn run(self, seed: u64, is_verbose: bool) -> RunResult {
+    /// Returns the number of its OM groups.
+    fn om_groups(self) -> u64 {
+        match self {
+            Self::GroupsScale => 3,
+            Self::SharedChecks
+            | Self::LateChecks
+            | Self::LateReservation
+            | Self::ForeignContainers
+            | Self::GroupNodesLost
+            | Self::GroupVotersReturn
+            | Self::GroupRolledBack => 2,
+            _ => 1,
+        }
+    }
+
+    /// Returns whether it loses metadata or sets it back.
+    fn is_accident(self) -> bool {
+        self as u8 >= Self::TwoOfThreeLost as u8
+    }
+
+    /// Returns its store and clients.
+    fn plan(self, seed: u64, variant: u64) -> Plan {
         let (kind, disks, bytes_per_second) = match self {
             Self::DisksPause => (StoreKind::Disks, 4, 20_000_000),
             // Here a whole block would take the sick disk longer than a stall is remembered.
@@ -119,10 +156,7 @@ impl Scenario {
             | Self::RecoveryCrashes => (StoreKind::Disks, 4, 100_000_000),
             _ => (StoreKind::Roles, 5, 100_000_000),
         };
-        let (case, subsets) = (seed % self.cases(), self.subsets());
-        let (subset, variant) =
-            (&subsets[case as usize % subsets.len()], case / subsets.len() as u64);
-        let is_accident = self as u8 >= Self::TwoOfThreeLost as u8;
+        let (is_accident, has_groups) = (self.is_accident(), self.om_groups() > 1);
 
         let mut rng = seed::stream(seed, "scenario");
         let mut shape = Shape::with_disks(&mut rng, kind, disks);
@@ -130,11 +164,12 @@ impl Scenario {
             let metadata_dirs =
                 if self == Self::MetadataDirsLost { 1 + 2 * variant as u32 } else { 0 };
             shape.nodes.insert(1, NodeShape { metadata_dirs, ..shape.nodes[&1] });
-        } else if is_accident || matches!(self, Self::SlowVoter | Self::SlowLeader) {
+        } else if is_accident || has_groups || matches!(self, Self::SlowVoter | Self::SlowLeader) {
             let meta = shape.nodes[&1];
             shape.nodes.retain(|node, _| *node > 10);
             shape.nodes.extend([1, 2, 3].map(|node| (node, meta)));
         }
+        (1..self.om_groups()).for_each(|_| shape.add_group(3));
         let settings = &mut shape.settings;
         settings.disk_speed = DiskSpeed { bytes_per_second, ..SSD };
         (settings.container_bytes_max, settings.body_memory_bytes) = (256 << 20, 96 << 20);
@@ -142,22 +177,37 @@ impl Scenario {
         (settings.is_old, settings.block_bytes) = (false, 8 << 20);
         match self {
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
+            // Small logs would force a checkpoint after every few keys.
+            Self::GroupsScale | Self::SharedChecks => {
+                (settings.log_segment_bytes, settings.log_keep_bytes) = (1 << 20, 256 << 20);
+            }
             Self::BadSectors | Self::CodedPause => settings.coded_body_bytes_min = 100_000,
             _ => {}
         }
 
         let mut workload = WorkloadPlan::draw(&mut rng, true);
         (workload.keys, workload.has_events) = (6, false);
-        let swarm = FaultSwarm::none();
-        let plan = Plan { shape, workload, swarm, is_coded: false };
-        run::run(seed, plan, is_verbose, async |run| {
+        workload.adds_groups_late = self == Self::GroupsScale;
+        workload.groups[1] = u8::from(has_groups && !workload.adds_groups_late);
+        Plan { shape, workload, swarm: FaultSwarm::none(), is_coded: false }
+    }
+
+    /// Runs it.
+    pub(crate) fn run(self, seed: u64, is_verbose: bool) -> RunResult {
+        let (case, subsets) = (seed % self.cases(), self.subsets());
+        let (subset, variant) =
+            (&subsets[case as usize % subsets.len()], case / subsets.len() as u64);
+        let (group, variant) =
+            (OmGroupId((variant % self.om_groups()) as u8), variant / self.om_groups());
+
+        run::run(seed, self.plan(seed, variant), is_verbose, async |run| {
             run.found().await;
             within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
             audit::serves(run).await;
-            run.cluster.may_need_recovery.set(is_accident);
+            run.cluster.may_need_recovery.set(self.is_accident());
             match self {
                 Self::DisksPause => disks_pause(run).await,
-                Self::SlowDisk => slow_disk(run, case, bytes_per_second).await,
+                Self::SlowDisk => slow_disk(run, case).await,
                 Self::CopyOntoFailedDisk => {
                     let faults =
                         DiskFaults { writes_fail: true, reads_fail: true, ..DiskFaults::default() };
@@ -172,6 +222,11 @@ impl Scenario {
                 Self::CutLink => slowness::cut_link(run).await,
                 Self::BadSectors => slowness::bad_sectors(run).await,
                 Self::EarlierImage => earlier_image(run).await,
+                Self::GroupsScale => group_scenarios::scaling(run).await,
+                Self::SharedChecks => group_scenarios::shared_checks(run).await,
+                Self::LateChecks => group_scenarios::late_checks(run).await,
+                Self::LateReservation => group_scenarios::late_reservation(run).await,
+                Self::ForeignContainers => accidents::foreign_containers(run).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
                 }
@@ -180,10 +235,20 @@ impl Scenario {
                 }
                 Self::RolledBack => accidents::roll_back(run, subset, variant == 1).await,
                 Self::RecoveryCrashes => accidents::recovery_crashes(run).await,
-                Self::MetaNodesLost => accidents::lose_meta_nodes(run, variant as u32 + 1).await,
-                Self::VotersReturn => accidents::voters_return(run).await,
+                Self::MetaNodesLost | Self::GroupNodesLost => {
+                    let accident = accidents::lose_meta_nodes(run, group, variant as usize + 1);
+                    accidents::beside(run, group, accident).await;
+                }
+                Self::VotersReturn | Self::GroupVotersReturn => {
+                    accidents::beside(run, group, accidents::voters_return(run, group)).await;
+                }
+                Self::GroupRolledBack => {
+                    let accident = accidents::roll_back_group(run, group, variant == 0);
+                    accidents::beside(run, group, accident).await;
+                }
             }
-            if !is_accident {
+            audit_buckets(run).await;
+            if !self.is_accident() {
                 audit::reads(run).await;
             }
         })
@@ -293,7 +358,8 @@ async fn disks_pause(run: &Rc<Run>) {
 
 /// Two healthy disks are enough. So uploads lose at most ten seconds, then keep 80 % of their rate,
 /// and none fails.
-async fn slow_disk(run: &Rc<Run>, case: u64, bytes_per_second: u64) {
+async fn slow_disk(run: &Rc<Run>, case: u64) {
+    let bytes_per_second = run.cluster.settings().disk_speed.bytes_per_second;
     let time_of_round = async || {
         let begun = Instant::now();
         for error in upload(run, 2, LONG_BYTES).await {
@@ -330,9 +396,7 @@ async fn copy_onto_failed_disk(run: &Rc<Run>, fault: DiskFault) {
     let blocks =
         |it: &&wire::operator::ContainerDetails| audit::valid(it).map(|it| it.used_bytes).max();
     let fullest = containers.iter().max_by_key(blocks).expect("the uploads have a container");
-    for container in containers.iter().filter(|it| it.state == ContainerState::Open) {
-        drop(cluster.admin(CloseContainer { id: container.container }).await);
-    }
+    close_all(run).await;
     sleep(Duration::from_secs(5)).await;
     let holder = cluster.registry().home_of(fullest.replicas[0].datanode).expect("it has run");
     cluster.end(holder.node, CrashKind::PowerLost);

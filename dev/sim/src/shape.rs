@@ -7,6 +7,8 @@
 //!   roles     meta nodes 1 .., datanodes 11 .. and gateways 21 .., each a machine of its own
 //! ```
 //!
+//! A cluster may get further OM groups, on machines with datanodes or on machines 31 .. of their own.
+//!
 //! Not here: running them (`cluster`).
 
 use std::collections::BTreeMap;
@@ -14,10 +16,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use admin_api::Service;
 use node::config::Role;
 use platform::disk_time::DiskSpeed;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
+use wire::ids::OmGroupId;
 
 use crate::seed::pick;
 
@@ -26,6 +30,9 @@ pub(crate) type NodeIndex = u32;
 
 /// The machine of the operator, the clients and the target of events.
 pub(crate) const OUTSIDE: NodeIndex = 0;
+
+/// The first OM group that an operator adds.
+pub(crate) const SECOND_GROUP: OmGroupId = OmGroupId(1);
 
 /// Maximum error of a wall clock, in milliseconds.
 pub(crate) const SKEW_MS_MAX: i64 = 5000;
@@ -98,6 +105,8 @@ impl NodeShape {
 pub(crate) struct Shape {
     pub(crate) kind: StoreKind,
     pub(crate) nodes: BTreeMap<NodeIndex, NodeShape>,
+    /// The machines on which OM groups 1, 2 ... are founded.
+    pub(crate) further_groups: Vec<Vec<NodeIndex>>,
     pub(crate) settings: NodeSettings,
 }
 
@@ -226,7 +235,59 @@ impl Shape {
                 }
             }
         }
-        Self { kind, nodes, settings: NodeSettings::draw(rng) }
+        Self { kind, nodes, further_groups: Vec::new(), settings: NodeSettings::draw(rng) }
+    }
+
+    /// Draws the machines of a second OM group.
+    pub(crate) fn draw_second_group(&mut self, rng: &mut ChaCha8Rng) {
+        let count = pick(rng, [1, 3, 3, 3]);
+        if self.kind == StoreKind::Cluster {
+            for index in 4..4 + count {
+                let node = NodeShape::new(&[Role::Datanode, Role::Gateway], pick(rng, [1, 2]));
+                self.nodes.entry(index).or_insert(node);
+            }
+            self.further_groups.push((4..4 + count).collect());
+        } else if rng.random() {
+            self.further_groups.push((11..11 + count).collect());
+        } else {
+            self.add_group(count);
+        }
+    }
+
+    /// Adds an OM group on this many machines of its own.
+    pub(crate) fn add_group(&mut self, count: u32) {
+        let first = 31 + 10 * self.further_groups.len() as NodeIndex;
+        let nodes = first..first + count;
+        self.nodes.extend(nodes.clone().map(|at| (at, NodeShape::new(&[Role::Admin], 1))));
+        self.further_groups.push(nodes.collect());
+    }
+
+    /// Returns whether the store has several OM groups in the end.
+    pub(crate) fn has_om_groups(&self) -> bool {
+        !self.further_groups.is_empty()
+    }
+
+    /// Returns all OM groups.
+    pub(crate) fn om_groups(&self) -> Vec<OmGroupId> {
+        (0..=self.further_groups.len() as u8).map(OmGroupId).collect()
+    }
+
+    /// Returns the Raft groups of SCM and OM.
+    pub(crate) fn raft_groups(&self) -> Vec<Service> {
+        [Service::Scm].into_iter().chain(self.om_groups().into_iter().map(Service::Om)).collect()
+    }
+
+    /// Returns the machines on which an OM group is founded.
+    pub(crate) fn om_nodes(&self, group: OmGroupId) -> Vec<NodeIndex> {
+        match usize::from(group.0).checked_sub(1) {
+            None => self.with_role(Role::Om),
+            Some(at) => self.further_groups[at].clone(),
+        }
+    }
+
+    /// Returns the machines on which any OM group is founded.
+    pub(crate) fn all_om_nodes(&self) -> Vec<NodeIndex> {
+        [self.with_role(Role::Om), self.further_groups.concat()].concat()
     }
 
     /// Returns whether the store has several machines.
@@ -257,12 +318,15 @@ impl Shape {
         self.with_role(Role::Datanode).into_iter().flat_map(of).collect()
     }
 
-    /// Returns how many voters each group has when all is well.
-    pub(crate) fn voters(&self) -> usize {
+    /// Returns how many voters a group has when all is well.
+    pub(crate) fn voters(&self, group: Service) -> usize {
         match (self.kind, self.nodes[&1]) {
             (StoreKind::Disks, NodeShape { disks: 5.., metadata_dirs: 0, .. }) => 5,
             (StoreKind::Disks, _) => 3,
-            _ => self.with_role(Role::Om).len(),
+            _ => match group {
+                Service::Om(id) => self.om_nodes(id).len(),
+                Service::Scm => self.with_role(Role::Scm).len(),
+            },
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::shape::{NodeIndex, SSD};
 pub(crate) const PAUSES: u64 = 8;
 
 async fn om_leader(run: &Run) -> Option<NodeIndex> {
-    Some(run.cluster.registry().leader(Service::Om).await?.0.disk.node)
+    Some(run.cluster.registry().leader(Service::OM).await?.0.disk.node)
 }
 
 /// Writes an object whose bytes follow from its key. The history does not record it.

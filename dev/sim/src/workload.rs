@@ -5,10 +5,13 @@
 //! a request, the request has no answer.
 //!
 //! Not here: how an operation is carried out (the crate `checker`), the other clients (`versions`,
-//! `lifecycle`, `revocations`, `snapshots`), the target of events (`events`).
+//! `lifecycle`, `revocations`, `snapshots`, `buckets`), the target of events (`events`), the operator
+//! of OM groups (`om_groups`).
 
+mod buckets;
 pub(crate) mod events;
 pub(crate) mod lifecycle;
+mod om_groups;
 mod revocations;
 pub(crate) mod snapshot_model;
 mod snapshots;
@@ -23,7 +26,6 @@ use checker::{
     BODY_BYTES_MIN, BUCKETS, Condition, KeyIndex, LOCKED_KEYS, OpId, OpRequest, OpResponse,
     RequestOptions, VERSIONED_KEYS, key_name,
 };
-use client::service::call_om;
 use http::{HeaderMap, HeaderValue, Method};
 use node::config::Role;
 use rand::Rng;
@@ -32,9 +34,10 @@ use rand_chacha::ChaCha8Rng;
 use s3_client::{Error, Payload};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
-use wire::names::BucketName;
-use wire::om::{Authority, GetBucket};
+use wire::ids::OmGroupId;
 
+pub(crate) use self::buckets::directory_is_right;
+pub(crate) use self::om_groups::{add_groups, bucket_in, create_bucket_in, operate};
 use crate::audit::{REPAIR_TIMEOUT, within};
 use crate::run::Run;
 use crate::shape::NodeIndex;
@@ -42,6 +45,8 @@ use crate::{logs, seed};
 
 /// How a gateway says that every datanode which may hold a block denies having it.
 const MISSING_BLOCK: &str = "missing on every datanode";
+/// How soon the directory of buckets must be right. OM groups compare it every second.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of keys that are written only once.
 const COLD_MAX: usize = 150;
 
@@ -94,6 +99,10 @@ pub(crate) struct WorkloadPlan {
     has_revocations: bool,
     /// Whether clients rename an object and take snapshots.
     has_snapshots: bool,
+    /// Whether further OM groups are added only when the store has its first buckets and clients.
+    pub(crate) adds_groups_late: bool,
+    /// The OM group of each of [`Self::buckets`].
+    pub(crate) groups: [u8; 4],
 }
 
 impl WorkloadPlan {
@@ -130,7 +139,26 @@ impl WorkloadPlan {
             has_lifecycle: rng.random_ratio(1, 3),
             has_revocations: rng.random_ratio(1, 3),
             has_snapshots: rng.random_ratio(1, 3),
+            adds_groups_late: false,
+            groups: [0; 4],
         }
+    }
+
+    /// Spreads the buckets over two OM groups, or lets the second one come under load.
+    pub(crate) fn prepare_for_second_group(&mut self, rng: &mut ChaCha8Rng) {
+        self.adds_groups_late = rng.random_ratio(1, 4);
+        if !self.adds_groups_late {
+            let busiest = u8::from(rng.random_ratio(3, 4));
+            self.groups = [busiest, 1 - busiest, rng.random_range(0..2), rng.random_range(0..2)];
+            self.version_clients = self.version_clients.max(1);
+        }
+        // The operator of the groups does that, with a bucket of group 1.
+        self.has_revocations = false;
+    }
+
+    /// Returns the buckets that every run has, each with its OM group.
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (&'static str, OmGroupId)> {
+        BUCKETS.into_iter().chain([lifecycle::BUCKET]).zip(self.groups.map(OmGroupId))
     }
 
     /// Makes sure that there are replicated blocks of several chunks, and keys that stay.
@@ -190,7 +218,14 @@ pub(crate) async fn set_up(run: Rc<Run>) -> Result<(), String> {
     let gateway = run.cluster.ready(Role::Gateway).pop().ok_or("no gateway is ready")?;
     let s3 = run.s3(gateway);
     let steps = async {
-        for bucket in BUCKETS.into_iter().chain([lifecycle::BUCKET]) {
+        let has_groups = run.cluster.shape.has_om_groups() && !run.plan.adds_groups_late;
+        if has_groups {
+            om_groups::add_missing(&run).await?;
+        }
+        for (bucket, group) in run.plan.buckets() {
+            if has_groups {
+                om_groups::place_buckets(&run, Some(group)).await?;
+            }
             let mut headers = HeaderMap::new();
             if bucket == BUCKETS[2] {
                 headers
@@ -208,9 +243,9 @@ pub(crate) async fn set_up(run: Rc<Run>) -> Result<(), String> {
         s3.put_object(lifecycle::BUCKET, revocations::KEY, Payload::empty()).await?;
 
         // The checker needs the Raft indexes inside version ids.
-        for bucket in &BUCKETS[1..] {
-            let get = GetBucket { name: BucketName::new(bucket)?, authority: Authority::default() };
-            let versioning = call_om(run.cluster.registry(), get).await?.settings.versioning;
+        run.recorder.history.lock().groups = [0, 1, 2].map(|at| OmGroupId(run.plan.groups[at]));
+        for (bucket, group) in run.plan.buckets().take(BUCKETS.len()).skip(1) {
+            let versioning = bucket_in(&run, group, bucket).await?.settings.versioning;
             run.recorder.set_id_key(bucket, versioning.expect("it was just enabled").id_key);
         }
         if run.plan.has_events {
@@ -228,9 +263,36 @@ pub(crate) fn start_clients(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     tasks
         .extend((0..plan.version_clients).map(|at| spawn_local(versions::client(run.clone(), at))));
     tasks.extend(plan.has_lifecycle.then(|| spawn_local(lifecycle::client(run.clone()))));
-    tasks.extend(plan.has_revocations.then(|| spawn_local(revocations::client(run.clone()))));
+    tasks.extend(
+        plan.has_revocations
+            .then(|| spawn_local(revocations::client(run.clone(), lifecycle::BUCKET))),
+    );
     tasks.extend(plan.has_snapshots.then(|| spawn_local(snapshots::clients(run.clone()))));
+    if run.cluster.shape.has_om_groups() {
+        tasks.extend([
+            spawn_local(operate(run.clone())),
+            spawn_local(buckets::clients(run.clone())),
+        ]);
+    }
     tasks
+}
+
+/// Writes to the buckets that are in another OM group than the first one. The history does not record
+/// it.
+pub(crate) async fn write_to_other_groups(run: &Run, gateway: NodeIndex) -> Result<(), Error> {
+    let s3 = run.s3(gateway);
+    for (bucket, _) in run.plan.buckets().filter(|(_, group)| group.0 != run.plan.groups[0]) {
+        run.cluster.outside.run(s3.put_object(bucket, "probe", vec![7; 100].into())).await?;
+    }
+    Ok(())
+}
+
+/// Checks the directory and the names of buckets, if the store has several OM groups.
+pub(crate) async fn audit_buckets(run: &Rc<Run>) {
+    if run.cluster.shape.has_om_groups() {
+        within(run, "the directory is wrong", DIRECTORY_TIMEOUT, directory_is_right).await;
+        within(run, "a bucket cannot be used", Duration::ZERO, buckets::usable).await;
+    }
 }
 
 /// Checks the bucket with snapshots and empties it. Space must have been reclaimed before, so that

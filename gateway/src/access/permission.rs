@@ -1132,6 +1132,12 @@ impl RequestContext {
         started_at: Instant,
     ) -> Result<bool, S3Error> {
         let AttemptError::Call(CallError::Rejected(rejection)) = failure else {
+            // A group that is down cannot say that the name now belongs to a bucket of another.
+            if matches!(failure, AttemptError::Call(_))
+                && self.gateway.buckets.cached(name).is_some_and(|it| !it.id.group().is_first())
+            {
+                self.gateway.buckets.forget(name);
+            }
             return Ok(false);
         };
 

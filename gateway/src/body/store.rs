@@ -187,8 +187,17 @@ async fn store_small(
     verify_digests(context.caller.payload(), declared, &values, body)?;
 
     let data = options.data_key.map(|key| Encryptor::new(key).encrypt(&data)).unwrap_or(data);
-    let blocks =
-        context.gateway.writer.write_small(options.replication, ChunkRun::new(data)).await?;
+
+    // This saves a decision about permission. The commit makes one, and checks the blocks.
+    let bucket = match context.gateway.buckets.cached(context.bucket_name()?) {
+        Some(info) => info.id,
+        None => Box::pin(context.bucket()).await?.info.id,
+    };
+    let blocks = context
+        .gateway
+        .writer
+        .write_small(bucket, options.replication, ChunkRun::new(data))
+        .await?;
     Ok((blocks, values))
 }
 

@@ -394,7 +394,9 @@ impl From<Rejection> for S3Error {
             .with("MaxBuckets", wire::limits::BUCKETS_PER_OWNER_MAX.to_string()),
             // The gateway handles both by deciding again. They reach the client only if that fails
             // several times.
-            Rejection::StaleBucket(_) | Rejection::StaleAccess { .. } => Self::conflict(),
+            Rejection::StaleBucket(_) | Rejection::StaleAccess { .. } | Rejection::InGroup(_) => {
+                Self::conflict()
+            }
             Rejection::NoSuchAccessKey => {
                 AuthError::InvalidAccessKeyId { access_key: String::new() }.into()
             }

@@ -107,6 +107,7 @@ impl BlockWrite<'_> {
                         }
                         Ok(None) => may_begin = false,
                         Err(failure) if is_alone && is_final(&failure) => return Err(failure),
+                        Err(down) if is_alone && down.status == Status::Refused => return Err(down),
                         Err(failure) => (setbacks.last, may_begin) = (Some(failure), false),
                     }
                 }

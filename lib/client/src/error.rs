@@ -14,6 +14,9 @@ pub(crate) fn failure_of(error: CallError) -> Failure {
         CallError::Rejected(Rejection::SessionEnded | Rejection::NotOnLoan(_)) => {
             Failure::new(Status::Retry, "the gateway's session with om has ended; try again")
         }
+        CallError::Rejected(closed @ Rejection::Closed) => {
+            Failure::new(Status::Refused, closed.to_string())
+        }
         CallError::Rejected(rejection) => Failure::new(Status::Internal, rejection.to_string()),
     }
 }

@@ -8,7 +8,7 @@
 //! Not here: the length of blocks and their memory, ETag and S3 checksums (gateway), failures of
 //! datanodes (`block_write`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use wire::block::{BlockEntry, Replication};
 use wire::chunk::ChunkRun;
 use wire::erasure::{ErasureCode, GetWriteCoding, WriteCoding};
 use wire::health::{PROGRESS_TIMEOUT, STALL_TIMEOUT};
-use wire::ids::{BlockId, BucketId, WriteId};
+use wire::ids::{BlockId, BucketId, OmGroupId, WriteId};
 use wire::limits::{BUCKET_CACHE_TTL, LOAN_IDS_MAX};
 use wire::names::KeyName;
 use wire::om::{ReleaseBlocks, StageBlocks, WriteContext};
@@ -48,7 +48,10 @@ pub struct WriterConfig {
 /// Writes blocks for a gateway.
 pub struct KeyWriter {
     config: WriterConfig,
+    /// The loans from group 0.
     loans: Arc<Loans>,
+    /// The loans from the other OM groups.
+    further_loans: Mutex<BTreeMap<OmGroupId, Arc<Loans>>>,
     datanodes: Arc<Datanodes>,
     /// OM's last answer, and when it was asked.
     coding: Mutex<(Option<WriteCoding>, Option<Instant>)>,
@@ -81,7 +84,19 @@ impl KeyWriter {
         datanodes: Arc<Datanodes>,
     ) -> Arc<Self> {
         let loans = Loans::new(session, datanodes.health().clone());
-        Arc::new(Self { config, loans, datanodes, coding: Mutex::default() })
+        let (further_loans, coding) = Default::default();
+        Arc::new(Self { config, loans, further_loans, datanodes, coding })
+    }
+
+    /// Returns the loans that a bucket's blocks must come from.
+    fn loans_of(&self, bucket: BucketId) -> Arc<Loans> {
+        let group = bucket.group();
+        if group.is_first() {
+            return self.loans.clone();
+        }
+        let new =
+            || Loans::new(self.loans.session().with_group(group), self.datanodes.health().clone());
+        self.further_loans.lock().entry(group).or_insert_with(new).clone()
     }
 
     /// Returns the code for a block of `length` bytes, or None if it gets replicas.
@@ -112,10 +127,11 @@ impl KeyWriter {
     /// `DiskFull`, or `Retry` after 30 s without progress.
     pub async fn write_small(
         &self,
+        bucket: BucketId,
         replication: Replication,
         run: ChunkRun,
     ) -> Result<WrittenBlocks, Failure> {
-        let mut written = WrittenBlocks::new(self.loans.session());
+        let mut written = WrittenBlocks::new(self.loans_of(bucket));
         let block = Block { runs: vec![run], code: None };
         written.entries = self.write(replication, block, &written.taken).await?;
         Ok(written)
@@ -123,7 +139,8 @@ impl KeyWriter {
 
     /// Begins a body of any length.
     pub fn begin(self: &Arc<Self>, replication: Replication, target: BodyTarget) -> KeySink {
-        let (under_way, written) = (VecDeque::new(), WrittenBlocks::new(self.loans.session()));
+        let (under_way, written) =
+            (VecDeque::new(), WrittenBlocks::new(self.loans_of(target.bucket)));
         KeySink { writer: self.clone(), replication, target, under_way, written }
     }
 
@@ -134,7 +151,7 @@ impl KeyWriter {
         Block { mut runs, code }: Block,
         taken: &TakenBlocks,
     ) -> BlockOutcome {
-        let (loans, datanodes) = (&self.loans, &*self.datanodes);
+        let (loans, datanodes) = (&taken.loans, &*self.datanodes);
         let (mut entries, mut length) = (Vec::with_capacity(1), length_of(&runs));
         let code = code.filter(|_| length >= self.config.coded_bytes_min);
 
@@ -230,7 +247,7 @@ impl KeySink {
             let (key, blocks) = (key.clone(), blocks.clone());
             StageBlocks { context, staged, bucket: *bucket, key, upload: *upload, blocks }
         };
-        taken.session.command(make).await.map_err(failure_of)?;
+        taken.loans.session().command(make).await.map_err(failure_of)?;
         taken.remove(&blocks);
         Ok(())
     }
@@ -244,8 +261,8 @@ pub struct WrittenBlocks {
 }
 
 impl WrittenBlocks {
-    fn new(session: &Arc<Session>) -> Self {
-        let taken = TakenBlocks { session: session.clone(), ids: Mutex::default() };
+    fn new(loans: Arc<Loans>) -> Self {
+        let taken = TakenBlocks { loans, ids: Mutex::default() };
         Self { entries: Vec::new(), taken: Arc::new(taken) }
     }
 
@@ -268,7 +285,7 @@ impl WrittenBlocks {
 
 /// What a body has taken from its session. Dropping this releases it.
 struct TakenBlocks {
-    session: Arc<Session>,
+    loans: Arc<Loans>,
     ids: Mutex<TakenIds>,
 }
 
@@ -293,7 +310,7 @@ impl Drop for TakenBlocks {
         let ids = std::mem::take(self.ids.get_mut());
         let has_any = !ids.lent.is_empty() || ids.staged.is_some();
         if has_any && tokio::runtime::Handle::try_current().is_ok() {
-            task::spawn(release(self.session.clone(), ids));
+            task::spawn(release(self.loans.session().clone(), ids));
         }
     }
 }

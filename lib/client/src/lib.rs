@@ -3,6 +3,7 @@
 //! * `service`: one trait per service, with typed calls.
 //! * `failover`: finds the leader of OM or SCM and repeats calls. `relay`: passes calls on to the
 //!   leader for nodes that cannot reach it.
+//! * `router`: chooses the OM group for each call. `batch`: gathers calls to group 0.
 //! * `session`: a gateway's session with OM. `loans`: the block ids that OM has lent to it.
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all members of a pipeline.
@@ -17,6 +18,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
+pub mod batch;
 pub mod block_reader;
 mod block_write;
 mod error;
@@ -29,6 +31,7 @@ mod load;
 mod loans;
 mod metrics;
 pub mod relay;
+pub mod router;
 pub mod service;
 pub mod session;
 pub mod stripe;

@@ -139,9 +139,12 @@ pub async fn call_node<C: NodeCall>(
 /// Makes a typed call to OM. For example, `call_om(om, GetBucket { .. })` returns a `BucketInfo`.
 pub async fn call_om<C: OmCall>(om: &dyn OmService, request: C) -> Result<C::Reply, CallError> {
     let reply = om.handle(request.into()).await?;
-    C::unwrap_reply(reply).ok_or_else(|| {
-        Failure::new(Status::Internal, "om answered another question than was asked").into()
-    })
+    C::unwrap_reply(reply).ok_or_else(wrong_reply)
+}
+
+/// Returns the error about an answer of OM that belongs to another kind of call.
+pub fn wrong_reply() -> CallError {
+    Failure::new(Status::Internal, "om answered another question than was asked").into()
 }
 
 /// Makes a typed call to SCM.

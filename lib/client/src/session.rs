@@ -11,25 +11,33 @@
 //! runs in a new session. If an earlier try may have taken effect, `failover` returns `Unknown`
 //! instead, so that the command does not take effect twice.
 //!
+//! Each OM group has sessions of its own. The one with group 0 opens the others when a command
+//! needs them, and passes the command on.
+//!
 //! Invariants:
 //! * A number is used by only one command. Each session has its own numbers, also after it was
 //!   reopened.
 //!
 //! Not here: block ids on loan (see `loans`), who leads OM (see `failover`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::time::timeout;
 use wire::host::HostPort;
-use wire::ids::SessionId;
-use wire::om::{EndSession, OmCall, OpenSession, Rejection, RenewSession, WriteContext};
+use wire::ids::{OmGroupId, SessionId};
+use wire::om::{
+    EndSession, OmCall, OmRequest, OpenGroupSession, OpenSession, Rejection, RenewSession, Route,
+    WriteContext,
+};
 use wire::status::{Failure, Status};
 
-use crate::service::{CallError, OmService, call_om};
+use crate::service::{CallError, OmService, call_om, wrong_reply};
 
 /// How often the session is renewed. OM ends a session that has been silent for ten times as long.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,8 +45,12 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 /// ends a silent session itself later.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Stands for a session that OM could not open because its disk was full. Reads need no session. OM
-/// refuses the first command because this session has ended, and then a real one is opened.
+/// Maximum number of times that a command goes on to another group. A creation that races with
+/// another one goes to a group, back to group 0, and to the group that has won.
+const REDIRECTS_MAX: u32 = 5;
+
+/// Stands for a session that is not open yet, for example because OM's disk was full. Reads need no
+/// session, and the first command opens it.
 const NOT_OPENED: SessionId = SessionId(0);
 
 /// A gateway's session with OM.
@@ -48,6 +60,11 @@ pub struct Session {
     numbers: Mutex<SequenceNumbers>,
     /// Held while a session that OM has ended is replaced, so that only one caller does it.
     reopening: tokio::sync::Mutex<()>,
+    group: OmGroupId,
+    /// The sessions with the other groups. Only that with group 0 has any.
+    further: Mutex<BTreeMap<OmGroupId, Arc<Session>>>,
+    /// Stops the renewal, which would open ended sessions again while `close` waits for others.
+    is_closed: AtomicBool,
 }
 
 struct SequenceNumbers {
@@ -88,11 +105,31 @@ impl Session {
             opened => opened?,
         };
 
-        let numbers = Mutex::new(SequenceNumbers::of(id));
-        let session =
-            Arc::new(Self { om, gateway, numbers, reopening: tokio::sync::Mutex::new(()) });
+        let session = Self::new(om, gateway, id);
         workers.start(&session, SessionRenewal);
         Ok(session)
+    }
+
+    fn new(om: Arc<dyn OmService>, gateway: Option<HostPort>, id: SessionId) -> Arc<Self> {
+        let numbers = Mutex::new(SequenceNumbers::of(id));
+        let (reopening, further, is_closed) = Default::default();
+        Arc::new(Self { om, gateway, numbers, reopening, group: id.group(), further, is_closed })
+    }
+
+    /// Returns the session with another group. Its first command opens it.
+    pub fn with_group(&self, group: OmGroupId) -> Arc<Self> {
+        let new = || Self::new(self.om.clone(), None, SessionId(group.id(NOT_OPENED.0)));
+        self.further.lock().entry(group).or_insert_with(new).clone()
+    }
+
+    /// Returns the sessions with other groups that were opened.
+    fn further(&self) -> Vec<Arc<Self>> {
+        self.further
+            .lock()
+            .values()
+            .filter(|it| it.id().number() != NOT_OPENED.0)
+            .cloned()
+            .collect()
     }
 
     /// The OM that the session belongs to.
@@ -119,22 +156,34 @@ impl Session {
         &self,
         make: impl Fn(WriteContext) -> C,
     ) -> Result<C::Reply, CallError> {
-        match self.command_once(&make).await {
-            Err((CallError::Rejected(Rejection::SessionEnded), ended)) => {
-                self.reopen(ended).await?;
-                self.command_once(&make).await.map_err(|(error, _)| error)
-            }
-            outcome => outcome.map_err(|(error, _)| error),
-        }
-    }
+        let (mut further, mut is_routed) = (None::<Arc<Self>>, false);
+        let (mut may_reopen, mut redirects_left) = (true, REDIRECTS_MAX);
+        loop {
+            let session = further.as_deref().unwrap_or(self);
+            let number = SequenceGuard::take(session);
+            let (id, request): (_, OmRequest) = (number.id, make(number.context()).into());
+            let outcome = match request.route() {
+                Route::Bucket(bucket) if !is_routed && bucket.id.group() != self.group => {
+                    Err(Rejection::InGroup(bucket.id.group()).into())
+                }
+                // A lost answer would leave it unknown whether the command has had an effect.
+                _ if id.number() == NOT_OPENED.0 => Err(Rejection::SessionEnded.into()),
+                _ => self.om.handle(request).await,
+            };
+            drop(number);
 
-    async fn command_once<C: OmCall>(
-        &self,
-        make: &impl Fn(WriteContext) -> C,
-    ) -> Result<C::Reply, (CallError, SessionId)> {
-        let number = SequenceGuard::take(self);
-        let context = number.context();
-        call_om(self.om.as_ref(), make(context)).await.map_err(|error| (error, context.session))
+            match outcome {
+                Err(CallError::Rejected(Rejection::SessionEnded)) if may_reopen => {
+                    Box::pin(session.reopen(id)).await?;
+                    may_reopen = false;
+                }
+                Err(CallError::Rejected(Rejection::InGroup(group))) if redirects_left > 0 => {
+                    further = (group != self.group).then(|| self.with_group(group));
+                    (is_routed, may_reopen, redirects_left) = (true, true, redirects_left - 1);
+                }
+                outcome => return C::unwrap_reply(outcome?).ok_or_else(wrong_reply),
+            }
+        }
     }
 
     async fn reopen(&self, ended: SessionId) -> Result<(), CallError> {
@@ -142,14 +191,40 @@ impl Session {
         if self.id() != ended {
             return Ok(());
         }
-        tracing::warn!(session = %ended, "om has ended this session; opening another");
-        let id = open_at(self.om.as_ref(), &self.gateway).await?;
+        if ended.number() != NOT_OPENED.0 {
+            tracing::warn!(session = %ended, "om has ended this session; opening another");
+        }
+        let id = match self.group {
+            OmGroupId::FIRST => open_at(self.om.as_ref(), &self.gateway).await?,
+            group => self.call(OpenGroupSession { nonce: wire::random::array(), group }).await?,
+        };
         *self.numbers.lock() = SequenceNumbers::of(id);
         Ok(())
     }
 
     /// Ends the session, so that OM takes its loans back at once.
     pub async fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        join(self.end(), join_all(self.further().iter().map(|session| session.end()))).await;
+    }
+
+    /// Renews the session, and opens another one if OM has ended it.
+    async fn renew(&self) -> Result<(), CallError> {
+        let (id, acknowledged) = {
+            let numbers = self.numbers.lock();
+            (numbers.session, numbers.acknowledged())
+        };
+        match self.call(RenewSession { session: id, acknowledged }).await {
+            Err(CallError::Rejected(Rejection::SessionEnded)) => {
+                self.reopen(id).await.inspect_err(|error| {
+                    tracing::warn!(%error, "session could not be opened again");
+                })
+            }
+            result => result,
+        }
+    }
+
+    async fn end(&self) {
         let session = self.id();
         match timeout(CLOSE_DEADLINE, call_om(self.om.as_ref(), EndSession { session })).await {
             Ok(Ok(())) => {}
@@ -225,19 +300,14 @@ impl Worker for SessionRenewal {
     }
 
     async fn turn(&mut self, session: &Arc<Session>) -> Result<Progress, Failure> {
-        let (id, acknowledged) = {
-            let numbers = session.numbers.lock();
-            (numbers.session, numbers.acknowledged())
-        };
+        if session.is_closed.load(Ordering::Relaxed) {
+            return Ok(Progress::done(0));
+        }
 
-        let renewed = match session.call(RenewSession { session: id, acknowledged }).await {
-            Err(CallError::Rejected(Rejection::SessionEnded)) => {
-                session.reopen(id).await.inspect_err(|error| {
-                    tracing::warn!(%error, "session could not be opened again");
-                })
-            }
-            result => result,
-        };
+        // Status reports a further group that is down.
+        let further = session.further();
+        let (renewed, _) =
+            join(session.renew(), join_all(further.iter().map(|it| it.renew()))).await;
         renewed.map_err(|error| Failure::new(Status::Retry, error.to_string()))?;
         Ok(Progress::done(1))
     }

@@ -109,6 +109,12 @@ pub fn verify_backup(
     Ok(BackupInfo { group, taken_ms, cluster_id: head.cluster_id })
 }
 
+/// Returns the name of the group whose backup begins a file. Blocking.
+pub fn backup_group(file: Arc<dyn BlockFile>) -> Option<String> {
+    let length = file.length().ok()?;
+    Some(SnapshotReader::open(file, 0..length).ok()?.group)
+}
+
 /// Reads a range of a file past the page cache.
 struct RangeReader<'a>(&'a dyn BlockFile, &'a mut Range<u64>);
 

@@ -84,7 +84,7 @@ mod terms;
 
 pub use backup::{
     BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupInfo, BackupStep, GroupService,
-    backup_end, backup_files, verify_backup,
+    backup_end, backup_files, backup_group, verify_backup,
 };
 pub use config::{COMMAND_BYTES_MAX, GroupConfig, directory};
 pub use error::{

@@ -31,6 +31,8 @@ pub struct Restoration {
     pub is_open: bool,
     /// Whether nothing was lost. The store then stays as closed and unconfirmed as it was.
     pub is_confirmed: bool,
+    /// The OM groups that the stamps name, which the rows may not know. Bit N stands for group N.
+    pub om_groups: u32,
 }
 
 /// What the report of a recovery says about a command.

@@ -49,7 +49,17 @@ pub const NAMES: &[&str] = &[
     "consensus_snapshot_log_reset",
     // Handing deleted blocks from OM to SCM.
     "meta_deletion_handed_over",
+    // Adding an OM group: its first node, and then the others.
+    "om_group_before_found",
+    "om_group_after_permit",
+    "om_group_after_found",
+    "om_group_after_add_learner",
+    "om_group_before_promote",
     "scm_deletion_logged",
+    // A further OM group: creating and deleting a bucket.
+    "om_after_reserve_name",
+    "om_before_correct_directory",
+    "om_after_correct_directory",
 ];
 
 /// The environment variable that names the step.

@@ -7,6 +7,7 @@
 //! Not here: names that people choose (see `names`).
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,81 @@ number_id!(
     /// The number of one copy of a container. Each new copy gets a higher one.
     Generation
 );
+
+/// An OM group: a Raft group that has some of the buckets. Every store has group 0.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[serde(transparent)]
+pub struct OmGroupId(pub u8);
+
+impl OmGroupId {
+    /// Group 0, which also has the accounts and the directory of all buckets.
+    pub const FIRST: Self = Self(0);
+
+    /// The maximum number of groups. Ids that name them stay below 2^53, so JavaScript can read
+    /// them.
+    pub const COUNT_MAX: u8 = 32;
+
+    /// Returns whether it is group 0.
+    pub const fn is_first(&self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the name of its Raft group: `om`, `om1`, `om2` and so on.
+    pub fn name(self) -> &'static str {
+        static NAMES: LazyLock<Vec<String>> =
+            LazyLock::new(|| (0..=u8::MAX).map(|number| format!("om{number}")).collect());
+        if self.is_first() { "om" } else { &NAMES[usize::from(self.0)] }
+    }
+
+    /// Returns the id of a container, bucket or session of this group. `number` is below 2^48.
+    pub const fn id(self, number: u64) -> u64 {
+        (self.0 as u64) << 48 | number
+    }
+}
+
+impl fmt::Display for OmGroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+macro_rules! id_of_group {
+    ($($name:ident),+) => {$(
+        impl $name {
+            /// Returns the OM group that it belongs to.
+            pub const fn group(self) -> OmGroupId {
+                OmGroupId((self.0 >> 48) as u8)
+            }
+
+            /// Returns the id without its group.
+            pub const fn number(self) -> u64 {
+                self.0 & MASK_48
+            }
+        }
+    )+};
+}
+
+id_of_group!(ContainerId, BucketId, SessionId);
+
+impl SubscriptionId {
+    /// Returns the OM group that it belongs to.
+    pub const fn group(self) -> OmGroupId {
+        OmGroupId((self.0 >> 56) as u8)
+    }
+}
 
 macro_rules! uuid_id {
     ($(#[$doc:meta])* $name:ident) => {

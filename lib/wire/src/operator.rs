@@ -14,7 +14,9 @@ use crate::domain::FailureDomain;
 use crate::erasure::{CodeChoice, ErasureCode};
 use crate::health::Health;
 use crate::host::HostPort;
-use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
+use crate::ids::{
+    BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId, WriteId,
+};
 use crate::lifecycle::Lifecycle;
 use crate::names::{BucketName, KeyName};
 pub use crate::om::{
@@ -769,6 +771,9 @@ pub struct NamespaceBucket {
     /// Whether the operator has blocked it.
     #[serde(default)]
     pub is_blocked: bool,
+    /// Its OM group, unless that is group 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub om_group: Option<BucketGroup>,
 }
 
 /// What a bucket has besides its visible objects.
@@ -939,4 +944,13 @@ pub struct LifecycleExample {
     /// The name of the storage class that it would get. None, and left out, if it would be removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
+}
+
+/// The OM group of a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketGroup {
+    /// Its number.
+    pub id: OmGroupId,
+    /// Whether it has not answered. The bucket's settings and counters are then unknown.
+    pub is_down: bool,
 }

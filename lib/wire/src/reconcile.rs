@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
-use crate::ids::{ContainerId, DatanodeId, LeaseId, LocalId};
+use crate::ids::{ContainerId, DatanodeId, LeaseId, LocalId, OmGroupId};
 
 /// The maximum number of blocks in an [`UnlistedBlocks`].
 pub const UNLISTED_BLOCKS_MAX: usize = 16_384;
@@ -39,7 +39,11 @@ pub struct UnlistedBlocks {
 /// OM takes blocks that datanodes have reported as unlisted. If the answer is lost, the next pass
 /// finds them again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakeOrphanCandidates {}
+pub struct TakeOrphanCandidates {
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
+}
 
 /// The answer to [`TakeOrphanCandidates`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +95,13 @@ pub struct ReconciliationStatus {
     /// Whether the store is closed to clients after a recovery.
     #[serde(default)]
     pub is_closed: bool,
+    /// Until a recovery is confirmed: the buckets that it has renamed, or whose account or default
+    /// encryption key it has lost, each in a sentence. Each OM group names at most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub affected_buckets: Vec<String>,
+    /// Only in the admin API: the OM groups that have not answered, and are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_groups: Vec<OmGroupId>,
 }
 
 /// What a pass of reconciliation found.

@@ -3,6 +3,8 @@
 //!
 //! Not here: the reasons (docs/design/0048), the files (docs/formats/recovery.md).
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -11,8 +13,9 @@ use crate::call::service_calls;
 use crate::clock::UnixMs;
 use crate::group::{GroupInfo, ProtectionState};
 use crate::host::HostPort;
-use crate::ids::ClusterId;
+use crate::ids::{ClusterId, OmGroupId};
 use crate::load::{MeasureNode, NodeLoad};
+use crate::status::{Failure, Status};
 
 /// A part of a store's life. One begins with the founding, and another with each recovery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +25,24 @@ pub struct Era {
     /// The number above which the era gives ids. It is 0 in the first era, and higher in each later
     /// one.
     pub floor: u64,
+}
+
+/// The era in which an OM group makes a call. SCM and group 0 serve only its latest one, because the
+/// voters that a recovery has left behind may still be running.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OmEra {
+    /// The group.
+    pub group: OmGroupId,
+    /// See [`Era::floor`].
+    pub floor: u64,
+}
+
+impl OmEra {
+    /// Returns the answer to a call of this era after a later one has begun.
+    pub fn ended(self) -> Failure {
+        let message = format!("OM group {} was recovered without this replica", self.group);
+        Failure::new(Status::Refused, message)
+    }
 }
 
 /// An entry in the history of a group. Metadata that was rolled back uses terms and indexes again,
@@ -53,21 +74,59 @@ impl Position {
 /// A position, with the directory that proves that it was committed.
 pub type NamedPosition = (String, Position);
 
-/// What a disk knows about how far the metadata has come. Arrays have OM first and SCM second.
+/// What a disk knows about how far one group has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupStamp {
+    /// A committed position.
+    pub position: Position,
+    /// When the node learned of it.
+    pub time_ms: UnixMs,
+    /// The time by which the object locks of an OM group ended then.
+    pub lock_ms: UnixMs,
+    /// The newest position that a recovery has given up, until its leader has accepted the stamp.
+    pub replaced: Position,
+}
+
+/// What a disk knows about how far the metadata has come.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The store.
     pub cluster: ClusterId,
-    /// A committed position of each group.
-    pub positions: [Position; 2],
-    /// When the node learned of them.
-    pub time_ms: UnixMs,
-    /// The time by which object locks ended then.
-    pub lock_ms: UnixMs,
-    /// The newest positions that a recovery has found, until its leaders have accepted the stamp.
-    pub replaced: [Position; 2],
+    /// The founded groups by their names: `scm`, `om`, `om1` and so on.
+    #[serde(default)]
+    pub groups: BTreeMap<String, GroupStamp>,
     /// Whether it was written by an orderly shutdown.
     pub is_final: bool,
+}
+
+impl Stamp {
+    /// Returns what it says about a group. That has no position if it does not know the group.
+    pub fn of(&self, group: &str) -> GroupStamp {
+        self.groups.get(group).copied().unwrap_or_default()
+    }
+
+    /// Returns whether `other` has a later position of any group.
+    pub fn is_behind(&self, other: &Self) -> bool {
+        other.groups.iter().any(|(name, it)| it.position.rank() > self.of(name).position.rank())
+    }
+
+    /// Returns whether both have the same positions.
+    pub fn has_positions_of(&self, other: &Self) -> bool {
+        self.groups.len() == other.groups.len()
+            && other.groups.iter().all(|(name, it)| it.position == self.of(name).position)
+    }
+
+    /// Returns `new`, with the groups of this stamp that it lacks or has in an earlier era.
+    pub fn updated(&self, new: &Self) -> Self {
+        let mut stamp = new.clone();
+        for (name, old) in &self.groups {
+            let entry = stamp.groups.entry(name.clone()).or_insert(*old);
+            if entry.position.era.floor < old.position.era.floor {
+                *entry = *old;
+            }
+        }
+        stamp
+    }
 }
 
 /// A call about the history of OM or SCM, which both answer alike.
@@ -222,8 +281,21 @@ pub struct NodeSurvey {
     pub node: String,
     /// The newest stamp of its disks.
     pub stamp: Stamp,
-    /// What it holds of OM and of SCM.
-    pub groups: [GroupHoldings; 2],
+    /// What it holds of each group that it knows, by the group's name.
+    pub groups: BTreeMap<String, GroupHoldings>,
+}
+
+impl NodeSurvey {
+    /// Returns what the node holds of a group.
+    pub fn of(&self, group: &str) -> &GroupHoldings {
+        static NOTHING: GroupHoldings = GroupHoldings {
+            stamps: Vec::new(),
+            replicas: Vec::new(),
+            backups: Vec::new(),
+            is_unused: true,
+        };
+        self.groups.get(group).unwrap_or(&NOTHING)
+    }
 }
 
 /// What a node holds of one group.
@@ -242,7 +314,7 @@ pub struct GroupHoldings {
 /// Has a node write the stamp of a recovery to its disks, and stop its replicas of earlier eras.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceNode {
-    /// The stamp.
+    /// The stamp, which has only the groups that are recovered.
     pub stamp: Stamp,
 }
 
@@ -251,7 +323,7 @@ pub struct FenceNode {
 pub struct ListBackupFiles {
     /// The disk, as in [`GroupHoldings::backups`].
     pub disk: String,
-    /// `om` or `scm`.
+    /// The group's name.
     pub group: String,
 }
 

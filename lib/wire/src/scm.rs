@@ -1,4 +1,6 @@
 //! Calls of the Storage Container Manager (SCM), which manages containers and datanodes.
+//!
+//! Each container belongs to the OM group that its id names. "OM" means that group here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Sum;
@@ -16,7 +18,9 @@ use crate::domain::SetFailureDomain;
 use crate::erasure::{GetCoding, SetCoding, Shard, WriteCoding};
 use crate::group::{GroupInfo, MembershipChange};
 use crate::health::{DiskFigures, ProbeTargets, ReportLinks};
-use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
+use crate::ids::{
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId,
+};
 use crate::operator::{
     CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
@@ -26,7 +30,7 @@ use crate::operator::{
 use crate::reconcile::{
     ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
 };
-use crate::recovery::{GroupReply, GroupRequest};
+use crate::recovery::{GroupReply, GroupRequest, OmEra};
 use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 use crate::upgrade::{
     FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
@@ -73,6 +77,9 @@ pub struct GrantLease {
     /// See [`TakeLoan::keeps_width`](crate::om::TakeLoan::keeps_width).
     #[serde(default)]
     pub keeps_width: bool,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
 }
 
 /// A range of block ids in one open container.
@@ -93,12 +100,19 @@ pub struct Lease {
 }
 
 /// OM compares its leases with those of SCM. It does this regularly.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncLeases {
     /// All leases that have not ended according to OM.
     pub held: Vec<LeaseId>,
     /// Leases that have ended according to OM's log. SCM logs their end too.
     pub ended: Vec<LeaseId>,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
+    /// Whether the group's lists may lack live blocks, because its metadata awaits a confirmation.
+    /// Group 0 never sets this, because SCM is recovered and confirmed with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
 }
 
 /// The answer to [`SyncLeases`].
@@ -118,7 +132,7 @@ pub struct LeasesSynced {
     /// The lists of live blocks that SCM waits for. OM sends each as a [`LiveBlockList`].
     #[serde(default)]
     pub wanted_lists: Vec<BlockListRequest>,
-    /// Whether SCM has never granted a lease, so that no datanode has a block.
+    /// Whether SCM has never granted the group a lease, so that no datanode has a block of it.
     #[serde(default)]
     pub is_unused: bool,
     /// How long bodies are coded. None if they get replicas.
@@ -133,6 +147,9 @@ pub struct LogDeletions {
     pub batch: u64,
     /// The blocks.
     pub blocks: Vec<BlockId>,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
 }
 
 /// Asks where containers are.
@@ -148,6 +165,9 @@ pub struct LocateContainers {
 pub struct RetireContainer {
     /// The container.
     pub container: ContainerId,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
 }
 
 /// Lists closed containers that contain little data. OM checks whether they are empty.
@@ -157,6 +177,9 @@ pub struct ListRetirable {
     pub after: ContainerId,
     /// The maximum number of containers.
     pub max: u32,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
 }
 
 /// The maximum number of live blocks in a [`CheckBlocks`]. A datanode looks up all of them at once.
@@ -213,6 +236,9 @@ pub struct LiveBlockList {
     pub ticket: u64,
     /// The blocks. The last list of a container covers the highest possible id.
     pub blocks: CheckBlocks,
+    /// The caller's group.
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub group: OmGroupId,
 }
 
 /// A datanode answers [`DatanodeAction::ReadBack`].
@@ -231,6 +257,16 @@ pub struct BlocksReadBack {
     pub unreadable: Vec<LocalId>,
     /// The damaged blocks of which something is left, each with the numbers of its intact chunks.
     pub intact_chunks: Vec<(LocalId, Vec<u32>)>,
+}
+
+/// Wraps each call of an OM group other than 0 that was ever recovered. A bare call is of the
+/// group's first era.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallInEra {
+    /// The caller.
+    pub era: OmEra,
+    /// The call. It must repeat safely.
+    pub request: Box<ScmRequest>,
 }
 
 service_calls! {
@@ -282,6 +318,31 @@ service_calls! {
     change SetCoding => (),
     read GetCoding => CodingInfo,
     once GroupRequest => GroupReply,
+    once CallInEra => Box<ScmReply>,
+}
+
+impl ScmRequest {
+    /// Returns the call without its [`CallInEra`].
+    pub fn bare(&self) -> &Self {
+        if let Self::CallInEra(call) = self { &call.request } else { self }
+    }
+
+    /// Returns the caller, if the call names an OM group.
+    pub const fn om_era(&self) -> Option<OmEra> {
+        match self {
+            Self::CallInEra(call) => Some(call.era),
+            Self::GrantLease(GrantLease { group, .. })
+            | Self::SyncLeases(SyncLeases { group, .. })
+            | Self::LogDeletions(LogDeletions { group, .. })
+            | Self::RetireContainer(RetireContainer { group, .. })
+            | Self::ListRetirable(ListRetirable { group, .. })
+            | Self::LiveBlockList(LiveBlockList { group, .. })
+            | Self::TakeOrphanCandidates(TakeOrphanCandidates { group }) => {
+                Some(OmEra { group: *group, floor: 0 })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A datanode registers and reports all its replicas.

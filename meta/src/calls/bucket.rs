@@ -1,26 +1,72 @@
-//! Creates a bucket, and reads it, its configurations and its quota.
+//! Creates and deletes a bucket, and reads it, its configurations and its quota.
 
 use client::service::CallError;
 use consensus::ReadView;
 use serde_bytes::ByteBuf;
-use wire::om::{BucketInfo, CheckQuota, CreateBucket, GetBucket, GetBucketConfig};
+use wire::om::{
+    BucketInfo, CheckQuota, CreateBucket, CreateNamespaceBucket, DeleteBucket,
+    DeleteNamespaceBucket, GetBucket, GetBucketConfig, Rejection,
+};
 
 use super::{Handle, check_bucket, check_reader};
+use crate::directory::NewBucket;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
+use crate::state::command::Creation;
 use crate::state::schema::{PART, PartRow, UsageRow, part_row_key};
-use crate::state::{RowsExt, StateError, bucket, bucket_config, usage, version};
+use crate::state::{RowsExt, StateError, bucket, bucket_config, namespace, usage, version};
 
 impl Handle for CreateBucket {
-    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<BucketInfo, CallError> {
+    async fn handle(mut self, om: &Om, memory: &LeaderMemory) -> Result<BucketInfo, CallError> {
         self.options.schedule = om.config().new_bucket_snapshots;
-        om.propose(self).await
+        let (name, owner) = (self.name.clone(), self.owner.clone());
+        let new = NewBucket { volume: bucket::s3_volume(), name, owner, is_placed: true };
+        let created = Box::pin(om.create_bucket(memory, new, self, Creation::Bucket)).await?;
+        om.metrics().buckets_created.increment(1);
+        Ok(created)
+    }
+}
+
+impl Handle for CreateNamespaceBucket {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        let (volume, name) = (self.volume.clone(), self.name.clone());
+        let owner = namespace::unknown_user(self.owner.clone());
+        let new = NewBucket { volume, name, owner, is_placed: self.source.is_none() };
+        Box::pin(om.create_bucket(memory, new, self, Creation::InVolume)).await
+    }
+}
+
+impl Handle for DeleteBucket {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        let name = (bucket::s3_volume(), self.bucket.name.clone());
+        Box::pin(
+            om.change_bucket(memory, name, self.clone().into(), async { om.propose(self).await }),
+        )
+        .await
+    }
+}
+
+impl Handle for DeleteNamespaceBucket {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        let name = (self.volume.clone(), self.name.clone());
+        Box::pin(
+            om.change_bucket(memory, name, self.clone().into(), async { om.propose(self).await }),
+        )
+        .await
     }
 }
 
 impl Handle for GetBucket {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<BucketInfo, CallError> {
-        om.read(|view| bucket::get(view, view.current()?, &self)).await
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<BucketInfo, CallError> {
+        let read = || om.read(|view| bucket::get(view, view.current()?, &self));
+        match read().await {
+            // The directory has the name, so the bucket is probably being created.
+            Err(CallError::Rejected(Rejection::NoSuchBucket)) if !om.config().group.is_first() => {
+                drop(memory.directory.lock().await);
+                read().await
+            }
+            outcome => outcome,
+        }
     }
 }
 

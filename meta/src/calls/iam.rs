@@ -23,7 +23,7 @@ use crate::state::command::{EditEntities, EditReview};
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, no_such, refuse};
 use crate::state::iam::{account, admin, describe_keys, is_revocation, names};
-use crate::state::{RowsExt, StateError, access};
+use crate::state::{RowsExt, StateError, access, bucket};
 
 /// The lengths that an imported access key id may have.
 const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
@@ -141,7 +141,7 @@ impl Handle for ChangeAccount {
 }
 
 impl Handle for InterveneInBucket {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
         let summary = match &self.intervention {
             BucketIntervention::SetBlocked(true) => "block".to_owned(),
             BucketIntervention::SetBlocked(false) => "unblock".to_owned(),
@@ -150,7 +150,9 @@ impl Handle for InterveneInBucket {
             }
         };
         let changes = vec![(format!("bucket {}", self.bucket), vec![summary])];
-        ChangeLog::new(&self.actor, changes).around(om.propose(self)).await
+        let (name, request) = ((bucket::s3_volume(), self.bucket.clone()), self.clone().into());
+        let change = async { ChangeLog::new(&self.actor, changes).around(om.propose(self)).await };
+        Box::pin(om.change_bucket(memory, name, request, change)).await
     }
 }
 

@@ -47,14 +47,6 @@ fn authorization_name(target: &str) -> String {
 }
 
 impl Om {
-    /// Reads what this replica has applied.
-    fn read_applied<T>(
-        &self,
-        read: impl FnOnce(&ReadView) -> Result<T, StateError>,
-    ) -> Result<T, CallError> {
-        read(&self.applied_view()?).map_err(|error| self.state_error(error))
-    }
-
     /// Returns the page of `read` at `from`. If it is empty and at the end of the journal, waits a
     /// moment for a change. `read` also says whether its page ends before the journal does.
     async fn read_or_wait<F: Future<Output = Result<(ChangePage, bool), CallError>>>(

@@ -9,7 +9,9 @@ use client::service::CallError;
 use wire::block::Replication;
 use wire::erasure::{GetWriteCoding, WriteCoding};
 use wire::ids::{LeaseId, SessionId};
-use wire::om::{EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
+use wire::om::{
+    EndSession, Loan, OpenGroupSession, OpenSession, Rejection, RenewSession, TakeLoan,
+};
 use wire::status::{Failure, Status};
 
 use super::Handle;
@@ -32,6 +34,12 @@ impl Handle for OpenSession {
         let session = om.propose(command::OpenSession { nonce, gateway }).await?;
         memory.touch(session);
         Ok(session)
+    }
+}
+
+impl Handle for OpenGroupSession {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SessionId, CallError> {
+        OpenSession { nonce: self.nonce, gateway: None }.handle(om, memory).await
     }
 }
 

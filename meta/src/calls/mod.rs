@@ -8,6 +8,7 @@
 //!
 //! Not here: what commands do (see `state`), proposals and views (see `server`).
 
+mod affected_buckets;
 mod bucket;
 mod clock;
 mod encryption_key;
@@ -17,6 +18,7 @@ mod journal;
 mod key;
 mod listing;
 mod loan;
+mod om_groups;
 mod operations;
 mod operator;
 mod reconcile;
@@ -28,7 +30,7 @@ use async_trait::async_trait;
 use client::service::{CallError, OmService};
 use consensus::ReadView;
 use wire::call::Handler;
-use wire::om::{BucketRef, OmCall, OmReply, OmRequest};
+use wire::om::{BucketRef, OmCall, OmReply, OmRequest, Rejection};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
@@ -97,10 +99,19 @@ impl OmService for Om {
             memory.touch(write_id.session);
         }
 
+        if !self.config().group.is_first() {
+            Box::pin(self.admit(&memory, &request)).await?;
+        }
+
         let outcome = request.dispatch(LeaderHandler(self, &memory)).await;
         match &outcome {
             Ok(_) => {}
-            Err(CallError::Rejected(_)) => self.metrics().rejections.increment(1),
+            Err(CallError::Rejected(rejection)) => {
+                if *rejection == Rejection::NoSuchBucket {
+                    self.check_directory_is_whole(&memory)?;
+                }
+                self.metrics().rejections.increment(1);
+            }
             Err(CallError::Failed(failure)) => {
                 self.metrics().failures.increment(1);
                 tracing::debug!(%failure, "a request got no answer");

@@ -4,12 +4,12 @@
 
 use client::service::CallError;
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, ReconcileContainers, ReconciliationStatus,
-    StartReconciliation,
+    ConfirmRestore, GetReconciliation, OpenStore, OrphanHold, ReconcileContainers,
+    ReconciliationStatus, StartReconciliation,
 };
 use wire::worker::WorkerActivity;
 
-use super::Handle;
+use super::{Handle, affected_buckets};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::{RowsExt, hold, orphan};
@@ -43,6 +43,10 @@ impl Handle for GetReconciliation {
         };
         let (orphans_freed, hold, (doubt, is_closed)) = om.read(read).await?;
 
+        let affected_buckets = match hold {
+            Some(OrphanHold::Restore) => affected_buckets::describe(om).await?,
+            _ => Vec::new(),
+        };
         let is_paused = om.config().workers.report().statuses().iter().any(|worker| {
             worker.name == RECONCILIATION_WORKER && worker.activity == WorkerActivity::Paused
         });
@@ -54,6 +58,8 @@ impl Handle for GetReconciliation {
             hold,
             doubt,
             is_closed,
+            affected_buckets,
+            silent_groups: Vec::new(),
         })
     }
 }
@@ -66,5 +72,17 @@ impl Handle for ConfirmRestore {
             memory.reconciliation.request_pass();
         }
         Ok(was_awaited)
+    }
+}
+
+impl Handle for OpenStore {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<bool, CallError> {
+        let was_closed = om.propose(self).await?;
+        if !om.config().group.is_first() {
+            // Clients should find the directory right. If this fails, the next report does it.
+            let _one_at_a_time = memory.directory.lock().await;
+            let _ = Box::pin(om.mend_directory(memory)).await;
+        }
+        Ok(was_closed)
     }
 }

@@ -8,24 +8,42 @@ use wire::om::{
 };
 
 use super::{Handle, check_reader};
+use crate::directory::NewBucket;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
+use crate::state::command::Creation;
 use crate::state::{RowsExt, bucket, past, past_listing, snapshot, usage};
 
 impl Handle for ChangeSnapshots {
     async fn handle(
         mut self,
         om: &Om,
-        _: &LeaderMemory,
+        memory: &LeaderMemory,
     ) -> Result<Option<SnapshotInfo>, CallError> {
         if let SnapshotChange::BeginClone { schedule, .. } = &mut self.change {
             *schedule = om.config().new_bucket_snapshots;
         }
-        let priority = match self.change {
-            SnapshotChange::Delete(_) | SnapshotChange::Schedule(None) => Priority::Freeing,
-            _ => Priority::Ordinary,
-        };
-        om.propose_with(self, priority).await
+
+        let (volume, source) = (bucket::s3_volume(), self.bucket.name.clone());
+        match &self.change {
+            SnapshotChange::Link(_, name) | SnapshotChange::BeginClone { clone: name, .. } => {
+                let found = om.read(|view| bucket::resolve(view, volume.clone(), source)).await;
+                let owner = match found {
+                    Ok((_, row)) => row.owner,
+                    Err(CallError::Rejected(_)) => return om.propose(self).await,
+                    Err(failure) => return Err(failure),
+                };
+                let new = NewBucket { volume, name: name.clone(), owner, is_placed: false };
+                Box::pin(om.create_bucket(memory, new, self, Creation::OfSnapshot)).await
+            }
+            SnapshotChange::Delete(_) => {
+                let request = self.clone().into();
+                let delete = async { om.propose_with(self, Priority::Freeing).await };
+                Box::pin(om.change_bucket(memory, (volume, source), request, delete)).await
+            }
+            SnapshotChange::Schedule(None) => om.propose_with(self, Priority::Freeing).await,
+            _ => om.propose(self).await,
+        }
     }
 }
 

@@ -10,8 +10,8 @@ use wire::limits::{
     BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
 };
 use wire::om::{
-    CHANGES_PER_PAGE, DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, KEY_USES_PER_COMMAND,
-    LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection, TARGETS_PER_BUCKET_MAX,
+    BATCH_CALLS_MAX, CHANGES_PER_PAGE, DELETE_KEYS_PER_COMMAND, EncryptionKeyChange,
+    KEY_USES_PER_COMMAND, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection, TARGETS_PER_BUCKET_MAX,
 };
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
@@ -99,6 +99,9 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         }
         OmRequest::ChangeAccount(change) => {
             at_most(change.edits.len(), ACCOUNT_EDITS_MAX, "edits in one call")?
+        }
+        OmRequest::BatchCalls(batch) => {
+            at_most(batch.0.len(), BATCH_CALLS_MAX, "calls in one batch")?
         }
         OmRequest::NoteKeyUse(note) => {
             at_most(note.uses.len(), KEY_USES_PER_COMMAND, "keys in one command")?

@@ -10,7 +10,7 @@
 use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError};
-use wire::om::{KeyOrigin, Rejection, UserInfo, UserName, account_id};
+use wire::om::{KeyOrigin, Rejection, UserId, UserInfo, UserName, account_id};
 
 use crate::state::command::{Apply, PutUser, RetainAccessKeys};
 use crate::state::schema::{
@@ -79,6 +79,8 @@ pub(crate) fn check(
     access_version: u64,
 ) -> Result<(), StateError> {
     let is_unchanged = match access_key {
+        // The leader of a further group has had group 0 check it.
+        _ if !current.defaults.group.is_first() => true,
         // An anonymous request, or a command of an older version, which named no key. Any change
         // makes the latter stale.
         "" => access_version == 0 || access_version == current.access_version,
@@ -122,6 +124,11 @@ pub(crate) fn get(
     Ok((key, user.ok_or(Rejection::NoSuchAccessKey)?))
 }
 
+/// Returns the names of an account, if it exists.
+pub(crate) fn known_user(rows: &impl Rows, id: &UserId) -> Result<Option<UserInfo>, StoreError> {
+    Ok(rows.row(ACCESS, &access_row_key(ACCESS_USER, &id.0))?.map(UserRow::into_info))
+}
+
 /// Finds accounts, each by an id, its e-mail address or its display name.
 pub(crate) fn find_users(
     rows: &impl Rows,
@@ -130,9 +137,7 @@ pub(crate) fn find_users(
     let mut found = Vec::with_capacity(names.len());
     for name in names {
         found.push(match name {
-            UserName::Id(id) => rows
-                .row::<UserRow>(ACCESS, &access_row_key(ACCESS_USER, &id.0))?
-                .map(UserRow::into_info),
+            UserName::Id(id) => known_user(rows, id)?,
             UserName::Email(_) | UserName::DisplayName(_) | UserName::Principal(_) => None,
         });
     }

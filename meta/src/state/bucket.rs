@@ -26,7 +26,7 @@ use wire::om::{
     BucketInfo, BucketPage, BucketRef, BucketSettings, CLONE_OF, CreateBucket, DeleteBucket,
     GetBucket, HAS_SNAPSHOTS, LIFECYCLE, ListBuckets, NOTIFICATION, NewBucketOptions, ObjectLock,
     QuotaUnit, REPLICATION, Rejection, SNAPSHOT_LINK, SetBucketVersioning, SetObjectLock, UserId,
-    Versioning, WATCHED, WriteContext,
+    UserInfo, Versioning, WATCHED, WriteContext,
 };
 use wire::operator::SetDefaultReplication;
 use wire::upgrade::FeatureLevel;
@@ -37,11 +37,11 @@ use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
     OWNER, SCHEDULE, SNAPSHOT, SnapshotRow, UPLOAD, VERSION, Work, bucket_of_row_key,
-    bucket_row_key, corrupt, encode, owner_row_key, pair,
+    bucket_row_key, corrupt, decode, encode, owner_row_key, pair,
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
-    snapshot, subscription, upload_usage, usage, volume, work_queue,
+    groups, snapshot, subscription, upload_usage, usage, volume, work_queue,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -86,8 +86,45 @@ fn show_as_link(row: &mut BucketRow, link: &BucketRow) {
     row.settings.documents = documents;
 }
 
+/// Returns the error that names the group of a row, unless that is this group. The row is then an
+/// entry of the directory, or the copy of a link.
+pub(crate) fn check_group(current: ClusterSettings, row: &BucketRow) -> Result<(), Rejection> {
+    let group = row.id.group();
+    if group == current.defaults.group { Ok(()) } else { Err(Rejection::InGroup(group)) }
+}
+
 /// Like [`resolve`], but also follows a link to a snapshot.
 pub(crate) fn resolve_reader(
+    rows: &impl Rows,
+    volume: VolumeName,
+    name: BucketName,
+) -> Result<(Bucket, BucketRow), StateError> {
+    let (bucket, row) = follow_links(rows, volume, name)?;
+    if !row.id.group().is_first() {
+        check_group(rows.current()?, &row)?;
+    }
+    Ok((bucket, row))
+}
+
+/// Refuses a call as stale unless a name in volume `s3v` leads to this id.
+pub(crate) fn check_name(
+    rows: &impl Rows,
+    name: &BucketName,
+    id: BucketId,
+) -> Result<(), StateError> {
+    let (_, row) = follow_links(rows, s3_volume(), name.clone())?;
+    if row.id == id { Ok(()) } else { Err(replaced(name, row).into()) }
+}
+
+/// Makes a gateway look a bucket up again. The id is that of no bucket, because the row may be an
+/// entry, which lacks the policy and must never be cached.
+fn replaced(name: &BucketName, row: BucketRow) -> Rejection {
+    let row = BucketRow { id: BucketId(0), ..row };
+    Rejection::StaleBucket(Box::new(row.info(name.clone(), DefaultsRow::default())))
+}
+
+/// Like [`resolve_reader`], but may return an entry of the directory.
+fn follow_links(
     rows: &impl Rows,
     volume: VolumeName,
     name: BucketName,
@@ -190,7 +227,10 @@ pub(crate) fn check_reader(
     bucket: &BucketRef,
 ) -> Result<(Bucket, BucketRow), StateError> {
     access::check_reader(rows, current, &bucket.access_key, bucket.access_version)?;
-    let (mut found, row) = resolve_reader(rows, s3_volume(), bucket.name.clone())?;
+    let (mut found, row) = follow_links(rows, s3_volume(), bucket.name.clone())?;
+    if check_group(current, &row).is_err() {
+        return Err(replaced(&bucket.name, row).into());
+    }
 
     let config_version = row.config_version + current.defaults.version;
     if row.id != bucket.id || config_version != bucket.config_version {
@@ -230,9 +270,13 @@ impl Apply for CreateBucket {
     fn apply(self, txn: &mut Txn) -> Result<BucketInfo, StateError> {
         access::check(txn, txn.current, &self.authority.access_key, self.authority.access_version)?;
         if let Some(row) = row(txn, &s3_volume(), &self.name)? {
+            if row.owner.id == self.owner.id {
+                check_group(txn.current, &row)?;
+            }
             return Err(Rejection::BucketExists { owner: row.owner.id }.into());
         }
 
+        let row = new_row(txn, self.owner, self.location)?;
         let mut settings = BucketSettings::default();
         let NewBucketOptions { lock, documents, schedule } = self.options;
         if let Some(id_key) = lock {
@@ -241,10 +285,9 @@ impl Apply for CreateBucket {
             settings.lock = Some(ObjectLock::default());
         }
         for (kind, document) in documents {
-            bucket_config::add(txn, BucketId(txn.index), &mut settings, kind, document)?;
+            bucket_config::add(txn, row.id, &mut settings, kind, document)?;
         }
 
-        let row = BucketRow::new(BucketId(txn.index), self.owner, txn.now_ms, self.location);
         let row = BucketRow { settings, ..row };
         add(txn, &s3_volume(), &self.name, &row)?;
         if let Some(schedule) = schedule {
@@ -320,6 +363,20 @@ pub(crate) fn put_changed(
     txn.put(BUCKET, &bucket_row_key(bucket.volume.as_str(), bucket.name.as_str()), &row)
 }
 
+/// Returns the row of the bucket that this command creates. A further group needs a reservation.
+pub(crate) fn new_row(
+    txn: &Txn,
+    owner: UserInfo,
+    location: String,
+) -> Result<BucketRow, Rejection> {
+    if txn.current.defaults.group.is_first() {
+        return Ok(BucketRow::new(BucketId(txn.index), owner, txn.now_ms, location));
+    }
+    let entry = txn.reservation.as_ref().filter(|entry| entry.owner.id == owner.id);
+    let entry = entry.ok_or(Rejection::ObjectChanged)?;
+    Ok(BucketRow::new(entry.id, entry.owner.clone(), entry.created_ms, location))
+}
+
 /// Writes the rows of a new bucket or link.
 pub(crate) fn add(
     txn: &mut Txn<'_, '_>,
@@ -330,7 +387,7 @@ pub(crate) fn add(
     if volume.as_str() == S3_VOLUME {
         let limit = usage::account_quota(txn, &row.owner.id)?.buckets;
         let wanted = owned_count(txn, &row.owner.id)? + 1;
-        if let Some(limit) = limit.filter(|limit| wanted > *limit) {
+        if let Some(limit) = limit.filter(|limit| wanted > *limit && !txn.ignores_quotas) {
             let (of, unit) = (usage::account_name(&row.owner.id), QuotaUnit::Buckets);
             return Err(Rejection::QuotaExceeded { of, unit, limit, wanted }.into());
         }
@@ -341,7 +398,8 @@ pub(crate) fn add(
     let bytes = encode(row).len() + bucket_config::stored_bytes_of_all(txn, row)?;
     footprint::create(txn, &row.owner.id, Holder::Bucket(row.id), bytes, Purpose::Ordinary)?;
     let row_key = bucket_row_key(volume.as_str(), name.as_str());
-    if row.source.is_none() {
+    groups::note_bucket(txn, &row_key, row)?;
+    if row.source.is_none() && check_group(txn.current, row).is_ok() {
         txn.put_bytes(BUCKET_ID, &row.id.to_be_bytes(), &row_key)?;
     }
     Ok(txn.put(BUCKET, &row_key, row)?)
@@ -358,13 +416,20 @@ impl Apply for DeleteBucket {
     }
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
-        check_reader(txn, txn.current, &self.bucket)?;
+        let BucketRef { name, id, access_key, access_version, .. } = &self.bucket;
+        if id.group() == txn.current.defaults.group {
+            check_reader(txn, txn.current, &self.bucket)?;
+        } else {
+            // The bucket's group has checked its configuration, and found the name to be a link.
+            access::check(txn, txn.current, access_key, *access_version)?;
+            check_name(txn, name, *id)?;
+        }
+
         let row = row(txn, &s3_volume(), &self.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
+        check_group(txn.current, &row)?;
         remove(txn, &s3_volume(), &self.bucket.name, &row, self.may_delete_snapshots)
     }
 }
-
-impl DirectCall for DeleteBucket {}
 
 /// Deletes a link, or a bucket without keys and its documents. Unfinished uploads are queued for
 /// deletion.
@@ -376,7 +441,7 @@ pub(crate) fn remove(
     may_delete_snapshots: bool,
 ) -> Result<(), StateError> {
     let prefix = row.id.to_be_bytes();
-    if row.source.is_none() {
+    if row.source.is_none() && check_group(txn.current, row).is_ok() {
         if !is_empty_range(txn, KEY, &prefix)? || !is_empty_range(txn, VERSION, &prefix)? {
             return Err(Rejection::BucketNotEmpty.into());
         }
@@ -407,7 +472,9 @@ pub(crate) fn remove(
 
     volume::remove_bucket(txn, volume)?;
     footprint::remove(txn, &row.owner.id, Holder::Bucket(row.id))?;
-    txn.delete(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))?;
+    let row_key = bucket_row_key(volume.as_str(), name.as_str());
+    groups::note_bucket(txn, &row_key, row)?;
+    txn.delete(BUCKET, &row_key)?;
     Ok(())
 }
 
@@ -442,12 +509,13 @@ fn set_defaults(
     replication: wire::block::Replication,
 ) -> Result<(), StoreError> {
     let before = txn.row::<DefaultsRow>(META, META_DEFAULTS)?;
-    let DefaultsRow { replication: now, version, is_closed } = before.unwrap_or_default();
+    let DefaultsRow { replication: now, version, .. } = before.unwrap_or_default();
     // Write the first setting even if it equals the built-in default, so that `init_defaults` keeps
     // it.
     if before.is_none() || now != replication {
         let version = if now == replication { version } else { version + 1 };
-        let row = DefaultsRow { replication, version, is_closed };
+        let row = DefaultsRow { replication, version, ..before.unwrap_or_default() };
+        groups::note_settings_changed(txn)?;
         txn.put(META, META_DEFAULTS, &row)?;
         txn.current.defaults = row;
     }
@@ -498,7 +566,7 @@ pub(crate) fn list(
 
     let mut buckets = Vec::with_capacity(names.len());
     for name in names {
-        let own = match resolve_reader(rows, s3_volume(), name.clone()) {
+        let own = match follow_links(rows, s3_volume(), name.clone()) {
             Ok((_, row)) => Some(row),
             Err(StateError::Reject(_)) => row(rows, &s3_volume(), &name)?,
             Err(fault) => return Err(fault),
@@ -508,11 +576,11 @@ pub(crate) fn list(
     Ok(BucketPage { buckets, is_truncated })
 }
 
-/// Returns the number of buckets and links, up to `count_max`. For operators.
+/// Returns the number of this group's buckets and links, up to `count_max`. For operators.
 pub(crate) fn count(rows: &impl Rows, count_max: usize) -> Result<usize, StoreError> {
-    let mut count = 0;
-    rows.scan_readable(BUCKET, &[], None, &mut |row_key, _| {
-        count += usize::from(bucket_of_row_key(row_key).is_some());
+    let (mut count, current) = (0, rows.current()?);
+    rows.scan_readable(BUCKET, &[], None, &mut |row_key, value| {
+        count += usize::from(check_group(current, &decode(BUCKET, row_key, value)?).is_ok());
         Ok(if count == count_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(count)
@@ -525,7 +593,7 @@ pub(crate) fn add_to_owner(
     name: &BucketName,
 ) -> Result<(), StateError> {
     let count = owned_count(txn, owner)?;
-    if count >= BUCKETS_PER_OWNER_MAX as u64 {
+    if count >= BUCKETS_PER_OWNER_MAX as u64 && !txn.ignores_quotas {
         return Err(Rejection::TooManyBuckets.into());
     }
     txn.put_bytes(OWNER, &owner_row_key(owner, name.as_str()), &[])?;

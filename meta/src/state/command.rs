@@ -9,6 +9,8 @@
 //!
 //! Not here: what a command does (see its `impl Apply` in the file of its topic).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use consensus::{Priority, StoreError};
 use serde::{Deserialize, Serialize};
@@ -17,19 +19,20 @@ use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, SnapshotId, SubscriptionId,
-    VersionOrder, WriteId,
+    BlockId, BucketId, ContainerId, LeaseId, LocalId, OmGroupId, SessionId, SnapshotId,
+    SubscriptionId, VersionOrder, WriteId,
 };
 use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, AdvanceCursor, BucketRef, ChangeAccount, ChangeEntities, ChangeSettings,
-    ChangeSnapshots, ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket,
-    CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
-    EncryptionKeyChange, InterveneInBucket, KeyOrigin, NoteAlerts, NoteKeyUse, OmCall,
-    PutBucketConfig, PutJoinTokens, PutRateLimits, ReleaseBlocks, RenameKey, RestoreKey,
-    SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks, StorageClass, TargetSettings,
-    UserInfo, VersionName, WriteCondition, WriteContext,
+    AbortUpload, AdvanceCursor, BucketRef, ChangeAccount, ChangeEntities, ChangeOmGroups,
+    ChangeSettings, ChangeSnapshots, ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey,
+    CorrectDirectory, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys,
+    DeletedVersion, DirectoryEntry, EncryptionKeyChange, InterveneInBucket, KeyOrigin, NoteAlerts,
+    NoteKeyUse, OmCall, PutBucketConfig, PutJoinTokens, PutRateLimits, Rejection, ReleaseBlocks,
+    RenameKey, ReserveName, RestoreKey, SetBucketRules, SetBucketVersioning, SetObjectLock,
+    SharedRowKind, StageBlocks, StorageClass, StoreState, TargetSettings, UserInfo, VersionName,
+    WriteCondition, WriteContext,
 };
 use wire::operator::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
@@ -397,6 +400,77 @@ pub(crate) struct RunSchedule {
     pub(crate) judged_ms: UnixMs,
 }
 
+/// Record what a further group has reported. See [`wire::om::ReportOmGroup`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoteOmGroup {
+    pub(crate) group: OmGroupId,
+    pub(crate) raft_id: u64,
+    pub(crate) members: BTreeMap<String, HostPort>,
+    pub(crate) voters: BTreeSet<String>,
+    pub(crate) directory_hash: u64,
+    pub(crate) era_floor: u64,
+}
+
+/// Record the usage that another group has reported.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoteUsedElsewhere {
+    pub(crate) group: OmGroupId,
+    /// Bytes by row key in `usage`.
+    pub(crate) used: Vec<(ByteBuf, u64)>,
+}
+
+/// Copy a row of group 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopySharedRow {
+    /// What group 0 said before the row was read.
+    pub(crate) state: StoreState,
+    pub(crate) kind: SharedRowKind,
+    pub(crate) row_key: ByteBuf,
+    /// None deletes the row.
+    pub(crate) value: Option<ByteBuf>,
+}
+
+/// Record that all settings of group 0 are copied. The first one tells a group its number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FinishCopy {
+    pub(crate) group: OmGroupId,
+    pub(crate) state: StoreState,
+}
+
+/// Create a bucket in a further group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CreateReserved {
+    pub(crate) entry: DirectoryEntry,
+    pub(crate) creation: Creation,
+}
+
+/// A command that creates a bucket or a link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Creation {
+    Bucket(CreateBucket),
+    InVolume(CreateNamespaceBucket),
+    OfSnapshot(ChangeSnapshots),
+}
+
+/// Never create a bucket with an id up to this one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndReservations {
+    pub(crate) last: BucketId,
+}
+
+/// Rename a bucket, because a newer one has its name in the directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GiveUpName {
+    pub(crate) entry: DirectoryEntry,
+}
+
+/// Store a rejection as the reply to a write, unless that has a reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Refuse {
+    pub(crate) write_id: WriteId,
+    pub(crate) rejection: Rejection,
+}
+
 /// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].
 macro_rules! commands {
     ($($kind:literal => $name:ident,)+) => {
@@ -515,6 +589,17 @@ commands! {
     67 => ChangeSnapshots,
     68 => RestoreKey,
     69 => RunSchedule,
+    70 => ChangeOmGroups,
+    71 => NoteOmGroup,
+    72 => NoteUsedElsewhere,
+    73 => CopySharedRow,
+    74 => FinishCopy,
+    75 => ReserveName,
+    76 => CreateReserved,
+    77 => EndReservations,
+    78 => CorrectDirectory,
+    79 => GiveUpName,
+    80 => Refuse,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written
@@ -548,7 +633,7 @@ impl Command {
     pub(super) fn run(self, txn: &mut Txn) -> Result<Reply, StoreError> {
         let current = txn.current;
         if current.defaults.is_closed && self.changes_objects() {
-            return Ok(Reply::Rejected(wire::om::Rejection::Closed));
+            return Ok(Reply::Rejected(Rejection::Closed));
         }
         match self.apply(txn) {
             Ok(reply) => Ok(reply),
@@ -580,6 +665,8 @@ impl Command {
                 | Self::CompleteUpload(_)
                 | Self::AbortUpload(_)
                 | Self::CreateBucket(_)
+                | Self::ReserveName(_)
+                | Self::CreateReserved(_)
                 | Self::DeleteBucket(_)
                 | Self::CreateNamespaceBucket(_)
                 | Self::DeleteNamespaceBucket(_)

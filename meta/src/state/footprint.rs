@@ -22,7 +22,7 @@ use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{BUCKET, BUCKET_ID, BucketRow, FOOTPRINT, FootprintRow};
 use crate::state::usage::{self, METADATA_FREE_BYTES, account_usage_key};
-use crate::state::{RowsExt, StateError, Txn};
+use crate::state::{RowsExt, StateError, Txn, groups};
 
 /// Size in bytes of an account's reserve for revocations.
 const RESERVE_BYTES: u64 = 512 << 10;
@@ -214,7 +214,8 @@ fn check(txn: &Txn<'_, '_>, account: &UserId, added: u64) -> Result<(), StateErr
     let charged = (read(txn, &row_key)?.bytes + added).saturating_sub(METADATA_FREE_BYTES);
 
     let wanted = charged + usage::before_command(txn, &row_key)?.charged_bytes().max(0) as u64;
-    if charged == 0 || wanted <= limit {
+    let wanted = wanted + groups::used_elsewhere(txn, &row_key)?;
+    if charged == 0 || wanted <= limit || txn.ignores_quotas {
         return Ok(());
     }
     let (of, unit) = (usage::account_name(account), QuotaUnit::Bytes);

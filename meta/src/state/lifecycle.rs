@@ -37,7 +37,7 @@ use crate::state::schema::{
     UploadRow, VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
 };
 use crate::state::version::{self, VersionLocation};
-use crate::state::{Bucket, RowsExt, StateError, Txn, after, bucket, condition, end_of};
+use crate::state::{Bucket, RowsExt, StateError, Txn, after, bucket, condition, end_of, groups};
 
 /// The tables in the order in which they are read.
 const TABLES: [Table; 3] = [KEY, VERSION, UPLOAD_ORDER];
@@ -518,6 +518,7 @@ impl Apply for PauseLifecycle {
     const PRIORITY: Priority = Priority::Freeing;
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        groups::note_settings_changed(txn)?;
         if self.is_paused {
             txn.put(META, META_LIFECYCLE_PAUSED, &1u64)?;
         } else {

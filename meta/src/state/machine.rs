@@ -51,6 +51,7 @@ impl StateMachine for OmState {
             pending: &self.usage,
             usage: UsageDeltas::default(),
             ignores_quotas: false,
+            reservation: None,
             ordinal: 0,
             rows_written: 0,
         };
@@ -75,7 +76,7 @@ impl StateMachine for OmState {
             usage::unless_damaged(batch.put(META, META_CLOCK, &encode(&self.clock)))?;
             self.clock_is_dirty = false;
         }
-        self.usage.write(batch)
+        self.usage.write(batch, self.current.defaults.group)
     }
 
     fn restored(batch: &mut WriteBatch<'_>, restoration: Restoration) -> Result<(), StoreError> {

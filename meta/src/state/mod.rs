@@ -28,8 +28,10 @@ pub(crate) mod condition;
 pub(crate) mod copy;
 pub(crate) mod damage;
 pub(crate) mod deletion;
+pub(crate) mod directory;
 pub(crate) mod encryption_key;
 pub(crate) mod footprint;
+pub(crate) mod groups;
 pub(crate) mod hold;
 pub(crate) mod holder;
 pub(crate) mod iam;
@@ -55,6 +57,7 @@ mod rollback;
 pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod settings;
+pub(crate) mod shared;
 mod short_row;
 pub(crate) mod snapshot;
 mod snapshot_change;
@@ -84,7 +87,8 @@ use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
 use wire::om::{
-    ChangeSource, GivenTime, KeyAttributes, KeyHead, ObjectLock, Rejection, UserId, Versioning,
+    ChangeSource, DirectoryEntry, GivenTime, KeyAttributes, KeyHead, ObjectLock, Rejection, UserId,
+    Versioning,
 };
 use wire::operator::Quota;
 use wire::upgrade::FeatureLevel;
@@ -350,6 +354,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) usage: UsageDeltas,
     /// Whether quotas refuse nothing of what the command does from now on.
     pub(crate) ignores_quotas: bool,
+    /// The entry of the bucket that the command may create in a further group.
+    reservation: Option<Box<DirectoryEntry>>,
     ordinal: u32,
     rows_written: usize,
 }
@@ -386,6 +392,11 @@ impl Txn<'_, '_> {
     pub(crate) fn discard(&mut self, table: Table, row_key: &[u8]) -> Result<bool, StoreError> {
         self.rows_written += 1;
         self.batch.discard(table, row_key)
+    }
+
+    /// Returns the id of a session or subscription that this command creates.
+    pub(crate) fn new_id(&self) -> u64 {
+        self.current.defaults.group.id(self.index)
     }
 
     /// Rows written so far.

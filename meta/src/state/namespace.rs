@@ -13,20 +13,21 @@ use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{Rejection, UserId, UserInfo};
 use wire::operator::{
-    ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket, HiddenUsage,
-    KeyOfBlock, ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX, Quota,
-    SetBucketQuota,
+    BucketGroup, ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket,
+    HiddenUsage, KeyOfBlock, ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX,
+    Quota, SetBucketQuota,
 };
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
-    ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
-    BlockState, BucketRow, HOLDER, KEY, NULL_VERSION, PAST, SNAPSHOT, UPLOAD, UPLOAD_ORDER,
-    UserRow, VERSION, access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
+    BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
+    BucketRow, HOLDER, KEY, NULL_VERSION, PAST, SNAPSHOT, UPLOAD, UPLOAD_ORDER, VERSION,
+    bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
 use crate::state::{
-    RowsExt, StateError, Txn, after, bucket, end_of, holder, listing, past, snapshot, volume,
+    RowsExt, StateError, Txn, access, after, bucket, end_of, holder, listing, past, snapshot,
+    volume,
 };
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a
@@ -59,23 +60,17 @@ impl Apply for CreateNamespaceBucket {
             bucket::check_link(txn, &volume, &name, source)?;
         }
 
-        let row = BucketRow::new(BucketId(txn.index), user(txn, owner)?, txn.now_ms, String::new());
+        let owner = access::known_user(txn, &owner)?.unwrap_or_else(|| unknown_user(owner));
+        let row = bucket::new_row(txn, owner, String::new())?;
         let row = BucketRow { quota, source, ..row };
         bucket::add(txn, &volume, &name, &row)?;
         Ok(())
     }
 }
 
-impl DirectCall for CreateNamespaceBucket {}
-
-/// Returns a user. If the user is unknown, its id is also its display name.
-fn user(rows: &impl Rows, id: UserId) -> Result<UserInfo, StoreError> {
-    let known = rows.row::<UserRow>(ACCESS, &access_row_key(ACCESS_USER, &id.0))?;
-    Ok(known.map(UserRow::into_info).unwrap_or_else(|| UserInfo {
-        display_name: id.0.clone(),
-        id,
-        email: None,
-    }))
+/// Returns a user whose id is also its display name.
+pub(crate) fn unknown_user(id: UserId) -> UserInfo {
+    UserInfo { display_name: id.0.clone(), id, email: None }
 }
 
 /// For a link, it changes the bucket that the link leads to. If more is
@@ -99,11 +94,10 @@ impl Apply for DeleteNamespaceBucket {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let row = bucket::row(txn, &self.volume, &self.name)?.ok_or(Rejection::NoSuchBucket)?;
+        bucket::check_group(txn.current, &row)?;
         bucket::remove(txn, &self.volume, &self.name, &row, true)
     }
 }
-
-impl DirectCall for DeleteNamespaceBucket {}
 
 /// Answers `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the
 /// source is gone.
@@ -137,9 +131,10 @@ fn describe(
     name: BucketName,
     row: BucketRow,
 ) -> Result<NamespaceBucket, StateError> {
-    let source = match bucket::resolve(rows, volume.clone(), name.clone()) {
-        Ok((_, source)) => source,
-        Err(StateError::Reject(_)) => row.clone(),
+    let (source, group) = match bucket::resolve(rows, volume.clone(), name.clone()) {
+        Ok((_, source)) => (source, None),
+        Err(StateError::Reject(Rejection::InGroup(group))) => (row.clone(), Some(group)),
+        Err(StateError::Reject(_)) => (row.clone(), None),
         Err(fault) => return Err(fault),
     };
 
@@ -165,6 +160,8 @@ fn describe(
         source: row.source.map(|(volume, name)| (volume.as_str().to_owned(), name)),
         hidden,
         is_blocked: source.settings.is_blocked(),
+        // The router asks that group for the rest.
+        om_group: group.map(|id| BucketGroup { id, is_down: true }),
     })
 }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use wire::block::Pipeline;
-use wire::ids::{ContainerId, Generation, LoanId, LocalId, SessionId, WriteId};
+use wire::ids::{ContainerId, Generation, LoanId, LocalId, OmGroupId, SessionId, WriteId};
 use wire::om::{
     BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, SnapshotInfo,
     UploadCompleted,
@@ -60,6 +60,8 @@ pub(crate) enum Reply {
     Entity(Option<Box<Entity>>),
     /// See `ChangeSnapshots`.
     Snapshot(Option<SnapshotInfo>),
+    /// See `ChangeOmGroups`.
+    Group(OmGroupId),
 }
 
 impl Reply {
@@ -94,6 +96,16 @@ impl Output for () {
 
     fn from_reply(_: Reply) -> Option<Self> {
         Some(())
+    }
+}
+
+impl Output for Reply {
+    fn into_reply(self) -> Reply {
+        self
+    }
+
+    fn from_reply(reply: Reply) -> Option<Self> {
+        Some(reply)
     }
 }
 
@@ -137,6 +149,7 @@ macro_rules! outputs {
 }
 
 outputs! {
+    Group(OmGroupId),
     Session(SessionId),
     Bucket(BucketInfo),
     Committed(KeyCommitted),

@@ -23,14 +23,16 @@ use crate::state::schema::{
     META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_SALVAGED, SESSION, SessionRow,
     UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
 };
-use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of, session, subscription};
+use crate::state::{
+    ClusterSettings, RowsExt, StateError, Txn, end_of, groups, session, subscription,
+};
 
 /// Prepares the rows of a restored backup.
 pub(super) fn begin(
     batch: &mut WriteBatch<'_>,
     restoration: Restoration,
 ) -> Result<(), StoreError> {
-    let Restoration { now_ms, floor, is_open, is_confirmed } = restoration;
+    let Restoration { now_ms, floor, is_open, is_confirmed, om_groups } = restoration;
     if !is_confirmed {
         batch.put(META, META_RESTORED, &encode(&now_ms))?;
     }
@@ -41,6 +43,7 @@ pub(super) fn begin(
     batch.delete(META, META_JOIN_TOKENS)?;
     batch.delete(META, META_HANDOVER)?;
     batch.delete(META, META_RECONCILIATION)?;
+    groups::restore(batch, om_groups)?;
     subscription::restart_all(batch, floor)?;
     let was_closed = batch.current()?.defaults.is_closed;
     raise_counts(batch, floor, if is_confirmed { was_closed } else { !is_open })
@@ -60,8 +63,6 @@ impl Apply for OpenStore {
         Ok(was_closed)
     }
 }
-
-impl DirectCall for OpenStore {}
 
 impl Apply for HoldDeletion {
     type Output = ();

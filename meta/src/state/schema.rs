@@ -23,8 +23,8 @@ use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, SnapshotId,
-    SubscriptionId, VersionId, VersionOrder, WriteId,
+    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, OmGroupId, SessionId,
+    SnapshotId, SubscriptionId, VersionId, VersionOrder, WriteId,
 };
 use wire::message_pack;
 use wire::names::{BucketName, KeyName, VolumeName};
@@ -133,6 +133,9 @@ pub(crate) const SWEEP: Table = Table::new(41, "sweep").since(FeatureLevel::FIRS
 /// canonical id -> the number of the account's manual snapshots.
 pub(crate) const SNAPSHOT_COUNT: Table =
     Table::new(42, "snapshot_count").since(FeatureLevel::FIRST_RELEASE);
+/// The row key of an account or volume in `usage` -> the bytes that other OM groups use of it.
+pub(crate) const USED_ELSEWHERE: Table =
+    Table::new(43, "used_elsewhere").since(FeatureLevel::FIRST_RELEASE);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -179,6 +182,7 @@ pub(crate) const TABLES: &[Table] = &[
     SCHEDULE,
     SWEEP,
     SNAPSHOT_COUNT,
+    USED_ELSEWHERE,
 ];
 
 /// [`ClockRow`].
@@ -215,6 +219,18 @@ pub(crate) const META_RATE_LIMITS: &[u8] = b"rate_limits";
 pub(crate) const META_ALERTS: &[u8] = b"alerts";
 /// Row of `meta`: the [`JoinTokens`](wire::om::JoinTokens).
 pub(crate) const META_JOIN_TOKENS: &[u8] = b"join_tokens";
+/// In group 0: the [`OmGroupRecord`](wire::om::OmGroupRecord) of each group, once one was changed.
+pub(crate) const META_GROUPS: &[u8] = b"groups";
+/// In group 0: the Raft index of the last change of a setting that further groups copy.
+pub(crate) const META_SETTINGS_VERSION: &[u8] = b"settings_version";
+/// Followed by the number of a further group: the hash of its buckets.
+pub(crate) const META_DIRECTORY_HASH: &[u8] = b"directory_hash";
+/// Followed by the number of a further group: the floor of the latest era that it has reported.
+pub(crate) const META_GROUP_ERA: &[u8] = b"group_era";
+/// In a further group: the [`StoreState`](wire::om::StoreState) whose settings it has copied.
+pub(crate) const META_COPIED: &[u8] = b"copied";
+/// In a further group: the highest id of a bucket that it has used or given back.
+pub(crate) const META_LAST_RESERVATION: &[u8] = b"last_reservation";
 
 /// The queue of work that is done at once.
 pub(crate) const WORK_NOW: u8 = 0;
@@ -234,7 +250,7 @@ pub(crate) struct ClockRow {
 }
 
 /// The settings of buckets that have none of their own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) struct DefaultsRow {
     /// Replication of new keys.
     pub(crate) replication: Replication,
@@ -242,13 +258,33 @@ pub(crate) struct DefaultsRow {
     /// know the old default are refused.
     pub(crate) version: u64,
     /// Whether the store is closed after a recovery. Every request reads this row anyway.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) is_closed: bool,
+    /// The OM group that these rows belong to.
+    #[serde(default)]
+    pub(crate) group: OmGroupId,
+}
+
+/// Leaves out the defaults at the end, as 0.3.0 did not have these fields.
+impl Serialize for DefaultsRow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { replication, version, is_closed, group } = *self;
+        match (is_closed, group.is_first()) {
+            (false, true) => (replication, version).serialize(serializer),
+            (true, true) => (replication, version, is_closed).serialize(serializer),
+            (_, false) => (replication, version, is_closed, group).serialize(serializer),
+        }
+    }
 }
 
 impl Default for DefaultsRow {
     fn default() -> Self {
-        Self { replication: Replication::One, version: 0, is_closed: false }
+        Self {
+            replication: Replication::One,
+            version: 0,
+            is_closed: false,
+            group: OmGroupId::FIRST,
+        }
     }
 }
 
@@ -369,6 +405,12 @@ impl BucketRow {
             settings: BucketSettings::default(),
             snapshots: BucketSnapshots::default(),
         }
+    }
+
+    /// Returns whether it is a link to a bucket, and not to a snapshot. Group 0 has these, and the
+    /// others have copies.
+    pub(crate) const fn is_operators_link(&self) -> bool {
+        self.source.is_some() && self.snapshots.shown.is_none()
     }
 
     pub(crate) fn info(self, name: BucketName, defaults: DefaultsRow) -> BucketInfo {

@@ -48,7 +48,7 @@ impl Apply for OpenSession {
             return Ok(session);
         }
 
-        let session = SessionId(txn.index);
+        let session = SessionId(txn.new_id());
         let row = SessionRow {
             nonce: self.nonce,
             opened_ms: txn.now_ms,

@@ -202,7 +202,7 @@ fn new_row(txn: &Txn, source: &BucketRow, name: &BucketName) -> Result<BucketRow
         return Err(Rejection::BucketExists { owner: row.owner.id }.into());
     }
     let (owner, location) = (source.owner.clone(), source.location.clone());
-    Ok(BucketRow::new(BucketId(txn.index), owner, txn.now_ms, location))
+    Ok(bucket::new_row(txn, owner, location)?)
 }
 
 /// Returns whether a bucket waits to be filled from this snapshot.

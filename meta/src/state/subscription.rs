@@ -29,7 +29,7 @@ use crate::state::schema::{
     TARGET, TargetRow, Work, encode, escape, pair,
 };
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, journal, usage,
+    Bucket, RowsExt, StateError, Txn, after, bucket, bucket_config, end_of, groups, journal, usage,
     work_queue,
 };
 
@@ -150,7 +150,7 @@ pub(crate) fn targets(rows: &impl Rows) -> Result<Vec<(String, TargetRow)>, Stor
 
 /// Returns the id of the `position`th subscription that this command creates.
 fn new_id(txn: &Txn<'_, '_>, position: usize) -> SubscriptionId {
-    SubscriptionId(txn.index << 8 | position as u64)
+    SubscriptionId(txn.new_id() << 8 | position as u64)
 }
 
 impl Apply for SetTarget {
@@ -158,6 +158,7 @@ impl Apply for SetTarget {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let Self { name, settings, sealed, sealed_authorization } = self;
+        groups::note_settings_changed(txn)?;
         let old = target(txn, &name)?;
         if old.is_none() && txn.count_rows(TARGET)? >= TARGETS_MAX as u64 {
             return Err(invalid(format!("there are {TARGETS_MAX} targets already")));
@@ -209,6 +210,7 @@ impl Apply for ChangeTarget {
 
         match (action, row.settings.kind == TargetKind::S3, subscriptions.first()) {
             (TargetAction::Delete, _, None) => {
+                groups::note_settings_changed(txn)?;
                 return Ok(txn.delete(TARGET, name.as_bytes()).map(drop)?);
             }
             (TargetAction::Delete, _, Some(StoredSubscription { row, .. })) => {

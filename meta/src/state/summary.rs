@@ -2,7 +2,7 @@
 
 use consensus::CommandSummary;
 
-use crate::state::command::Command;
+use crate::state::command::{Command, Creation};
 use crate::state::schema::{BUCKET, BucketRow, decode};
 
 /// Returns the name of the bucket in a row, if it has object lock.
@@ -16,6 +16,15 @@ pub(crate) fn locked_bucket(table: &str, row_key: &[u8], value: &[u8]) -> Option
 /// Describes a command. Its change is what a client would have to repeat.
 pub(crate) fn describe(command: &[u8]) -> CommandSummary {
     let Some((stamp, command)) = Command::decode(command) else { return CommandSummary::default() };
+    let command = match command {
+        Command::CreateReserved(body) => match body.creation {
+            Creation::Bucket(body) => body.into(),
+            Creation::InVolume(body) => body.into(),
+            Creation::OfSnapshot(body) => body.into(),
+        },
+        command => command,
+    };
+
     let notable = match &command {
         Command::CreateBucket(body) => body.options.lock.as_ref().map(|_| body.name.to_string()),
         Command::SetObjectLock(body) => Some(body.bucket.name.to_string()),

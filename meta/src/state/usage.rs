@@ -1,5 +1,5 @@
 //! Counters of buckets, volumes and accounts, written once per apply batch. An account has them only
-//! while it has a quota of bytes.
+//! while it has a quota of bytes, or in a further OM group, which reports them.
 //!
 //! Otherwise every command would rewrite the counters of a busy bucket. The changes of a batch are
 //! kept in memory, and reach their rows in the same transaction as the commands that caused them.
@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{Rows, StoreError, WriteBatch};
-use wire::ids::BucketId;
+use wire::ids::{BucketId, OmGroupId};
 use wire::names::S3_VOLUME;
 use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};
 use wire::operator::Quota;
@@ -23,7 +23,7 @@ use crate::state::schema::{
     ACCESS, ACCESS_ACCOUNT, AccountRow, FOOTPRINT, FootprintRow, USAGE, UsageRow, access_row_key,
     decode, encode,
 };
-use crate::state::{Bucket, RowsExt, StateError, Txn, volume};
+use crate::state::{Bucket, RowsExt, StateError, Txn, groups, volume};
 
 /// Number of bytes of an account's footprint that do not count towards its quota. So an account
 /// that is full of objects can still have about a thousand users and buckets.
@@ -89,9 +89,13 @@ impl UsageDeltas {
     }
 
     /// Adds the collected changes to the rows.
-    pub(crate) fn write(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
+    pub(crate) fn write(
+        &mut self,
+        batch: &mut WriteBatch<'_>,
+        group: OmGroupId,
+    ) -> Result<(), StoreError> {
         for (row_key, delta) in std::mem::take(&mut self.deltas) {
-            unless_damaged(add_to_row(batch, &row_key, &delta))?;
+            unless_damaged(add_to_row(batch, &row_key, &delta, group))?;
         }
         Ok(())
     }
@@ -154,16 +158,15 @@ pub(crate) fn check_quota_with(
         )?;
     }
 
+    let in_all_groups = |row_key: &[u8]| {
+        Ok::<_, StoreError>(
+            current(row_key)?.charged_bytes() + groups::used_elsewhere(rows, row_key)? as i64,
+        )
+    };
     if volume_bytes.is_some() {
-        let now = current(&volume_usage_key(bucket.volume.as_str()))?;
+        let now = in_all_groups(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_limit(
-            of,
-            QuotaUnit::Bytes,
-            volume_bytes,
-            now.charged_bytes(),
-            delta.charged_bytes(),
-        )?;
+        check_limit(of, QuotaUnit::Bytes, volume_bytes, now, delta.charged_bytes())?;
     }
 
     let account_bytes = account_quota(rows, &bucket.owner)?.bytes;
@@ -175,7 +178,7 @@ pub(crate) fn check_quota_with(
             || account_name(&bucket.owner),
             QuotaUnit::Bytes,
             account_bytes,
-            current(&row_key)?.charged_bytes() + of_metadata,
+            in_all_groups(&row_key)? + of_metadata,
             delta.charged_bytes(),
         )?;
     }
@@ -222,8 +225,9 @@ fn add_to_row(
     batch: &mut WriteBatch<'_>,
     row_key: &[u8],
     delta: &UsageRow,
+    group: OmGroupId,
 ) -> Result<(), StoreError> {
-    if let Some(account) = row_key.strip_prefix(b"a") {
+    if let Some(account) = row_key.strip_prefix(b"a").filter(|_| group.is_first()) {
         let account = UserId(String::from_utf8_lossy(account).into_owned());
         if account_quota(batch, &account)?.bytes.is_none() {
             return Ok(());

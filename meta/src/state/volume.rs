@@ -17,7 +17,7 @@ use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
 use crate::state::usage::{self, volume_usage_key};
-use crate::state::{RowsExt, StateError, Txn, after, end_of};
+use crate::state::{RowsExt, StateError, Txn, after, end_of, groups};
 
 /// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and
 /// quotas.
@@ -44,9 +44,14 @@ fn put(txn: &mut Txn<'_, '_>, name: &VolumeName, row: VolumeRow) -> Result<(), S
 
 /// Counts a new bucket. Fails if the volume does not exist or its quota allows no more buckets.
 pub(crate) fn add_bucket(txn: &mut Txn<'_, '_>, name: &VolumeName) -> Result<(), StateError> {
+    // Group 0 counts the buckets of all groups.
+    if !txn.current.defaults.group.is_first() {
+        return Ok(());
+    }
+
     let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
     let wanted = row.buckets + 1;
-    if let Some(limit) = row.quota.count.filter(|limit| wanted > *limit) {
+    if let Some(limit) = row.quota.count.filter(|limit| wanted > *limit && !txn.ignores_quotas) {
         let of = format!("volume {name}");
         return Err(Rejection::QuotaExceeded { of, unit: QuotaUnit::Buckets, limit, wanted }.into());
     }
@@ -75,6 +80,7 @@ impl Apply for CreateVolume {
             return if is_same { Ok(()) } else { Err(Rejection::VolumeExists.into()) };
         }
         txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
+        groups::note_settings_changed(txn)?;
         put(txn, &name, VolumeRow { owner, created_ms: 0, quota, buckets: 0 })?;
         Ok(())
     }
@@ -96,6 +102,7 @@ impl Apply for SetVolume {
             row.owner = owner;
         }
         row.quota = quota.unwrap_or(row.quota);
+        groups::note_settings_changed(txn)?;
         put(txn, &name, row)?;
         Ok(())
     }
@@ -118,6 +125,8 @@ impl Apply for DeleteVolume {
         }
 
         txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+        groups::forget_volume(txn, name)?;
+        groups::note_settings_changed(txn)?;
         txn.delete(VOLUME, name.as_str().as_bytes())?;
         Ok(())
     }
@@ -156,7 +165,8 @@ pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<Volume
             volumes.push(VolumeInfo {
                 used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?
                     .charged_bytes()
-                    .max(0) as u64,
+                    .max(0) as u64
+                    + groups::used_elsewhere(rows, &volume_usage_key(name.as_str()))?,
                 name: name.as_str().to_owned(),
                 owner: row.owner,
                 created_ms: row.created_ms,

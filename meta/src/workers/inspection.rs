@@ -111,7 +111,7 @@ async fn send_list(
     // leaves out.
     let blocks =
         om.read_many(false, move |view| Ok(list_live(view, request)?)).await.map_err(failure_of)?;
-    memory.call(LiveBlockList { ticket: request.ticket, blocks }).await
+    memory.call(LiveBlockList { ticket: request.ticket, blocks, group: om.config().group }).await
 }
 
 /// Returns the next live blocks of one container. A block with a damaged row counts as live.

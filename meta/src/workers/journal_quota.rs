@@ -29,7 +29,7 @@ use crate::server::Om;
 use crate::state::command::{JournalAction, LimitJournal};
 use crate::state::schema::{CHANGE, FAILURE, JOURNAL, JournalRow, pair};
 use crate::state::subscription::{self, FAILURES_DROPPED_MAX, StoredSubscription};
-use crate::state::{RowsExt, StateError, bucket, end_of, footprint, journal, usage};
+use crate::state::{RowsExt, StateError, bucket, end_of, footprint, groups, journal, usage};
 
 /// How many bytes the journals of an account may take beyond its quota.
 const ALLOWANCE_BYTES: u64 = 2_000_000;
@@ -104,6 +104,7 @@ pub(crate) fn due(rows: &impl Rows) -> Result<Vec<LimitJournal>, StateError> {
         let Some(quota) = usage::account_quota(rows, &account)?.bytes else { continue };
         let used = usage::read(rows, &usage::account_usage_key(&account))?.charged_bytes();
         let used = used.max(0) as u64 + footprint::charged_bytes(rows, &account)?;
+        let used = used + groups::used_elsewhere(rows, &usage::account_usage_key(&account))?;
         let bytes_max = quota.saturating_sub(used).saturating_add(ALLOWANCE_BYTES);
 
         // One long key must not make all the events that wait look large.

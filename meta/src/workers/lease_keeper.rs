@@ -91,14 +91,20 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
         replication = om.config().default_replication;
         om.propose(InitDefaults { replication }).await.map_err(failure_of)?;
     }
-    memory.expect(replication);
+    // A further group gets the store's default with its number.
+    if current.defaults.group == om.config().group {
+        memory.expect(replication);
+    }
     Ok(())
 }
 
 /// Whether blocks that OM does not know are kept because it is new or was salvaged.
 fn holds_unknown_blocks(om: &Om) -> Result<bool, Failure> {
-    let hold = hold::of_orphans(&om.applied_view()?).map_err(|error| om.fault(&error))?;
-    Ok(hold == Some(OrphanHold::Salvage))
+    Ok(orphan_hold(om)? == Some(OrphanHold::Salvage))
+}
+
+fn orphan_hold(om: &Om) -> Result<Option<OrphanHold>, Failure> {
+    hold::of_orphans(&om.applied_view()?).map_err(|error| om.fault(&error))
 }
 
 fn publish(om: &Om, memory: &LeaderMemory) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
@@ -121,7 +127,11 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut returned = of_state(true);
     returned.truncate(LEASES_AT_ONCE_MAX);
 
-    let synced = memory.call(SyncLeases { held, ended: returned.clone() }).await?;
+    let group = om.config().group;
+    let is_unconfirmed = !group.is_first()
+        && matches!(orphan_hold(om)?, Some(OrphanHold::Restore | OrphanHold::Salvage));
+    let request = SyncLeases { held, ended: returned.clone(), group, is_unconfirmed };
+    let synced = memory.call(request.clone()).await?;
     if synced.is_unused && holds_unknown_blocks(om)? {
         om.propose(ConfirmRestore {}).await.map_err(failure_of)?;
     }
@@ -149,8 +159,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     if !synced.unknown_to_om.is_empty() {
         // SCM granted these leases, but its answer was lost before they were logged. Return them.
         // They have no rows, so there is nothing to log.
-        let request = SyncLeases { held: of_state(false), ended: synced.unknown_to_om };
-        memory.call(request).await?;
+        memory.call(SyncLeases { ended: synced.unknown_to_om, ..request }).await?;
     }
     Ok(done)
 }
@@ -214,6 +223,7 @@ async fn grant(
         held: held.to_vec(),
         full_datanodes: full_datanodes.to_vec(),
         keeps_width,
+        group: om.config().group,
     };
     let lease = memory.call(grant).await?;
 

@@ -43,8 +43,8 @@ use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
-    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSource, DeleteKeys, DeletedVersion,
-    KeysDeleted, LIFECYCLE, Rejection, WriteContext,
+    AbortUpload, AccessCheck, Authority, BucketInfo, BucketRef, ChangeSource, DeleteKeys,
+    DeletedVersion, KeysDeleted, LIFECYCLE, Rejection, WriteContext,
 };
 use wire::operator::{
     LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
@@ -239,7 +239,12 @@ impl Worker for LifecycleWorker {
         check_clock(om)?;
         let memory = &*om.leading()?;
 
-        if steady_ms() < memory.lifecycle.lock().next_scan_ms || is_paused(om)? {
+        if steady_ms() < memory.lifecycle.lock().next_scan_ms {
+            return Ok(Progress::done(0));
+        }
+        // A further group learns of a pause or a recovery from group 0.
+        om.check(memory, AccessCheck::default(), false).await.map_err(failure_of)?;
+        if is_paused(om)? || super::is_restore_unconfirmed(om) {
             return Ok(Progress::done(0));
         }
 

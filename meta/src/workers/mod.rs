@@ -15,6 +15,7 @@
 //! Not here: what the commands do (see `state`).
 
 mod age;
+mod group_report;
 mod inspection;
 pub(crate) mod journal_quota;
 mod lease_keeper;
@@ -52,7 +53,7 @@ const BACKLOG_COUNTED_MAX: usize = 10_000;
 /// Starts the workers of the term that `memory` belongs to.
 pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<()>> {
     let workers = &om.config().workers;
-    vec![
+    let mut running = vec![
         workers.start(om, lease_keeper::LeaseKeeper::new(memory.clone())),
         workers.start(om, reclaim::SessionExpiry),
         workers.start(om, reclaim::LoanExpiry::default()),
@@ -67,7 +68,11 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, inspection::BlockLists::new(memory.clone())),
         workers.start(om, inspection::Inspection),
         workers.start(om, reconciliation::Reconciliation::new(memory)),
-    ]
+    ];
+    if !om.config().group.is_first() {
+        running.push(workers.start(om, group_report::GroupReport));
+    }
+    running
 }
 
 /// Describes a pausable worker of OM, which repeats a failed turn soon.

@@ -296,7 +296,7 @@ async fn hand_over_batch(
     om.count_damaged(memory, crate::state::schema::BLOCK, &block_rows);
 
     let blocks: Vec<BlockId> = batch.blocks;
-    memory.call(LogDeletions { batch: handover.batch, blocks }).await?;
+    memory.call(LogDeletions { batch: handover.batch, blocks, group: om.config().group }).await?;
     wire::failpoint::hit("meta_deletion_handed_over");
 
     let finish = FinishHandover {

@@ -1,7 +1,7 @@
 //! Reconciliation compares OM's blocks with those on the datanodes. It finds missing blocks and
 //! frees orphans.
 //!
-//! A pass sends a list of live blocks for every container that OM or SCM knows. Datanodes report to
+//! A pass sends a list of live blocks for every container of this OM group. Datanodes report to
 //! SCM the listed blocks that they lack, and the blocks that they have beyond the list. The pass
 //! fetches the latter and proposes to free them. It ends when all datanodes have answered or SCM
 //! has stopped waiting for them.
@@ -141,9 +141,11 @@ fn steady_ms() -> u64 {
 /// Asks for a pass if a datanode has nothing of an open container in which OM has blocks. SCM takes
 /// such a replica for one that was not written to yet. Returns whether all datanodes have registered.
 async fn check_open(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
-    let (after, state) = (ContainerId(0), Some(ContainerState::Open));
+    let group = om.config().group;
+    let (after, state) = (ContainerId(group.id(0)), Some(ContainerState::Open));
     let request = ListContainers { after, max: PAGE_MAX, state, datanode: None, health: None };
-    let open = memory.call(request).await?;
+    let mut open = memory.call(request).await?;
+    open.retain(|details| details.container.group() == group);
 
     let view = om.applied_view()?;
     for details in &open {
@@ -344,7 +346,7 @@ async fn judge_waiting(
         // The view is older than SCM's answer. So a block that is deleted in the usual way either
         // has its row in the view, or SCM knows of the deletion and leaves the block out.
         let view = om.applied_view()?;
-        let taken = memory.call(TakeOrphanCandidates {}).await?;
+        let taken = memory.call(TakeOrphanCandidates { group: om.config().group }).await?;
         found.unanswered += taken.unanswered;
         if taken.blocks.is_empty() {
             return Ok((judged, taken.has_more));
@@ -388,7 +390,11 @@ async fn judge_waiting(
 
 /// Turns to the next page of containers: those of SCM, and those in which OM has blocks.
 async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Result<(), Failure> {
-    let after = pass.listed_until;
+    let group = om.config().group;
+    let is_own =
+        |id: ContainerId| id.group() == group || wire::planted::other_group_frees_orphans();
+    let after =
+        if is_own(pass.listed_until) { pass.listed_until } else { ContainerId(group.id(0)) };
     let request =
         ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
     let of_scm = memory.call(request).await?;
@@ -403,8 +409,8 @@ async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Res
         !matches!(details.state, ContainerState::Deleting | ContainerState::Deleted)
     });
     let all = in_use.map(|details| details.container).chain(of_om);
-    pass.containers = all.filter(|container| *container <= until).collect();
-    pass.listed_until = until;
+    pass.containers = all.filter(|container| *container <= until && is_own(*container)).collect();
+    pass.listed_until = if is_own(until) { until } else { ContainerId(u64::MAX) };
     Ok(())
 }
 

@@ -50,8 +50,9 @@ impl Worker for ContainerRetirement {
         let mut done = 0;
         let mut failed = None;
         for _ in 0..PAGES_MAX {
-            let after = self.after;
-            let candidates = memory.call(ListRetirable { after, max: CANDIDATES_MAX }).await?;
+            let (after, group) = (self.after, om.config().group);
+            let candidates =
+                memory.call(ListRetirable { after, max: CANDIDATES_MAX, group }).await?;
             for (container, is_empty) in look_up(om, candidates.clone()).await? {
                 match retire_one(om, memory, container, is_empty).await {
                     Ok(is_retired) => done += u64::from(is_retired),
@@ -100,7 +101,7 @@ async fn retire_one(
         return Ok(false);
     }
 
-    memory.call(scm::RetireContainer { container }).await?;
+    memory.call(scm::RetireContainer { container, group: om.config().group }).await?;
     tracing::info!(%container, "container is empty and goes");
     Ok(true)
 }

@@ -5,6 +5,8 @@
 
 mod damaged_rows;
 mod format_om;
+mod om_groups;
+mod own_containers;
 mod restore;
 mod service;
 mod support;

@@ -7,7 +7,7 @@ use crate::support::{OmFixture, bucket_ref, config, user};
 use client::service::CallError;
 use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
-use meta::OmConfig;
+use meta::{Om, OmConfig};
 use platform::disk::block_file;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
@@ -20,15 +20,19 @@ use wire::recovery::Era;
 
 const KIND: ConfigKind = ConfigKind::from_static("policy");
 
-fn recover(config: &OmConfig, backup: &[u8]) {
+pub(crate) async fn backup_of(om: &Om) -> Vec<u8> {
+    om.backup(platform::scan::ScanSpeed::Full).map(|piece| piece.unwrap().to_vec()).concat().await
+}
+
+pub(crate) fn recover(config: &OmConfig, backup: &[u8], is_open: bool) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(backup).unwrap();
-    let mut survey = meta::survey(config.cluster_id);
+    let mut survey = meta::survey(config.cluster_id, config.group);
     survey.add_file("backup", block_file(file), 0..backup.len() as u64).unwrap();
 
     let now_ms = wire::clock::now_ms();
-    let replica = GroupConfig::new("om", config.disk.clone(), config.cluster_id.0);
-    let restoration = Restoration { now_ms, floor: now_ms, is_open: true, is_confirmed: false };
+    let replica = GroupConfig::new(config.group.name(), config.disk.clone(), config.cluster_id.0);
+    let restoration = Restoration { now_ms, floor: now_ms, is_open, ..Default::default() };
     let era = Era { id: wire::random::u64(), floor: now_ms };
     assert!(survey.plans()[0].build(&replica, era, &[], restoration).unwrap());
 }
@@ -48,7 +52,7 @@ impl OmFixture {
         self.bucket().await
     }
 
-    async fn set_secret(&self, secret: &str) -> SigningKey {
+    pub(crate) async fn set_secret(&self, secret: &str) -> SigningKey {
         let put = PutUser {
             user: user("alice"),
             access_key: "AK".into(),
@@ -76,12 +80,7 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
     fixture.set_document("old").await;
     fixture.set_secret("old").await;
 
-    let mut backup = Vec::new();
-    let mut pieces = fixture.om.backup(platform::scan::ScanSpeed::Full);
-    while let Some(piece) = pieces.next().await {
-        backup.extend_from_slice(&piece.unwrap());
-    }
-    drop(pieces);
+    let backup = backup_of(&fixture.om).await;
 
     // The same backup is restored twice. Each round makes as many changes as the one before.
     let mut known = Vec::new();
@@ -122,7 +121,7 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
         fixture.om.shutdown().await;
         drop(fixture);
         std::fs::remove_dir_all(dir.path().join("om")).unwrap();
-        recover(&config(&dir), &backup);
+        recover(&config(&dir), &backup, true);
         fixture = OmFixture::open(&dir, Arc::default()).await;
     }
     fixture.om.shutdown().await;

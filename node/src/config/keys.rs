@@ -280,7 +280,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     (
         "backup.dir",
         "directory for scheduled backups of the metadata, best on another disk; without it none \
-         are made. Only nodes with OM and SCM use it",
+         are made. Only nodes with metadata use it",
     ),
     ("backup.interval", "time between two scheduled backups"),
     ("backup.keep", "how many scheduled backups of this node are kept"),

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 
 use super::sections::{Config, Replicas};
 use crate::files::check_private;
@@ -86,27 +87,48 @@ impl MetaNode {
 }
 
 /// A Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// The Ozone Manager's.
-    Om,
+    /// One of the Ozone Manager's.
+    Om(OmGroupId),
     /// The Storage Container Manager's.
     Scm,
 }
 
 impl Group {
-    /// Both groups, in the order of [`Self::index`].
-    pub const ALL: [Self; 2] = [Self::Om, Self::Scm];
+    /// OM's group 0.
+    pub const OM: Self = Self::Om(OmGroupId::FIRST);
 
-    /// Returns its place in arrays that have something of each group.
-    pub const fn index(self) -> usize {
-        self as usize
+    /// The groups that every store has.
+    pub const ALL: [Self; 2] = [Self::OM, Self::Scm];
+
+    /// Returns every group that a store can have.
+    pub fn possible() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().chain((1..OmGroupId::COUNT_MAX).map(|id| Self::Om(OmGroupId(id))))
     }
 
-    /// Returns `om` or `scm`.
-    pub const fn name(self) -> &'static str {
+    /// Returns the group with this [`Self::name`].
+    pub fn named(name: &str) -> Option<Self> {
+        Self::possible().find(|group| group.name() == name)
+    }
+
+    /// Returns its id if it is an OM group that an operator has added.
+    pub const fn added(self) -> Option<OmGroupId> {
         match self {
-            Self::Om => "om",
+            Self::Om(id) if !id.is_first() => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the groups that share its eras, OM first. They are stamped and recovered together.
+    pub fn of_same_era(self) -> Vec<Self> {
+        self.added().map_or(Self::ALL.to_vec(), |_| vec![self])
+    }
+
+    /// Returns `scm`, `om`, `om1` and so on.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Om(id) => id.name(),
             Self::Scm => "scm",
         }
     }
@@ -154,10 +176,16 @@ impl Config {
         Some(dir.join(format!("{address}.has-peers")))
     }
 
-    /// Returns the groups of which this process has replicas.
+    /// Returns the groups that the roles of this process name. Added OM groups need no role.
     pub fn groups(&self) -> impl Iterator<Item = Group> {
-        let all = [(Group::Scm, Role::Scm), (Group::Om, Role::Om)];
+        let all = [(Group::Scm, Role::Scm), (Group::OM, Role::Om)];
         all.into_iter().filter(|(_, role)| self.has_role(*role)).map(|(group, _)| group)
+    }
+
+    /// Returns the groups of which this process may have replicas.
+    pub(crate) fn possible_groups(&self) -> impl Iterator<Item = Group> {
+        self.groups()
+            .chain(Group::possible().filter(|it| it.added().is_some() && self.is_cluster()))
     }
 
     /// Returns whether this process has the role.
@@ -189,7 +217,8 @@ impl Config {
     /// server.
     pub fn membership(&self, group: Group) -> anyhow::Result<Option<GroupMembership>> {
         let (name, role, raft_id, join, incarnation) = match group {
-            Group::Om => ("om", Role::Om, self.om.raft_id, self.om.join, self.om.incarnation),
+            Group::OM => ("om", Role::Om, self.om.raft_id, self.om.join, self.om.incarnation),
+            Group::Om(_) => return Ok(None),
             Group::Scm => ("scm", Role::Scm, self.scm.raft_id, self.scm.join, self.scm.incarnation),
         };
         let node = &self.node.name;
@@ -309,7 +338,7 @@ impl Config {
         }
 
         self.check_meta_nodes()?;
-        for group in [Group::Om, Group::Scm] {
+        for group in [Group::OM, Group::Scm] {
             self.membership(group)?;
         }
         if self.is_cluster() {
@@ -437,13 +466,13 @@ incarnation = "00000000-0000-0000-0000-000000000002"
     #[test]
     fn first_voter_takes_its_place_from_its_entry() {
         let config = load(CLUSTER).unwrap();
-        let membership = config.membership(Group::Om).unwrap().unwrap();
+        let membership = config.membership(Group::OM).unwrap().unwrap();
         assert_eq!(
             (membership.member.raft_id, membership.voters.len(), membership.is_joining),
             (1, 2, false)
         );
         assert_eq!(membership.member.address.as_str(), "m1:9002");
-        assert_eq!(load("").unwrap().membership(Group::Om).unwrap(), None);
+        assert_eq!(load("").unwrap().membership(Group::OM).unwrap(), None);
     }
 
     #[test]

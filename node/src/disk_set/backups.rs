@@ -11,8 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use consensus::{BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupConfig};
+use consensus::{
+    BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupConfig, GroupService,
+    SnapshotStream,
+};
 use futures_util::future::join_all;
+use futures_util::stream;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::fs;
@@ -22,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use wire::clock::{self, UnixMs};
 use wire::group::ProtectionState;
-use wire::recovery::{BackupStatus, DiskOffer, Position, StampVerdict};
+use wire::recovery::{BackupStatus, DiskOffer, GroupReply, GroupRequest, Position, StampVerdict};
 use wire::status::{Failure, Status};
 
 use super::disk::Disk;
@@ -47,7 +51,7 @@ pub(super) struct DiskBackup {
     follower: tokio::sync::Mutex<BackupFollower>,
     /// Its state, and its end with the time of that.
     pub(super) status: Mutex<(BackupStatus, Option<(Position, UnixMs)>)>,
-    /// See [`BackupFollower::step`]. `None` until both leaders have accepted the node's stamps.
+    /// See [`BackupFollower::step`]. `None` until its group has accepted the node's stamps.
     room_bytes: Mutex<Option<(u64, u64)>>,
     unwanted_rounds: AtomicU32,
     is_set_aside: AtomicBool,
@@ -107,21 +111,19 @@ impl DiskSet {
             wakeup: Notify::new(),
         });
         let worker = AbortOnDropHandle::new(disk.workers.start(self, BackupWorker(backup.clone())));
-        disk.backups.lock()[group.index()] = Some((backup, worker));
+        disk.backups.lock().insert(group, (backup, worker));
     }
 
-    /// Starts the backups that the leaders ask for, and deletes those that they have long not.
-    pub(super) async fn assign_backups(self: &Arc<Self>, verdicts: &[StampVerdict; 2]) {
+    /// Starts the backups that a leader asks for, and deletes those that it has long not.
+    pub(super) async fn assign_backups(self: &Arc<Self>, group: Group, verdict: &StampVerdict) {
         for disk in self.working_disks() {
-            for (group, verdict) in Group::ALL.into_iter().zip(verdicts) {
-                // A refusal is logged once, although each round tries again.
-                let had_refused = disk.has_refused_backup.load(Ordering::Relaxed);
-                if let Err(error) = self.assign_backup(&disk, group, verdict).await
-                    && !had_refused
-                {
-                    let (disk, error) = (disk.name(), format!("{error:#}"));
-                    tracing::info!(disk, error, "its automatic backup was not begun or deleted");
-                }
+            // A refusal is logged once, although each round tries again.
+            let had_refused = disk.has_refused_backup.load(Ordering::Relaxed);
+            if let Err(error) = self.assign_backup(&disk, group, verdict).await
+                && !had_refused
+            {
+                let (disk, error) = (disk.name(), format!("{error:#}"));
+                tracing::info!(disk, error, "its automatic backup was not begun or deleted");
             }
         }
     }
@@ -133,8 +135,7 @@ impl DiskSet {
         verdict: &StampVerdict,
     ) -> anyhow::Result<()> {
         let is_wanted = verdict.backup_disks.contains(&disk.name());
-        disk.backups.lock()[group.index()]
-            .take_if(|(it, _)| it.is_set_aside.load(Ordering::Acquire));
+        disk.backups.lock().retain(|_, (it, _)| !it.is_set_aside.load(Ordering::Acquire));
         if is_wanted && disk.backup(group).is_none() {
             // If this fails, the leader chooses another disk.
             disk.has_refused_backup.store(true, Ordering::Relaxed);
@@ -161,16 +162,31 @@ impl DiskSet {
         backup.unwanted_rounds.store(rounds, Ordering::Relaxed);
         let (status, end) = backup.status.lock().clone();
         if rounds > UNWANTED_ROUNDS_MAX && (status.is_current || end.is_none()) {
-            disk.backups.lock()[group.index()] = None;
-            self.stamps.known[group.index()].remove(&backup.io.name());
+            disk.backups.lock().remove(&group);
+            self.stamps.known(group).remove(&backup.io.name());
             tracing::info!(dir = %backup.dir.display(), "deleting a backup that is no longer needed");
             on_disk(move || holdings::delete(&backup.dir)).await?;
         }
         Ok(())
     }
 
+    /// Returns the bytes of a backup from a group's leader, as an automatic backup gets them.
+    pub(crate) fn fetch_backup(self: &Arc<Self>, group: Group, is_urgent: bool) -> SnapshotStream {
+        let transfer = wire::random::u64();
+        let next = move |(set, piece): (Arc<Self>, u64)| async move {
+            let reader = format!("{}#{transfer}", set.config.node.name);
+            let request = GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent };
+            let GroupReply::Piece(bytes) = GroupLeader(&set.links, group).serve(request).await?
+            else {
+                return Err(Failure::new(Status::Internal, "the leader sent no snapshot"));
+            };
+            Ok(bytes.map(|bytes| (bytes.into_vec().into(), (set, piece + 1))))
+        };
+        Box::pin(stream::try_unfold((self.clone(), 0), next))
+    }
+
     fn all_backups(&self) -> Vec<Arc<DiskBackup>> {
-        let of_disk = |disk: Arc<Disk>| Group::ALL.map(|group| disk.backup(group));
+        let of_disk = |disk: Arc<Disk>| Group::possible().map(move |group| disk.backup(group));
         self.working_disks().into_iter().flat_map(of_disk).flatten().collect()
     }
 
@@ -181,7 +197,7 @@ impl DiskSet {
             |it: &Arc<DiskBackup>| it.status.lock().0.state == ProtectionState::Copying;
         while self.keep_stamps(false).await.is_ok() && Instant::now() < deadline {
             let backups = self.all_backups();
-            if self.stamps.newest.lock().positions[0].is_none() || backups.iter().any(is_copying) {
+            if self.stamps.newest.lock().groups.is_empty() || backups.iter().any(is_copying) {
                 sleep(POLL_INTERVAL).await;
             } else {
                 // The leader learns of the backups.
@@ -228,7 +244,7 @@ impl Worker for BackupWorker {
             None => follower.open().await.map(|()| BackupStep::Rest),
         };
 
-        let known = &set.stamps.known[backup.group.index()];
+        let known = set.stamps.known(backup.group);
         if step == Ok(BackupStep::Superseded) {
             let dir = backup.dir.clone();
             let aside = on_disk(move || holdings::set_aside(&dir, clock::now_ms())).await;

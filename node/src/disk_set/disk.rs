@@ -5,6 +5,7 @@
 //!
 //! Not here: the replicas on it (`voters`), what follows from a failure (`mod`).
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -63,7 +64,7 @@ pub(super) struct Disk {
     /// Whether it was not shut down in order, or is older than another disk of the node.
     pub(super) may_be_old: bool,
     /// Its automatic backups, by group.
-    pub(super) backups: Mutex<[Option<RunningBackup>; 2]>,
+    pub(super) backups: Mutex<BTreeMap<Group, RunningBackup>>,
     /// Whether the last attempt to begin a backup on it has failed.
     pub(super) has_refused_backup: AtomicBool,
     /// How often it has returned into service since the start.
@@ -179,7 +180,7 @@ impl Disk {
 
     /// Returns its automatic backup of a group, if it keeps one.
     pub(super) fn backup(&self, group: Group) -> Option<Arc<DiskBackup>> {
-        self.backups.lock()[group.index()].as_ref().map(|(backup, _)| backup.clone())
+        self.backups.lock().get(&group).map(|(backup, _)| backup.clone())
     }
 
     /// Returns whether its datanode has registered with SCM.

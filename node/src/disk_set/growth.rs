@@ -39,7 +39,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The nodes that serve, by name, and whether each runs.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ServingNodes(BTreeMap<String, bool>);
+pub(super) struct ServingNodes(pub(super) BTreeMap<String, bool>);
 
 impl ServingNodes {
     /// `keeper` is the name of the worker that runs wherever the group can have a voter.
@@ -64,7 +64,7 @@ impl ServingNodes {
         Some(nodes)
     }
 
-    fn of(datanodes: &[DatanodeInfo]) -> Self {
+    pub(super) fn of(datanodes: &[DatanodeInfo]) -> Self {
         use OperationalInfo::{Decommissioned, Decommissioning};
         let mut nodes = BTreeMap::new();
         for info in datanodes.iter().filter(|it| it.datanode.address.is_some()) {

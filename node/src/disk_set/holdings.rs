@@ -6,6 +6,7 @@
 //!
 //! Not here: keeping the stamp current (`stamps`), the bytes (docs/formats/recovery.md).
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,8 +54,7 @@ pub(super) struct FoundBackup {
 pub(super) struct Holdings {
     pub(super) stamp: Option<Stamp>,
     pub(super) replicas: Vec<FoundReplica>,
-    /// By group.
-    pub(super) backups: [Option<FoundBackup>; 2],
+    pub(super) backups: BTreeMap<Group, FoundBackup>,
 }
 
 impl Holdings {
@@ -73,10 +73,10 @@ impl Holdings {
             holdings.replicas.push(FoundReplica { group, number, is_complete, summary });
         }
 
-        for group in Group::ALL.into_iter().filter(|group| fs::is_dir(&backup_dir(dir, *group))) {
+        for group in Group::possible().filter(|group| fs::is_dir(&backup_dir(dir, *group))) {
             let io = fs::open_own_dir(&backup_dir(dir, group))?;
             let end = consensus::backup_end(&io, cluster.0);
-            holdings.backups[group.index()] = Some(FoundBackup { io, end });
+            holdings.backups.insert(group, FoundBackup { io, end });
         }
         Ok(holdings)
     }
@@ -188,12 +188,30 @@ pub(super) fn delete(dir: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use wire::recovery::{Era, GroupStamp};
+
     use super::*;
+
+    #[test]
+    fn the_largest_stamp_fits_its_page() {
+        let (dir, cluster, max) = (tempfile::tempdir().unwrap(), ClusterId::random(), u64::MAX);
+        let position =
+            Position { era: Era { id: max, floor: max }, leader: max, term: max, index: max };
+        let each = GroupStamp { position, time_ms: max, lock_ms: max, replaced: position };
+        let groups = Group::possible().map(|group| (group.name().to_owned(), each)).collect();
+        let stamp = Stamp { cluster, groups, is_final: true };
+
+        write_stamp(dir.path(), &stamp).unwrap();
+        assert_eq!(read_stamp(dir.path(), cluster), Some(stamp));
+    }
 
     #[test]
     fn a_torn_stamp_leaves_the_one_before() {
         let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterId::random());
-        let stamp = |time_ms| Stamp { cluster, time_ms, ..Stamp::default() };
+        let stamp = |time_ms| {
+            let om = ("om".to_owned(), GroupStamp { time_ms, ..GroupStamp::default() });
+            Stamp { cluster, groups: [om].into(), is_final: false }
+        };
         let file = dir.path().join(STAMP_NAME);
 
         for time_ms in 1..5 {

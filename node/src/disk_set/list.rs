@@ -124,7 +124,7 @@ pub(super) fn replica_dir(dir: &Path, group: Group, raft_id: u64) -> PathBuf {
 pub(super) fn replicas_in(dir: &Path) -> anyhow::Result<Vec<(Group, u64)>> {
     let parse = |name: &str| {
         let (group, raft_id) = name.split_once('.').unwrap_or((name, "1"));
-        let group = [Group::Om, Group::Scm].into_iter().find(|known| known.name() == group)?;
+        let group = Group::named(group)?;
         Some((group, raft_id.parse().ok()?))
     };
     Ok(names_in(dir)?.iter().filter_map(|name| parse(name)).collect())

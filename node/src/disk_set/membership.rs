@@ -9,7 +9,8 @@
 //! disk and one directory for metadata it wants one. Once another
 //! node of a cluster has a voter, the server keeps only as many as the group needs to have three,
 //! but at least one. It changes only its own members, and operators add and remove nodes. If nodes
-//! join by a token, `growth` says which of them have members.
+//! join by a token, `growth` says which of them have members. For an OM group whose nodes an
+//! operator has named, `om_groups` does.
 //!
 //! In a cluster the same rule replaces the replica of a node that was wiped, on that node. A node with
 //! one directory uses it for nothing else. After a recovery, the meta nodes add themselves again.
@@ -22,6 +23,8 @@
 //!
 //! Not here: running the replicas (`voters`), the checks of each change (`consensus`).
 
+mod om_groups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +33,18 @@ use client::service::{call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
+use wire::failpoint;
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole, MembershipChange};
+use wire::om::ChangeOmGroups;
 use wire::operator::{GetGroup, TransferLeadership};
+use wire::recovery::Stamp;
 use wire::status::{Failure, Status};
 
 use super::DiskSet;
 use super::disk::Disk;
 use super::growth::{ServingNodes, VOTERS, VOTERS_MAX};
 use super::holdings;
+use super::stamps::groups_in;
 use super::survey::on_disk;
 use super::voters::{RETIRED, Replica, Voters};
 use crate::config::{Config, Group};
@@ -56,6 +63,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk gets at most one new replica in this time, in case they keep failing there.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
+/// The name of the keeper of OM's group 0, which runs on the nodes with the role OM.
+const OM_KEEPER: &str = wire::worker::OM_VOTERS_WORKER;
+
 /// An empty node warns after it has waited this long for the others.
 const EMPTY_WARNING: Duration = Duration::from_secs(30);
 
@@ -69,6 +79,8 @@ enum Step {
     AddLearner,
     /// The same, but only in one of `metadata_dirs`.
     MoveToMetadataDir,
+    /// Have group 0 name another node.
+    Reassign(ChangeOmGroups),
 }
 
 /// What a replica in this process does.
@@ -209,6 +221,10 @@ pub(super) struct VoterKeeper {
     warn_at: Option<Instant>,
     /// When the datanodes are listed next, to see which nodes should have members.
     growth_at: Instant,
+    /// Whether this is an added group that is not founded yet.
+    is_founding: bool,
+    /// Since when each named node has had no member that answers the leader here.
+    silent_since: BTreeMap<String, Instant>,
 }
 
 impl VoterKeeper {
@@ -226,6 +242,8 @@ impl VoterKeeper {
             outvoted: BTreeMap::new(),
             warn_at: None,
             growth_at: Instant::now(),
+            is_founding: false,
+            silent_since: BTreeMap::new(),
         }
     }
 
@@ -236,8 +254,19 @@ impl VoterKeeper {
             set.restart_without_majority(&self.voters).await;
         }
         let group = self.voters.group;
-        let joined = set.config.joined.as_ref();
+        if group.added().is_some()
+            && let Some(outcome) = self.founding_step(set).await?
+        {
+            return Ok(outcome);
+        }
+
+        // Group 0 chooses its nodes as SCM does, unless the records say otherwise.
+        let known = set.assignment(group);
+        let assigned = known.as_ref().filter(|it| it.is_pinned() || !it.id.is_first());
+        let joined = set.config.joined.as_ref().filter(|_| group.added().is_none());
         let is_empty = set.config.is_cluster()
+            && assigned.is_none()
+            && set.may_hold(group)
             && joined.is_none_or(|node| node.may_found())
             && replicas.values().all(|it| it.is_incomplete());
         self.warn_at = is_empty.then(|| self.warn_at.unwrap_or(Instant::now() + EMPTY_WARNING));
@@ -245,6 +274,15 @@ impl VoterKeeper {
             return Ok(outcome);
         }
         let Some(info) = set.leader_info(group).await else { return Ok(false) };
+        if let Some(assigned) = assigned {
+            if info.raft_id < assigned.record.first_raft_id {
+                return Ok(false);
+            }
+            self.voters.note_leader(&info);
+        }
+        if self.is_founding && replicas.contains_key(&info.raft_id) {
+            failpoint::hit("om_group_after_found");
+        }
         self.report_outvoted(set, &replicas).await?;
         self.stop_silent(&info, &replicas, set.config.scm.dead_after.0);
 
@@ -280,15 +318,22 @@ impl VoterKeeper {
         }
         let is_whole =
             |it: &&MemberInfo| here.get(&it.member.raft_id) == Some(&ReplicaState::Running);
-        let of_growth = match joined {
-            Some(node) if is_reliable(&info) => {
-                node.update(|record| record.voters.extend(contacts::voters_of(&info)));
-                self.growth_step(set, &info, &here, own.is_empty()).await
+        if let Some(node) = joined.filter(|_| is_reliable(&info)) {
+            node.update(|record| record.voters.extend(contacts::voters_of(&info)));
+        }
+        let assigned =
+            assigned.or(known.as_ref().filter(|_| own.is_empty() && !set.may_hold(group)));
+        let of_nodes = match assigned {
+            _ if !is_reliable(&info) => None,
+            Some(assigned) => {
+                self.assignment_step(set, (assigned, &info), &here, own.is_empty()).await
             }
-            _ => None,
+            None if joined.is_some() => self.growth_step(set, &info, &here, own.is_empty()).await,
+            None => None,
         };
         let step = match &own[..] {
-            _ if of_growth.is_some() || (joined.is_some() && own.is_empty()) => of_growth,
+            _ if of_nodes.is_some() => of_nodes,
+            [] if joined.is_some() || assigned.is_some() => None,
             [] if rejoins(&set.config, &info, &replicas) => Some(Step::AddLearner),
             // Operators promote the learners that they have added.
             [only]
@@ -302,11 +347,40 @@ impl VoterKeeper {
             }
             _ => next_step(&info, &here, disks, is_own),
         };
+
+        // The node may just have been given to another OM group.
+        let is_entering = step == Some(Step::AddLearner) && own.is_empty() && group != Group::Scm;
+        if is_entering && !set.confirms(group, known.as_ref()).await {
+            return Ok(false);
+        }
+        self.take_step(set, &info, &replicas, step).await
+    }
+
+    /// Carries a step out, and returns whether it could.
+    async fn take_step(
+        &mut self,
+        set: &Arc<DiskSet>,
+        info: &GroupInfo,
+        replicas: &BTreeMap<u64, Arc<Replica>>,
+        step: Option<Step>,
+    ) -> anyhow::Result<bool> {
+        let group = self.voters.group;
         match step {
             None => return Ok(false),
-            Some(Step::Discard(raft_id)) => self.discard(set, &info, &replicas[&raft_id]).await?,
-            Some(Step::Change(change)) => set.change_members(group, change).await?,
+            Some(Step::Reassign(change)) => {
+                timeout(CALL_TIMEOUT, call_om(&**set.links.om.first(), change.clone())).await??;
+                tracing::info!(group = group.name(), ?change, "replaced a node that has left");
+            }
+            Some(Step::Discard(raft_id)) => self.discard(set, info, &replicas[&raft_id]).await?,
+            Some(Step::Change(change)) => {
+                if self.is_founding && matches!(change, MembershipChange::Promote { .. }) {
+                    failpoint::hit("om_group_before_promote");
+                }
+                set.change_members(group, change).await?;
+            }
             Some(step @ (Step::AddLearner | Step::MoveToMetadataDir)) => {
+                let _choice =
+                    if group == Group::Scm { None } else { Some(set.om_choice.lock().await) };
                 let fits = |disk: &Arc<Disk>| step == Step::AddLearner || disk.is_for_metadata;
                 let disk = self.choose_disk(set).filter(fits);
                 let Some(disk) = disk else { return Ok(false) };
@@ -329,7 +403,10 @@ impl VoterKeeper {
         {
             return None;
         }
-        let nodes = ServingNodes::fetch(set, group, self.spec(set).name).await?;
+        let mut nodes = ServingNodes::fetch(set, group, self.spec(set).name).await?;
+        if let Some(assigned) = set.assignment(self.voters.group) {
+            nodes.0.retain(|node, _| assigned.allows(node));
+        }
         let step = if !has_no_member {
             let remove = |raft_id| Step::Change(MembershipChange::Remove { raft_id, force: false });
             nodes.surplus(group).map(remove)
@@ -353,7 +430,7 @@ impl VoterKeeper {
             return Ok(None);
         };
         let surveys = nodes.survey().await;
-        let holdings = || surveys.values().map(|survey| &survey.groups[group.index()]);
+        let holdings = || surveys.values().map(|survey| survey.of(group.name()));
         let leader =
             holdings().flat_map(|it| &it.replicas).find(|it| it.leader == Some(it.raft_id));
 
@@ -379,7 +456,7 @@ impl VoterKeeper {
                     && set.holdings(group).is_unused
             }
         };
-        if let Some(disk) = set.working_disks().first().filter(|_| is_new) {
+        if let Some(disk) = set.working_disks().first().filter(|_| is_new && set.may_hold(group)) {
             set.start_replica(&self.voters, disk, 1, None)?;
             return Ok(Some(true));
         }
@@ -426,7 +503,7 @@ impl VoterKeeper {
                     "the replica of {group} on {disk} had other rows than most voters, so it is \
                      replaced and its files are set aside in replaced-*"
                 );
-                set.hold_deletion(doubt).await?;
+                set.hold_deletion(self.voters.group, doubt).await?;
             }
             self.outvoted.insert(*raft_id, is_outvoted);
         }
@@ -457,8 +534,12 @@ impl VoterKeeper {
     }
 
     /// Returns a working disk without a working replica. It prefers `metadata_dirs`, and then a
-    /// device without a replica.
+    /// device without a replica. There is none if the node may not hold the group.
     fn choose_disk(&self, set: &DiskSet) -> Option<Arc<Disk>> {
+        if !set.may_hold(self.voters.group) {
+            return None;
+        }
+
         // In this order, a disk that has just returned is seen with its replicas.
         let (disks, replicas) = (set.working_disks(), self.voters.all());
         let working = replicas
@@ -477,12 +558,15 @@ impl VoterKeeper {
         free.min_by_key(|disk| (!disk.is_for_metadata, shares_device(disk)))
     }
 
-    async fn add_learner(&mut self, set: &Arc<DiskSet>, disk: Arc<Disk>) -> anyhow::Result<()> {
+    /// Prepares a disk for a new replica.
+    async fn prepare_disk(&mut self, set: &DiskSet, disk: &Disk) -> anyhow::Result<()> {
         // The key comes first, because this disk may soon be the only one that has it.
         self.paused_until.insert(disk.id, Instant::now() + DISK_PAUSE);
-        if !set.config.has_one_directory() {
-            set.share_files(&disk).await?;
-        }
+        if set.config.has_one_directory() { Ok(()) } else { set.share_files(disk).await }
+    }
+
+    async fn add_learner(&mut self, set: &Arc<DiskSet>, disk: Arc<Disk>) -> anyhow::Result<()> {
+        self.prepare_disk(set, &disk).await?;
 
         // The directory comes last, so that no two ever have the same raft id.
         self.last_raft_id += 1;
@@ -492,6 +576,9 @@ impl VoterKeeper {
             // That is not the disk's fault. The raft id may be that of a former member.
             self.paused_until.remove(&disk.id);
             return Err(error);
+        }
+        if self.is_founding {
+            failpoint::hit("om_group_after_add_learner");
         }
         set.start_replica(&self.voters, &disk, self.last_raft_id, None)
     }
@@ -503,14 +590,24 @@ impl VoterKeeper {
         replica: &Arc<Replica>,
     ) -> anyhow::Result<()> {
         // A leader that has gone back in time does not know the newer members.
-        set.show_stamps(CALL_TIMEOUT).await?;
+        set.show_stamps(self.voters.group, CALL_TIMEOUT).await?;
         let raft_id = replica.member.raft_id;
         let may_be_outvoted =
             self.outvoted.remove(&raft_id).unwrap_or(replica.bulkhead.is_stopped());
         let is_kept = is_of_earlier_era(replica, group) || may_be_outvoted;
+        self.remove_replica(set, replica, is_kept).await
+    }
+
+    /// Closes a replica, and deletes its directory or sets it aside.
+    async fn remove_replica(
+        &self,
+        set: &DiskSet,
+        replica: &Arc<Replica>,
+        is_kept: bool,
+    ) -> anyhow::Result<()> {
         replica.close().await;
         self.voters.remove(replica);
-        set.stamps.known[self.voters.group.index()].remove(&replica.dir.display().to_string());
+        set.stamps.known(self.voters.group).remove(&replica.dir.display().to_string());
 
         let dir = replica.dir.clone();
         if replica.disk.fault().is_some() {
@@ -553,11 +650,13 @@ impl Worker for VoterKeeper {
 
     fn spec(&self, _: &DiskSet) -> Spec {
         let name = match self.voters.group {
-            Group::Om => "om-voters",
+            Group::OM => OM_KEEPER,
+            Group::Om(_) => "om-group-voters",
             Group::Scm => "scm-voters",
         };
         let essential = Some("it replaces the metadata of a lost disk");
-        let interval = if self.warn_at.is_some() { LOOK_INTERVAL } else { self.interval };
+        let interval =
+            if self.warn_at.is_some() || self.is_founding { LOOK_INTERVAL } else { self.interval };
         Spec { essential, ..Spec::new(name, "changes", interval) }
     }
 
@@ -579,7 +678,7 @@ impl Voters {
     /// Returns the group as its leader sees it, or as another replica does if none leads here.
     pub(crate) async fn info(&self) -> anyhow::Result<GroupInfo> {
         Ok(match self.group {
-            Group::Om => timeout(CALL_TIMEOUT, call_om(self, GetGroup {})).await??,
+            Group::Om(_) => timeout(CALL_TIMEOUT, call_om(self, GetGroup {})).await??,
             Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, GetGroup {})).await??,
         })
     }
@@ -601,12 +700,13 @@ impl DiskSet {
         {
             return own;
         }
-        timeout(CALL_TIMEOUT, leader_info(&*self.links.om, &*self.links.scm, group)).await.ok()?
+        timeout(CALL_TIMEOUT, leader_info(&self.links.om, &*self.links.scm, group)).await.ok()?
     }
 
-    /// Stops the replicas from before the era with this floor, for good.
-    pub(super) async fn retire_replicas(&self, floor: u64) {
-        for group in self.config.groups().filter(|_| floor > 0) {
+    /// Stops the replicas from before the eras that a stamp names, for good.
+    pub(super) async fn retire_replicas(&self, stamp: &Stamp) {
+        let floors = groups_in(stamp).map(|(group, it)| (group, it.position.era.floor));
+        for (group, floor) in Vec::from_iter(floors.filter(|(_, floor)| *floor > 0)) {
             let is_joining =
                 self.config.membership(group).ok().flatten().is_some_and(|it| it.is_joining);
             for replica in self.voters(group).all().values() {
@@ -628,7 +728,9 @@ impl DiskSet {
     async fn hand_over(&self, group: Group) -> anyhow::Result<()> {
         let request = TransferLeadership { raft_id: None };
         match group {
-            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.links.om, request)).await??,
+            Group::Om(id) => {
+                timeout(CALL_TIMEOUT, call_om(&*self.links.om.group(id), request)).await??
+            }
             Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.links.scm, request)).await??,
         }
         Ok(())
@@ -637,7 +739,9 @@ impl DiskSet {
     async fn change_members(&self, group: Group, change: MembershipChange) -> anyhow::Result<()> {
         let described = format!("{change:?}");
         match group {
-            Group::Om => timeout(CALL_TIMEOUT, call_om(&*self.links.om, change)).await??,
+            Group::Om(id) => {
+                timeout(CALL_TIMEOUT, call_om(&*self.links.om.group(id), change)).await??
+            }
             Group::Scm => timeout(CALL_TIMEOUT, call_scm(&*self.links.scm, change)).await??,
         }
         tracing::info!(group = group.name(), change = described, "changed the members");

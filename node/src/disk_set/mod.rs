@@ -25,7 +25,7 @@
 //! * `note`, `only_copy`: refuse to start empty on disks that are not mounted.
 //! * `disk`: a disk and its datanode. `voters`: the replicas of a group, and calls to them.
 //! * `membership`: adds and replaces voters. `nodes`: asks and answers the other nodes.
-//! * `growth`: which nodes have voters, if they join by a token.
+//! * `growth`: which nodes have voters, if they join by a token. `assignment`: if they are named.
 //! * `holdings`: what a disk holds of the metadata. `stamps`, `backups`: keep that current.
 //! * `recover`: continues from it when the metadata has lost its majority or gone back in time.
 //! * `ready`: waits until the node can serve. `watch`: takes failed disks out, and new ones in.
@@ -34,6 +34,7 @@
 //!
 //! Not here: the reasons (docs/design/0032 and 0048).
 
+mod assignment;
 mod backups;
 mod disk;
 mod growth;
@@ -52,7 +53,7 @@ mod survey;
 mod voters;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -60,7 +61,8 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::failover::{OmClient, ScmClient};
+use client::failover::ScmClient;
+use client::router::OmRouter;
 use client::service::Datanodes;
 use consensus::{OpenError, ReplicaConfig};
 use futures_util::future::join_all;
@@ -76,6 +78,9 @@ use uuid::Uuid;
 use wire::domain::{DiskSetStatus, Drive, UnusedDisk};
 use wire::group::Member;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
+use wire::recovery::Stamp;
+use wire::upgrade::FeatureLevel;
 
 use self::disk::Disk;
 use self::growth::GrowthKeeper;
@@ -108,9 +113,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How the roles on the disks reach one another, and other nodes.
 #[derive(Clone)]
 pub(crate) struct DiskSetLinks {
-    pub(crate) om_voters: Arc<Voters>,
-    pub(crate) scm_voters: Arc<Voters>,
-    pub(crate) om: Arc<OmClient>,
+    /// The replicas here of every group that a store can have.
+    pub(crate) voters: Arc<BTreeMap<Group, Arc<Voters>>>,
+    pub(crate) om: Arc<OmRouter>,
     pub(crate) scm: Arc<ScmClient>,
     pub(crate) datanodes: Arc<Datanodes>,
     /// Where the datanodes of this node are entered when they are open.
@@ -136,9 +141,16 @@ pub(crate) struct DiskSet {
     /// The files that every disk with a replica must have, by name.
     shared_files: tokio::sync::Mutex<BTreeMap<&'static str, serde_json::Value>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    workers: Arc<Workers>,
+    /// The added OM groups that have a keeper here. `None` once the node stops.
+    added_groups: Mutex<Option<BTreeSet<OmGroupId>>>,
+    /// Locked while a replica of OM is begun, so that two groups cannot take the node at once.
+    om_choice: tokio::sync::Mutex<()>,
     stamps: NodeStamps,
     /// The backups from which sole voters rebuild their state, by group.
-    for_rebuild: Mutex<[Option<FoundBackup>; 2]>,
+    for_rebuild: Mutex<BTreeMap<Group, FoundBackup>>,
+    /// The snapshot that a recovery on another node is reading, and how many bytes it has read.
+    lent_snapshot: Mutex<Option<(u64, consensus::SnapshotStream)>>,
     /// Whether this start founds the store.
     is_new: bool,
     /// Whether both groups have had a leader. A node of a cluster never waits for that.
@@ -179,18 +191,23 @@ impl DiskSet {
             list: list.into(),
             shared_files: shared_files(config)?.into(),
             tasks: Mutex::default(),
+            workers: workers.clone(),
+            added_groups: Mutex::new(Some(BTreeSet::new())),
+            om_choice: tokio::sync::Mutex::default(),
             stamps,
             for_rebuild: Mutex::default(),
+            lent_snapshot: Mutex::default(),
             is_new: !to_found.is_empty(),
             has_started: AtomicBool::new(config.is_cluster()),
             refusals: (refuse, Mutex::new(Some(refusals))),
         });
         // A disk that is older than another one or than the note may be a snapshot.
-        let newest = note.map(|note| note.stamp).into_iter().chain([*set.stamps.newest.lock()]);
-        let newest = newest.map(|stamp| stamp.positions[0].rank()).max();
+        let newest =
+            [note.map(|note| note.stamp).unwrap_or_default(), set.stamps.newest.lock().clone()];
         let age_of = |path: &Path| {
-            let stamp = holdings[path].stamp;
-            (stamp, stamp.is_some_and(|it| !it.is_final || Some(it.positions[0].rank()) < newest))
+            let stamp = holdings[path].stamp.as_ref();
+            let is_old = |it: &Stamp| !it.is_final || newest.iter().any(|new| it.is_behind(new));
+            (stamp.cloned(), stamp.is_some_and(is_old))
         };
 
         let mut in_use = Vec::new();
@@ -239,8 +256,8 @@ impl DiskSet {
     /// Takes a disk into service, with its backups.
     fn take_in(self: &Arc<Self>, disk: &Arc<Disk>, holdings: &Holdings) {
         self.disks.lock().insert(disk.path.clone(), Ok(disk.clone()));
-        for (group, found) in Group::ALL.into_iter().zip(&holdings.backups) {
-            found.as_ref().inspect(|found| self.start_backup(disk, group, found.io.clone()));
+        for (group, found) in &holdings.backups {
+            self.start_backup(disk, *group, found.io.clone());
         }
         if self.is_for_rebuild(disk) {
             self.for_rebuild.lock().clone_from(&holdings.backups);
@@ -254,8 +271,9 @@ impl DiskSet {
         holdings: &Holdings,
         to_found: &[Group],
     ) -> anyhow::Result<()> {
-        let is_wanted =
-            |group| self.config.groups().any(|it| it == group) && !to_found.contains(&group);
+        let is_wanted = |group| {
+            self.config.possible_groups().any(|it| it == group) && !to_found.contains(&group)
+        };
         for found in holdings.replicas.iter().filter(|found| is_wanted(found.group)) {
             if self.may_open(disk, found)? {
                 self.start_replica(self.voters(found.group), disk, found.number, Some(found))?;
@@ -264,9 +282,9 @@ impl DiskSet {
         Ok(())
     }
 
-    /// Returns the replicas of both groups on a disk.
+    /// Returns the replicas of all groups on a disk.
     fn replicas_on(&self, disk: &Arc<Disk>) -> Vec<Arc<Replica>> {
-        let replicas = Group::ALL.into_iter().flat_map(|it| self.voters(it).all().into_values());
+        let replicas = self.links.voters.values().flat_map(|it| it.all().into_values());
         replicas.filter(|replica| Arc::ptr_eq(&replica.disk, disk)).collect()
     }
 
@@ -276,7 +294,9 @@ impl DiskSet {
         let why = match applied {
             // What is left of a replica must not begin anew, because it has forgotten its votes.
             _ if !found.is_complete => INCOMPLETE,
-            Some(applied) if applied.position.era.floor < self.stamps.era_floor() => RETIRED,
+            Some(applied) if applied.position.era.floor < self.stamps.era_floor(found.group) => {
+                RETIRED
+            }
             _ => return Ok(true),
         };
         let (group, number) = (found.group, found.number);
@@ -296,10 +316,10 @@ impl DiskSet {
         replicas: &[FoundReplica],
         readiness: &Readiness,
     ) -> anyhow::Result<()> {
-        self.links.scm_voters.grants_leases.send_replace(true);
-        for group in self.config.groups() {
+        self.voters(Group::Scm).grants_leases.send_replace(true);
+        for group in self.config.possible_groups() {
             let (title, name) = match group {
-                Group::Om => ("the ozone manager", "OM"),
+                Group::Om(_) => ("the ozone manager", "OM"),
                 Group::Scm => ("the storage container manager", "SCM"),
             };
             readiness.wait_for(title);
@@ -317,10 +337,12 @@ impl DiskSet {
                     continue;
                 }
                 let has_peers = found.summary.map_or(self.config.meta.len(), |it| it.voters) != 1;
+                // The node's other roles do not need an added group.
+                let can_go_on = has_peers || group.added().is_some();
                 match self.open_replica(self.voters(group), disk, found.number, Some(found))?.await
                 {
                     Err((replica, error))
-                        if has_peers && open_error(&error).is_some_and(OpenError::is_damage) =>
+                        if can_go_on && open_error(&error).is_some_and(OpenError::is_damage) =>
                     {
                         self.give_up(group, &replica, &error);
                     }
@@ -378,16 +400,10 @@ impl DiskSet {
             return on_disk(move || write_unless_disk_full(&file, &value)).await;
         }
 
-        let replicas = self
-            .links
-            .om_voters
-            .all()
-            .into_values()
-            .chain(self.links.scm_voters.all().into_values());
+        let replicas = self.links.voters.values().flat_map(|it| it.all().into_values());
         let mut disks: BTreeMap<Uuid, Arc<Disk>> =
             replicas.map(|replica| (replica.disk.id, replica.disk.clone())).collect();
-        let has_backup =
-            |disk: &Arc<Disk>| Group::ALL.iter().any(|group| disk.backup(*group).is_some());
+        let has_backup = |disk: &Arc<Disk>| !disk.backups.lock().is_empty();
         disks.extend(
             self.working_disks().into_iter().filter(has_backup).map(|disk| (disk.id, disk)),
         );
@@ -461,6 +477,7 @@ impl DiskSet {
 
     /// Stops callers before the services that they call.
     pub(crate) async fn stop(self: &Arc<Self>) {
+        *self.added_groups.lock() = None;
         let tasks = std::mem::take(&mut *self.tasks.lock());
         worker::stop(tasks).await;
         let is_accepted = self.stamps.were_accepted() && self.keep_stamps(true).await.is_ok();
@@ -470,10 +487,12 @@ impl DiskSet {
         )
         .await;
 
-        self.links.om_voters.close().await;
+        for voters in self.links.voters.values().filter(|it| it.group != Group::Scm) {
+            voters.close().await;
+        }
         let disks: Vec<Arc<Disk>> = self.disks.lock().values().flatten().cloned().collect();
         join_all(disks.iter().map(|disk| disk.close())).await;
-        self.links.scm_voters.close().await;
+        self.voters(Group::Scm).close().await;
 
         // The system keeps a process whose threads wait for a disk that hangs, and with it its locks.
         if !self.config.has_one_directory() {
@@ -484,10 +503,7 @@ impl DiskSet {
 
     /// Returns the replicas of a group.
     pub(crate) fn voters(&self, group: Group) -> &Arc<Voters> {
-        match group {
-            Group::Om => &self.links.om_voters,
-            Group::Scm => &self.links.scm_voters,
-        }
+        &self.links.voters[&group]
     }
 
     /// Returns the disks in service, in the order in which they were named.
@@ -552,8 +568,7 @@ impl DiskSet {
         tracing::error!(group = group.name(), disk = %replica.disk.name(), why, "a replica did not open");
         replica.bulkhead.stop(&why);
         // Elections no longer wait for it.
-        self.stamps.known[group.index()]
-            .set(&replica.dir.display().to_string(), Default::default());
+        self.stamps.known(group).set(&replica.dir.display().to_string(), Default::default());
     }
 
     /// Adds a replica, and returns the future that opens or creates it.
@@ -566,12 +581,11 @@ impl DiskSet {
     ) -> anyhow::Result<impl Future<Output = Result<(), (Arc<Replica>, anyhow::Error)>> + use<>>
     {
         let (group, member) = (voters.group, self.member(voters.group, disk, number, found)?);
-        let (known, dir) =
-            (&self.stamps.known[group.index()], replica_dir(&disk.path, group, number));
+        let (known, dir) = (self.stamps.known(group), replica_dir(&disk.path, group, number));
         if found.is_some() {
             known.expect(&dir.display().to_string());
         }
-        let backup = self.for_rebuild.lock()[group.index()].clone().filter(|it| it.end.is_some());
+        let backup = self.for_rebuild.lock().get(&group).cloned().filter(|it| it.end.is_some());
         let config = ReplicaConfig {
             stamps: Some(known.clone()),
             backup: backup.map(|backup| backup.io),
@@ -590,7 +604,7 @@ impl DiskSet {
     }
 
     /// Returns the settings of a replica. The server's first one (number 1) founds or joins its group
-    /// as the configuration says, and any other waits to be added.
+    /// as the configuration says, and any other waits to be added unless it has a permit.
     fn replica_config(
         &self,
         voters: &Arc<Voters>,
@@ -602,11 +616,17 @@ impl DiskSet {
         }
 
         let with_peers = role_config::with_peers(&self.config);
-        let config = match number {
-            1 => ReplicaConfig {
+        let permit = voters.permit.lock().take_if(|(raft_id, _)| *raft_id == number);
+        let config = match (number, permit) {
+            (_, Some((_, first_level))) => ReplicaConfig { first_level, ..with_peers },
+            (1, _) => ReplicaConfig {
                 log_first_segment_bytes: with_peers.log_first_segment_bytes,
                 ..role_config::replica_config(&self.config, voters.group)?
             },
+            // A founder that was killed before it logged its level must not get ahead of the store.
+            _ if voters.group.added().is_some() => {
+                ReplicaConfig { join: true, first_level: FeatureLevel::FIRST_RELEASE, ..with_peers }
+            }
             _ => ReplicaConfig { join: true, ..with_peers },
         };
         Ok(ReplicaConfig {
@@ -627,13 +647,18 @@ impl DiskSet {
         let (config, cluster, workers) = (&self.config, &self.cluster, at.disk.workers.clone());
         let hooks = &config.hooks.0;
         match group {
-            Group::Om => {
+            Group::Om(group) => {
+                let first_group = (!group.is_first()).then(|| self.links.om.first().clone());
                 let shared_clock = (!config.has_one_directory()).then(|| self.clock.clone());
                 let config = role_config::om_config(config, cluster, &at.dir)?;
-                let mut config = OmConfig { replica, workers, shared_clock, ..config };
+                let mut config =
+                    OmConfig { group, first_group, replica, workers, shared_clock, ..config };
                 hooks.configure_om(&mut config);
                 let om = meta::Om::open(config, self.links.scm.clone()).await?;
-                hooks.opened_om(&at.dir, om.clone());
+                if let Some(own) = self.links.address.as_ref().filter(|_| !group.is_first()) {
+                    self.links.om.learn(group, own);
+                }
+                hooks.opened_om(&at.dir, group, om.clone());
                 Ok(Service::Om(om))
             }
             Group::Scm => {
@@ -655,7 +680,7 @@ impl DiskSet {
         let config =
             role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
         let (scm, set) = (self.links.scm.clone(), Arc::downgrade(self));
-        let scm = Arc::new(GuardedScm { scm, set, since: disk.since });
+        let scm = Arc::new(GuardedScm { scm, set, disk: Arc::downgrade(disk) });
         disk.start_datanode(config, (self.links.clone(), scm), self.config.hooks.0.clone()).await?;
         self.spawn(self.clone().reconcile_if_old(disk.clone()));
         Ok(())

@@ -11,10 +11,12 @@ use async_trait::async_trait;
 use client::http::tls::Tls;
 use client::http::{NodeStub, Transport, TransportConfig};
 use client::service::{NodeService, call_node};
+use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use platform::disk::{DiskIo, OpenMode};
+use platform::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::recovery::{
@@ -33,6 +35,15 @@ use crate::contacts;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of a backup's file in one answer.
 const READ_BYTES: usize = 1 << 20;
+/// The only file of a replica that is read as an automatic backup (docs/formats/recovery.md).
+const SNAPSHOT_NAME: &str = "snapshot.0000000000000000.0000000000000000";
+/// Such a snapshot is dropped after this long without a read, because it keeps pages from reuse.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the name under which a node's running replica is read as an automatic backup.
+pub(super) fn replica_as_backup(node: &str) -> String {
+    format!("{node} (from its voter)")
+}
 
 /// The answers of nodes, by their address.
 pub(crate) type NodeSurveys = BTreeMap<HostPort, NodeSurvey>;
@@ -41,7 +52,7 @@ pub(crate) type NodeSurveys = BTreeMap<HostPort, NodeSurvey>;
 pub(crate) struct OtherNodes {
     config: Config,
     pub(crate) own: HostPort,
-    transport: Arc<Transport>,
+    pub(super) transport: Arc<Transport>,
 }
 
 impl OtherNodes {
@@ -97,7 +108,8 @@ impl OtherNodes {
             };
             surveys.extend(join_all(round.into_iter().map(ask)).await.into_iter().flatten());
 
-            let replicas = surveys.values().flat_map(|it| &it.groups).flat_map(|it| &it.replicas);
+            let replicas =
+                surveys.values().flat_map(|it| it.groups.values()).flat_map(|it| &it.replicas);
             let members = replicas.flat_map(|info| &info.members).map(|info| &info.member);
             let named = members.filter(|it| !it.has_no_address()).map(|it| it.address.clone());
             round = named.filter(|address| !asked.contains(address)).collect();
@@ -109,12 +121,15 @@ impl OtherNodes {
 impl NodeStamps {
     /// Lets the replicas know the stamps of other nodes, so that none leads that lacks one.
     pub(super) fn learn(&self, surveys: &NodeSurveys) {
-        for (index, known) in self.known.iter().enumerate() {
+        for group in Group::possible() {
             let of_node = |survey: &NodeSurvey| {
-                let stamps = survey.groups[index].stamps.iter();
+                // Until a node has stamped an added group, its replica may be of a failed founding.
+                let counts =
+                    group.added().is_none() || survey.stamp.groups.contains_key(group.name());
+                let stamps = survey.of(group.name()).stamps.iter().filter(|_| counts);
                 Vec::from_iter(stamps.map(|(name, at)| (format!("{}:{name}", survey.node), *at)))
             };
-            known.set_remote(surveys.values().flat_map(of_node).collect());
+            self.known(group).set_remote(surveys.values().flat_map(of_node).collect());
         }
     }
 }
@@ -127,23 +142,37 @@ impl NodeService for NodeEndpoint {
     async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
         let set = self.0.upgrade().ok_or_else(|| Failure::new(Status::Retry, "it has stopped"))?;
         let failed = |error: anyhow::Error| Failure::new(Status::Internal, format!("{error:#}"));
+        let is_replica = |it: &ListBackupFiles| it.disk == replica_as_backup(&set.config.node.name);
         Ok(match request {
             NodeRequest::SurveyNode(_) => NodeReply::SurveyNode(NodeSurvey {
                 node: set.config.node.name.clone(),
-                groups: Group::ALL.map(|group| set.holdings(group)),
-                stamp: *set.stamps.newest.lock(),
+                groups: Group::possible()
+                    .map(|group| (group.name().to_owned(), set.holdings(group)))
+                    .filter(|(_, it)| !it.is_unused || !it.replicas.is_empty())
+                    .collect(),
+                stamp: set.stamps.newest.lock().clone(),
             }),
             NodeRequest::FenceNode(FenceNode { stamp }) => {
-                tracing::warn!("the store is being recovered, so this node's metadata is retired");
-                set.retire_replicas(stamp.positions[0].era.floor).await;
-                set.write_note(stamp).await;
-                if !set.write_stamps(stamp).await {
+                let groups = Vec::from_iter(stamp.groups.keys().cloned()).join(", ");
+                tracing::warn!(
+                    groups,
+                    "the store is being recovered, so this node's metadata is retired"
+                );
+                set.retire_replicas(&stamp).await;
+                set.write_note(&stamp).await;
+                if !set.write_stamps(&stamp).await {
                     return Err(Failure::new(Status::Retry, "a disk has not taken the stamp"));
                 }
                 NodeReply::FenceNode(())
             }
             NodeRequest::MeasureNode(request) => {
                 NodeReply::MeasureNode(set.measure(&request.peers).await)
+            }
+            NodeRequest::ListBackupFiles(backup) if is_replica(&backup) => {
+                NodeReply::ListBackupFiles(vec![SNAPSHOT_NAME.to_owned()])
+            }
+            NodeRequest::ReadBackupFile(read) if is_replica(&read.backup) => {
+                NodeReply::ReadBackupFile(set.read_snapshot(&read.backup.group, read.offset).await?)
             }
             NodeRequest::ListBackupFiles(backup) => {
                 let io = set.backup_at(&backup)?;
@@ -165,7 +194,7 @@ impl NodeService for NodeEndpoint {
 impl DiskSet {
     /// Returns what this node holds of a group.
     pub(super) fn holdings(&self, group: Group) -> GroupHoldings {
-        let (all, stamps) = (self.voters(group).all(), self.stamps.known[group.index()].own());
+        let (all, stamps) = (self.voters(group).all(), self.stamps.known(group).own());
         let replicas: Vec<_> = all.values().filter_map(|replica| replica.info()).collect();
         let is_unused = stamps.is_empty()
             && all
@@ -180,8 +209,33 @@ impl DiskSet {
         GroupHoldings { stamps, replicas, backups, is_unused }
     }
 
+    /// Returns the next bytes of a snapshot of this node's replica, which needs no leader.
+    async fn read_snapshot(self: &Arc<Self>, group: &str, offset: u64) -> Result<ByteBuf, Failure> {
+        let pieces = match self.lent_snapshot.lock().take() {
+            _ if offset == 0 => {
+                Group::named(group).and_then(|it| self.voters(it).backup(ScanSpeed::Full))
+            }
+            lent => lent.filter(|(read, _)| *read == offset).map(|(_, pieces)| pieces),
+        };
+        let mut pieces =
+            pieces.ok_or_else(|| Failure::new(Status::NotFound, "no such snapshot"))?;
+
+        let mut bytes = Vec::new();
+        while bytes.is_empty() {
+            let Some(piece) = pieces.try_next().await? else { return Ok(ByteBuf::new()) };
+            bytes = piece.into();
+        }
+        let (read, set) = (offset + bytes.len() as u64, self.clone());
+        *self.lent_snapshot.lock() = Some((read, pieces));
+        self.spawn(async move {
+            sleep(SNAPSHOT_TIMEOUT).await;
+            set.lent_snapshot.lock().take_if(|lent| lent.0 == read);
+        });
+        Ok(bytes.into())
+    }
+
     fn backup_at(&self, wanted: &ListBackupFiles) -> Result<Arc<dyn DiskIo>, Failure> {
-        let group = Group::ALL.into_iter().find(|group| group.name() == wanted.group);
+        let group = Group::named(&wanted.group);
         let disk = self.working_disks().into_iter().find(|disk| disk.name() == wanted.disk);
         let backup = disk.zip(group).and_then(|(disk, group)| disk.backup(group));
         backup

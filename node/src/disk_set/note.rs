@@ -47,11 +47,12 @@ struct StoreNote {
 }
 
 /// The note of this store.
+#[derive(Clone, Default)]
 pub(super) struct FoundNote {
     pub(super) path: PathBuf,
     pub(super) stamp: Stamp,
-    /// Whether one of its disks is absent.
-    pub(super) misses_disk: bool,
+    /// Those of its disks that are absent.
+    pub(super) absent: BTreeSet<Uuid>,
 }
 
 /// What a note says about one of the node's directories.
@@ -115,16 +116,23 @@ pub(super) async fn read(
     let (path, note) = notes.into_iter().find(|(_, note)| {
         note.cluster == cluster && note.mount_points.keys().any(|path| named.contains(path))
     })?;
-    let misses_disk = note.disks.iter().any(|id| !id.is_nil() && !present.contains(id));
-    Some(FoundNote { path, stamp: note.stamp, misses_disk })
+    let absent = note.disks.difference(present).copied().filter(|id| !id.is_nil()).collect();
+    Some(FoundNote { path, stamp: note.stamp, absent })
 }
 
-/// Writes the note, with the ids of the disks in use by their path.
-pub(super) async fn write(config: &Config, in_use: BTreeMap<PathBuf, Uuid>, stamp: Stamp) {
+/// Writes the note, with the ids of the disks in use by their path. It counts as a stamp at the
+/// next start if one of these or of the `absent` ones is missing.
+pub(super) async fn write(
+    config: &Config,
+    in_use: BTreeMap<PathBuf, Uuid>,
+    absent: BTreeSet<Uuid>,
+    stamp: Stamp,
+) {
     if config.is_temporary || !keeps_data(config) {
         return;
     }
     let (config, named) = (config.clone(), named_directories(config));
+    let is_first = stamp.groups.is_empty();
     let keep = move || {
         let dir =
             note_directory(&config).context("the user has no writable home outside the data")?;
@@ -132,12 +140,12 @@ pub(super) async fn write(config: &Config, in_use: BTreeMap<PathBuf, Uuid>, stam
         for path in in_use.keys() {
             mount_points.insert(std::path::absolute(path)?, fs::mount_point(path)?);
         }
-        let disks = in_use.into_values().collect();
+        let disks = in_use.into_values().chain(absent).collect();
         replace(&dir, &named, &StoreNote { cluster: stamp.cluster, mount_points, disks, stamp })
     };
     // It is tried again each minute, which needs no further line in the log.
     if let Err(error) = on_disk(keep).await
-        && stamp.positions[0].is_none()
+        && is_first
     {
         tracing::info!(
             why = format!("{error:#}"),

@@ -14,7 +14,7 @@ use datanode::identity::IDENTITY_NAME;
 use platform::fs;
 
 use super::holdings::is_beside_metadata;
-use super::list::{LIST_NAME, REPLACE_NAME};
+use super::list::{LIST_NAME, REPLACE_NAME, replica_dir, replicas_in};
 use crate::config::{Config, DATANODE_NAME, Group, Role};
 use crate::files::write_unless_disk_full;
 
@@ -31,7 +31,11 @@ pub(super) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
     if (has_run || has_datanode) && !fs::exists(&dir.join(LIST_NAME)) {
         let lost = format!("If it is lost, run: ferrozone recover {}", config.arguments());
-        parts.extend(Group::ALL.map(|group| (dir.join(group.name()), lost.clone())));
+        // On the first node of a cluster, a recovery makes replicas with other numbers.
+        let found = if config.is_cluster() { replicas_in(dir)? } else { Vec::new() };
+        let newest = |group| found.iter().filter(|it| it.0 == group).map(|it| it.1).max();
+        let dirs = Group::ALL.map(|group| replica_dir(dir, group, newest(group).unwrap_or(1)));
+        parts.extend(dirs.map(|dir| (dir, lost.clone())));
     }
     if has_run && config.has_role(Role::Datanode) {
         let part = dir.join(DATANODE_NAME);

@@ -21,6 +21,7 @@ use super::disk::Disk;
 use super::growth::VOTERS;
 use super::voters::{Replica, Voters};
 use super::{DiskSet, POLL_INTERVAL, PROBE_INTERVAL, only_copy, recover_command};
+use crate::config::Group;
 
 /// How long the start waits for the datanodes. One that recovers longer joins when it is done.
 const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
@@ -51,14 +52,15 @@ impl DiskSet {
         };
         for group in self.config.groups().filter(|_| peers > 1) {
             readiness.wait_for("copies of the metadata on the peers");
-            while !self.leader_info(group).await.is_some_and(is_spread) {
+            let is_pinned = || self.assignment(group).is_some_and(|it| it.is_pinned());
+            while !is_pinned() && !self.leader_info(group).await.is_some_and(is_spread) {
                 sleep(10 * POLL_INTERVAL).await;
             }
         }
 
         let is_alone =
             |replica: &Arc<Replica>| replica.info().is_some_and(|it| it.members.len() == 1);
-        if !self.config.is_cluster() || self.links.om_voters.all().values().any(is_alone) {
+        if !self.config.is_cluster() || self.voters(Group::OM).all().values().any(is_alone) {
             self.protect_new_store().await;
         }
 
@@ -88,11 +90,11 @@ impl DiskSet {
             return self.wait_for_any_datanode().await;
         }
 
-        for voters in [&self.links.scm_voters, &self.links.om_voters] {
+        for voters in [self.voters(Group::Scm), self.voters(Group::OM)] {
             readiness.wait_for("a majority of the disks with metadata");
             self.wait_for_leader(voters).await?;
         }
-        for voters in [&self.links.scm_voters, &self.links.om_voters] {
+        for voters in [self.voters(Group::Scm), self.voters(Group::OM)] {
             // An existing store may have much to copy, so it does not wait for five.
             readiness.wait_for("copies of the metadata on other disks");
             let wanted = || match self.is_new {
@@ -195,7 +197,7 @@ impl DiskSet {
         while self.working_disks().iter().any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        self.links.scm_voters.grants_leases.send_replace(true);
+        self.voters(Group::Scm).grants_leases.send_replace(true);
     }
 
     /// Waits until a datanode has registered, as long as a data disk works. Without one, a single

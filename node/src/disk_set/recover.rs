@@ -4,6 +4,8 @@
 //!  survey: disks, nodes, files --> report --> the operator agrees --> fence --> continue
 //! ```
 //!
+//! One run recovers either SCM with OM's group 0, or one added OM group while the others serve.
+//!
 //! Invariants:
 //! * Nothing is written before [`Recovery::run`] or [`Recovery::fetch`].
 //! * Nothing is deleted. After a crash at any step, the next survey finds all that this one used.
@@ -25,6 +27,7 @@ use consensus::{GroupSurvey, RecoveryPlan};
 use platform::disk::BlockFile;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::recovery::{NamedPosition, Position, Stamp};
 
 use self::sources::{LocalDisks, Remote};
@@ -49,6 +52,8 @@ pub struct RecoveryOptions {
     pub is_only: bool,
     /// The disks or nodes that the operator declares lost.
     pub lost: Vec<String>,
+    /// The OM group to recover. Otherwise the sources, the disks or the other nodes tell.
+    pub om_group: Option<OmGroupId>,
 }
 
 /// The error of a survey whose directories a server is using.
@@ -76,6 +81,7 @@ pub struct Recovery {
     options: RecoveryOptions,
     local: LocalDisks,
     remote: Option<Remote>,
+    /// The OM group, and then SCM if that is group 0.
     groups: Vec<GroupFindings>,
     /// The disks or nodes that could know more.
     absent: BTreeSet<String>,
@@ -96,14 +102,14 @@ impl Recovery {
         options: RecoveryOptions,
         may_fetch: bool,
     ) -> anyhow::Result<Self> {
-        if config.groups().count() < 2 {
-            bail!("a recovery needs a node with the roles om and scm. Run it on a meta node");
-        }
         let local = LocalDisks::lock(&config).await?;
         let remote = Remote::survey(&config, &local.cluster).await?;
+        let om = sources::choose_group(&config, &options, &local, remote.as_ref())?;
+        // A later survey and the printed commands must mean the same group.
+        let options = RecoveryOptions { om_group: om.added().or(options.om_group), ..options };
         let mut recovery =
             Self { config, options, local, remote, groups: Vec::new(), absent: BTreeSet::new() };
-        for group in Group::ALL {
+        for group in om.of_same_era() {
             let findings = recovery.survey_group(group, may_fetch).await?;
             recovery.groups.push(findings);
         }
@@ -161,6 +167,11 @@ impl Recovery {
                 ));
             }
         }
+
+        // Group 0 may have been moved to nodes without a voter of SCM.
+        let lacks_scm = group == Group::Scm && plan.is_none() && !self.options.is_only;
+        let remote = self.remote.as_ref().filter(|_| lacks_scm && may_fetch);
+        let to_fetch = to_fetch.or_else(|| remote?.newest_replica(group));
         if plan.is_none() && to_fetch.is_none() {
             bail!(
                 "no usable metadata of {} was found, and nothing was changed. Mount all disks that \
@@ -185,28 +196,32 @@ impl Recovery {
             2 * here > own.voters().len()
                 && evidence.iter().all(|(_, at)| !own.loses(*at) || own.supersedes(*at))
         });
+        let can_start =
+            can_start || (lacks_scm && self.remote.iter().any(|it| it.leader(group).is_some()));
         Ok(GroupFindings { group, survey, plan, to_fetch, evidence, can_start })
     }
 
     /// Returns all stamps, each with its disk, note or node.
     fn stamps(&self) -> Vec<(String, Stamp)> {
-        let note = self.local.note.iter().filter(|note| note.misses_disk);
-        let note = note.map(|note| (note.path.display().to_string(), note.stamp));
-        let disks =
-            self.local.stamps.iter().map(|(path, stamp)| (path.display().to_string(), *stamp));
+        let note = self.local.note.iter().filter(|note| !note.absent.is_empty());
+        let note = note.map(|note| (note.path.display().to_string(), note.stamp.clone()));
+        let disks = self
+            .local
+            .stamps
+            .iter()
+            .map(|(path, stamp)| (path.display().to_string(), stamp.clone()));
         let nodes = self.remote.iter().flat_map(|remote| remote.surveys.values());
-        disks.chain(note).chain(nodes.map(|it| (it.node.clone(), it.stamp))).collect()
+        disks.chain(note).chain(nodes.map(|it| (it.node.clone(), it.stamp.clone()))).collect()
     }
 
     fn stamped_positions(&self, group: Group) -> Vec<NamedPosition> {
         let mut positions = Vec::new();
         for (name, stamp) in self.stamps() {
-            positions.extend(
-                [stamp.positions, stamp.replaced].map(|it| (name.clone(), it[group.index()])),
-            );
+            let stamp = stamp.of(group.name());
+            positions.extend([stamp.position, stamp.replaced].map(|it| (name.clone(), it)));
         }
         for survey in self.remote.iter().flat_map(|remote| remote.surveys.values()) {
-            let stamps = survey.groups[group.index()].stamps.iter();
+            let stamps = survey.of(group.name()).stamps.iter();
             positions.extend(stamps.map(|(_, position)| (survey.node.clone(), *position)));
         }
         positions.retain(|(_, position)| !position.is_none());
@@ -221,7 +236,10 @@ impl Recovery {
         let mut nodes: BTreeSet<&str> =
             voters.filter_map(|voter| voter.node.split(":/").next()).collect();
         // The members in a snapshot may be out of date.
-        if nodes.is_empty()
+        if let Some(id) = self.groups[0].group.added() {
+            let records = remote.om_groups.iter().filter(|it| it.id == id);
+            nodes.extend(records.flat_map(|it| it.record.members.keys()).map(String::as_str));
+        } else if nodes.is_empty()
             || self.groups[0].plan.as_ref().is_none_or(|it| it.state_dir().is_none())
         {
             nodes.extend(self.config.meta.iter().map(|meta| meta.name.as_str()));
@@ -244,8 +262,8 @@ impl Recovery {
         };
         let own = self.groups.iter().map(|it| it.end().rank()).collect::<Vec<_>>();
         for survey in remote.surveys.values() {
-            let best = survey.groups.iter().map(|holdings| {
-                let ranks = holdings.replicas.iter().map(|info| {
+            let best = self.groups.iter().map(|findings| {
+                let ranks = survey.of(findings.group.name()).replicas.iter().map(|info| {
                     (info.recovery.era_floor, info.recovery.log_last_term, info.log_last_index)
                 });
                 ranks.max().unwrap_or_default()
@@ -263,7 +281,8 @@ impl Recovery {
 
     /// Returns whether the store needs a recovery, or the operator has asked for other metadata.
     pub fn is_needed(&self) -> bool {
-        let is_mixed = recovered_apart(&self.local.stamps, self.local.note.as_ref()).is_some();
+        let is_mixed = recovered_apart(&self.local.stamps, self.local.note.as_ref()).is_some()
+            && self.groups[0].group == Group::OM;
         self.options.is_only || is_mixed || self.groups.iter().any(|findings| !findings.can_start)
     }
 

@@ -91,8 +91,13 @@ impl DiskSet {
         self.stamps.record_holdings(&adopted.findings.path, &holdings);
         let mut list = self.list.lock().await;
         list.place(&adopted);
-        let disk =
-            Disk::new(adopted, &self.config, &self.links.scm, (holdings.stamp, true), returns)?;
+        let disk = Disk::new(
+            adopted,
+            &self.config,
+            &self.links.scm,
+            (holdings.stamp.clone(), true),
+            returns,
+        )?;
 
         // The replicas come first, or the disk could be chosen for a second one.
         holdings.replicas.retain(|found| !self.is_superseded(&disk, found));
@@ -139,8 +144,8 @@ impl DiskSet {
     async fn examine(&self, path: &Path, running: Arc<()>) -> anyhow::Result<Findings> {
         let list = self.list.lock().await.clone();
         let disks = self.disks.lock().clone();
-        let (config, path, era_floor) =
-            (self.config.clone(), path.to_owned(), self.stamps.era_floor());
+        let (config, path, newest) =
+            (self.config.clone(), path.to_owned(), self.stamps.newest.lock().clone());
         let others = disks.into_iter().filter(|(other, _)| *other != path);
         let in_use: Vec<_> = others.filter_map(|(_, disk)| Some(disk.ok()?.id)).collect();
 
@@ -152,7 +157,9 @@ impl DiskSet {
                 (Findings::of(&path)?, config.metadata_dirs.contains(&path));
             findings.check_fits(&list, is_for_metadata)?;
             let stamp = read_stamp(&path, list.cluster).unwrap_or_default();
-            ensure!(stamp.positions[0].era.floor <= era_floor, "a recovery was run on it alone");
+            let mut floors = stamp.groups.iter().map(|(name, it)| (name, it.position.era.floor));
+            let is_known = floors.all(|(name, floor)| floor <= newest.of(name).position.era.floor);
+            ensure!(is_known, "a recovery was run on it alone");
             if !config.is_cluster() && config.disks == [path.clone()] {
                 only_copy::refuse_missing_part(&config, &path)?;
             }

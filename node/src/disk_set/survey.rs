@@ -277,7 +277,7 @@ pub(super) async fn survey(
 
     let mut list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
         cluster,
-        is_raised: (to_found.contains(&Group::Om) || !has_data) && config.data_disk_count() > 1,
+        is_raised: (to_found.contains(&Group::OM) || !has_data) && config.data_disk_count() > 1,
         ..DiskList::default()
     });
     drop(locks);
@@ -360,9 +360,16 @@ impl Survey {
 
         self.note = note::read(config, cluster, &ids.values().copied().collect()).await;
         if self.note.is_none() {
-            note::write(config, ids, Stamp { cluster, ..Stamp::default() }).await;
+            note::write(config, ids, Default::default(), Stamp { cluster, ..Stamp::default() })
+                .await;
         }
         Ok(())
+    }
+
+    /// Returns the group of each replica on the disks that belongs to an added OM group.
+    pub(crate) fn added_groups(&self) -> impl Iterator<Item = Group> {
+        let replicas = self.holdings.values().flat_map(|holdings| &holdings.replicas);
+        replicas.map(|found| found.group).filter(|group| group.added().is_some())
     }
 
     /// Takes in the disks, and gives each the new list.

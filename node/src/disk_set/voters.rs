@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -20,13 +21,14 @@ use client::service::{CallError, OmService, ScmService};
 use consensus::{Lane, Leadership, PeerEndpoint, PeerTransport, SnapshotStream};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use peers::HttpPeers;
 use platform::bulkhead::Bulkhead;
 use platform::scan::ScanSpeed;
 use platform::{task, watch};
-use wire::group::{GroupInfo, Member};
-use wire::om::{OmReply, OmRequest};
+use wire::group::{GroupInfo, Member, MembershipChange};
+use wire::host::HostPort;
+use wire::om::{FOUNDING_RAFT_IDS, OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
@@ -88,6 +90,14 @@ pub(crate) struct Voters {
     /// Whether SCM is asked for leases. Before the start has waited for the datanodes, it would open
     /// containers on only some of them.
     pub(super) grants_leases: watch::Sender<bool>,
+    /// The lowest raft id of the replicas that serve. It is the maximum until an added group is known
+    /// to be founded.
+    pub(super) serves_from: AtomicU64,
+    /// The raft id and the level with which group 0 has let this process found the group.
+    pub(super) permit: Mutex<Option<(u64, FeatureLevel)>>,
+    /// Where the leader was last seen. Callers would not find a group that has left all the nodes
+    /// that they know.
+    leader_hint: Mutex<Option<HostPort>>,
 }
 
 impl Replica {
@@ -156,6 +166,9 @@ impl Voters {
             replicas: RwLock::default(),
             leader: watch::Sender::new(None),
             grants_leases: watch::Sender::new(false),
+            serves_from: AtomicU64::new(group.added().map_or(0, |_| u64::MAX)),
+            permit: Mutex::default(),
+            leader_hint: Mutex::default(),
         })
     }
 
@@ -177,7 +190,7 @@ impl Voters {
         dir: PathBuf,
     ) -> anyhow::Result<Arc<Replica>> {
         // OM's threads answer all reads of the namespace.
-        let threads = if self.group == Group::Om { task::cores() } else { 2 };
+        let threads = if self.group == Group::Scm { 2 } else { task::cores() };
         let replica = Arc::new(Replica {
             member,
             dir,
@@ -243,6 +256,13 @@ impl Voters {
         });
     }
 
+    /// Records where the leader is, for the time when no replica runs here.
+    pub(super) fn note_leader(&self, group: &GroupInfo) {
+        if let Some(leader) = group.members.iter().find(|info| info.is_leader) {
+            *self.leader_hint.lock() = Some(leader.member.address.clone());
+        }
+    }
+
     /// Returns whether a replica leads.
     pub(crate) fn has_leader(&self) -> bool {
         self.leader.borrow().is_some()
@@ -284,11 +304,12 @@ impl Voters {
         }))
     }
 
-    /// Runs a call in a replica's bulkhead, for as long as the leader stays the same.
+    /// Runs a call in a replica's bulkhead, for as long as the leader stays the same. The call
+    /// also gets the replica's raft id.
     async fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         kind: CallKind,
-        call: impl FnOnce(Service) -> F,
+        call: impl FnOnce(Service, u64) -> F,
     ) -> Result<T, Failure> {
         let name = self.group.name();
         let mut leader = self.leader.subscribe();
@@ -299,12 +320,14 @@ impl Voters {
                 Some(_) => format!("no replica of {name} runs on this node"),
                 None => format!("{name} has no leader: most of its disks must work"),
             };
-            return Err(Failure::new(Status::Retry, message));
+            let leader = self.leader_hint.lock().clone();
+            let status = if leader.is_some() { Status::NotLeader } else { Status::Retry };
+            return Err(Failure { leader, ..Failure::new(status, message) });
         };
 
         // No other replica here could answer while this one hangs.
         if replica.bulkhead.is_inline() {
-            return Ok(call(service).await);
+            return Ok(call(service, replica.member.raft_id).await);
         }
 
         let given_up = async {
@@ -315,7 +338,7 @@ impl Voters {
         };
         let outcome = tokio::select! {
             biased;
-            outcome = replica.bulkhead.run(call(service)) => outcome,
+            outcome = replica.bulkhead.run(call(service, replica.member.raft_id)) => outcome,
             () = given_up => None,
         };
         outcome
@@ -328,6 +351,35 @@ impl Voters {
     }
 }
 
+/// Has a replica that was removed name a remaining member, because it hears of no leader any more.
+fn with_hint(mut error: CallError, om: &meta::Om) -> CallError {
+    if let CallError::Failed(Failure { status: Status::NotLeader, leader: hint @ None, .. }) =
+        &mut error
+    {
+        let GroupInfo { raft_id, members, .. } = om.group_info();
+        let is_removed = members.iter().all(|info| info.member.raft_id != raft_id);
+        let newest = members.last().filter(|info| is_removed && !info.member.has_no_address());
+        *hint = newest.map(|info| info.member.address.clone());
+    }
+    error
+}
+
+/// Returns whether the replica with this raft id answers a call before its group is founded. If its
+/// attempt was abandoned, it would otherwise say that the group has no buckets and no blocks.
+fn is_for_founding(request: &OmRequest, raft_id: u64) -> bool {
+    match request {
+        OmRequest::MembershipChange(MembershipChange::AddLearner(new)) => {
+            new.raft_id / FOUNDING_RAFT_IDS == raft_id / FOUNDING_RAFT_IDS
+        }
+        OmRequest::MembershipChange(_)
+        | OmRequest::GetGroup(_)
+        | OmRequest::GetFeatureLevel(_)
+        | OmRequest::GetLifecyclePaused(_)
+        | OmRequest::TransferLeadership(_) => true,
+        _ => false,
+    }
+}
+
 #[async_trait]
 impl OmService for Voters {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
@@ -336,8 +388,12 @@ impl OmService for Voters {
             OmRequest::TransferLeadership(_) => CallKind::Transfer,
             _ => CallKind::Leader,
         };
-        let call = async move |service| match service {
-            Service::Om(om) => om.handle(request).await,
+        let (name, serves_from) = (self.group.name(), self.serves_from.load(Ordering::Relaxed));
+        let call = async move |service, raft_id| match service {
+            _ if raft_id < serves_from && !is_for_founding(&request, raft_id) => {
+                Err(Failure::new(Status::Retry, format!("{name} has not started yet")).into())
+            }
+            Service::Om(om) => om.handle(request).await.map_err(|error| with_hint(error, &om)),
             Service::Scm(_) => unreachable!("calls of OM go to its own voters"),
         };
         self.call(kind, call).await?
@@ -347,7 +403,7 @@ impl OmService for Voters {
 #[async_trait]
 impl ScmService for Voters {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        if matches!(request, ScmRequest::GrantLease(_)) {
+        if matches!(request.bare(), ScmRequest::GrantLease(_)) {
             // This fails only if the sender was dropped, and `self` holds it.
             let _ = self.grants_leases.subscribe().wait_for(|grants| *grants).await;
         }
@@ -357,7 +413,7 @@ impl ScmService for Voters {
             ScmRequest::TransferLeadership(_) => CallKind::Transfer,
             _ => CallKind::Leader,
         };
-        let call = async move |service| match service {
+        let call = async move |service, _| match service {
             Service::Scm(scm) => scm.handle(request).await,
             Service::Om(_) => unreachable!("calls of SCM go to its own voters"),
         };

@@ -19,6 +19,7 @@ use super::list::{LIST_NAME, REPLACE_NAME};
 use super::returns::Absence;
 use super::survey::{AdoptedDisk, Findings, is_ready_for_format, on_disk};
 use super::{DiskSet, PROBE_INTERVAL};
+use crate::config::Group;
 
 /// The maximum number of threads that may hang in the checks of one directory.
 const HANGS_MAX: usize = 64;
@@ -36,8 +37,8 @@ impl DiskSet {
         let serve = async {
             // A datanode proves that the store exists, so it comes after both groups.
             if is_founding && !self.config.is_cluster() {
-                self.links.scm_voters.wait_for_leader().await;
-                self.links.om_voters.wait_for_leader().await;
+                self.voters(Group::Scm).wait_for_leader().await;
+                self.voters(Group::OM).wait_for_leader().await;
             }
             if let Err(error) = self.start_datanode(&disk).await {
                 return error;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::failover::{OmClient, ScmClient};
+use client::failover::ScmClient;
 use client::http::tls::GuestHandler;
+use client::router::OmRouter;
 use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
@@ -30,7 +31,7 @@ pub(crate) struct Sponsor {
     pub(crate) node: Arc<JoinedNode>,
     pub(crate) cluster: ClusterIdentity,
     pub(crate) root: Arc<RwLock<RootKey>>,
-    pub(crate) om: Arc<OmClient>,
+    pub(crate) om: Arc<OmRouter>,
     pub(crate) scm: Arc<ScmClient>,
     /// See [`super::common_settings`].
     pub(crate) settings: BTreeMap<String, String>,
@@ -89,7 +90,7 @@ impl Sponsor {
         if skew_ms > SKEW_MAX_MS {
             return refuse(format!("the clocks differ by {} s: run NTP on both", skew_ms / 1000));
         }
-        if program.level < call_om(&*self.om, GetFeatureLevel {}).await? {
+        if program.level < call_om(&**self.om.first(), GetFeatureLevel {}).await? {
             return refuse(format!("version {} is too old for this cluster", program.version));
         }
         let differs = |(key, own): &(&String, &String)| application.settings.get(*key) != Some(own);

@@ -193,6 +193,12 @@ impl Datanode {
         }
     }
 
+    /// Returns whether it has a replica of a container, even one that cannot be read.
+    pub fn has_replica(&self, container: ContainerId) -> bool {
+        let is_open = self.node.containers.read().contains_key(&container);
+        is_open || self.node.lost.lock().contains_key(&container)
+    }
+
     /// Returns the current reports on the disk and the replicas, as sent to SCM.
     pub fn report(&self) -> (DiskReport, Vec<ReplicaReport>) {
         (self.node.disk_report(), self.node.replica_reports())

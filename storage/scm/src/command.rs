@@ -2,14 +2,16 @@
 //! or removed.
 //!
 //! Every random choice and the proposer's time are in the command, so that applying it is pure.
+//! A field `group` names the OM group that has asked for the command.
 
 use serde::{Deserialize, Serialize};
 use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;
 use wire::erasure::{ErasureCode, Shard, is_first};
-use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
 use wire::message_pack;
+use wire::recovery::OmEra;
 use wire::worker::PauseWorker;
 
 use crate::schema::{CodingPolicy, DiskRow, OperationalState};
@@ -86,6 +88,15 @@ pub(crate) enum Command {
     RebuildShard(RebuildShard),
     /// [`Self::PassDeletions`] for several containers.
     PassManyDeletions(Vec<PassDeletions>),
+    /// Takes one step to follow the recovery of an OM group other than 0.
+    BeginOmEra(BeginOmEra),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BeginOmEra {
+    pub(crate) era: OmEra,
+    /// The first deletion transaction that it cancels.
+    pub(crate) from: (ContainerId, u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,11 +144,15 @@ pub(crate) struct GrantLease {
     pub(crate) members: Vec<DatanodeId>,
     pub(crate) count: u64,
     pub(crate) now_ms: UnixMs,
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub(crate) group: OmGroupId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReturnLeases {
     pub(crate) leases: Vec<LeaseId>,
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub(crate) group: OmGroupId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,6 +182,8 @@ pub(crate) struct LogDeletions {
     /// This command's place in the batch, from 0.
     pub(crate) part: u32,
     pub(crate) deletions: Vec<DeletionPart>,
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub(crate) group: OmGroupId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,6 +219,8 @@ pub(crate) struct DegradeContainer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetireContainer {
     pub(crate) container: ContainerId,
+    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    pub(crate) group: OmGroupId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

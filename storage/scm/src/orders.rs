@@ -4,7 +4,7 @@
 //! opens again, a deletion transaction stays, a DELETING replica never changes its state, a
 //! generation is never given twice. So orders of a leader that has lost its quorum and reads old
 //! rows do no harm. Datanodes still refuse them once they know a later term. An order is repeated
-//! until a report shows its effect.
+//! until a report shows its effect. Only a recovery takes deletions back (`state::om_era`).
 //!
 //! A heartbeat looks only at the containers that its datanode is due an order for. They take turns.
 //!
@@ -111,7 +111,7 @@ impl<R: Rows> OrderWriter<'_, R> {
     /// Adds the orders of one class that concern whole replicas.
     fn replica_orders(&mut self, class: OrderClass) -> Result<(), StoreError> {
         let (activity, datanode) = (self.activity, self.datanode);
-        for id in activity.due(datanode, class).take(HEARTBEAT_VISITS_MAX) {
+        for id in activity.due(datanode, class, self.cluster.now_ns).take(HEARTBEAT_VISITS_MAX) {
             if self.orders.commands.len() >= HEARTBEAT_ORDERS_MAX {
                 break;
             }
@@ -151,7 +151,7 @@ impl<R: Rows> OrderWriter<'_, R> {
         let class = OrderClass::DeleteBlocks;
         let mut budget = DeletionBudget::beside(node.awaited_deletions(cluster.now_ns));
 
-        for id in activity.due(datanode, class).take(HEARTBEAT_VISITS_MAX) {
+        for id in activity.due(datanode, class, cluster.now_ns).take(HEARTBEAT_VISITS_MAX) {
             if budget.is_spent() {
                 break;
             }
@@ -162,7 +162,9 @@ impl<R: Rows> OrderWriter<'_, R> {
             } else if let Some((row, replica)) = self.visit(class, id)?
                 && let Some(report) = lagging_report(cluster.fleet, id, &row, &replica)
             {
-                let orders = deletion_orders(rows, &row, (&replica, report), term, &mut budget)?;
+                let keeps = activity.read_backs.awaits_group(id, cluster.now_ns);
+                let orders =
+                    deletion_orders(rows, &row, (&replica, report), term, keeps, &mut budget)?;
                 self.orders.commands.extend(orders);
             }
         }
@@ -311,7 +313,7 @@ impl<R: Rows> OrderWriter<'_, R> {
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So
                 // nothing is ordered.
-                if id.0 > load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0u64) {
+                if id.number() > load(self.rows, META, meta::LAST_CONTAINER)?.unwrap_or(0u64) {
                     self.orders.never_opened.push(replica_id);
                 }
                 self.orders.cleared.push(replica_id);
@@ -370,6 +372,7 @@ impl<R: Rows> OrderWriter<'_, R> {
                         .unlisted
                         .extend(report.and_then(|it| keep_unlisted(&row, datanode, it)));
                 }
+                Some(_) if self.activity.read_backs.awaits_group(id, self.cluster.now_ns) => {}
                 Some(_) => {
                     if self.may_order(replica_id, OrderKind::Drop) {
                         self.push(replica_id, None, DatanodeAction::DeleteReplica);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::erasure::{CodeChoice, ErasureCode};
-use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, PipelineId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
 
@@ -30,7 +30,7 @@ pub(crate) const DATANODE: Table = Table::new(3, "datanode");
 pub(crate) const PIPELINE: Table = Table::new(4, "pipeline");
 /// Leases not yet returned, by id.
 pub(crate) const LEASE: Table = Table::new(5, "lease");
-/// OM's request number -> lease id, until the lease is returned.
+/// OM's request number -> lease id, until the lease is returned. See [`group_key`].
 pub(crate) const REQUEST: Table = Table::new(6, "request");
 /// Deletion transactions that some replica has not done, by (container, transaction).
 pub(crate) const DELETION: Table = Table::new(7, "deletion");
@@ -61,7 +61,7 @@ pub const TABLES: &[Table] = &[
 
 /// Names of the rows in [`META`].
 pub(crate) mod meta {
-    /// The last container id given.
+    /// The last container number given. All OM groups share the numbers.
     pub(crate) const LAST_CONTAINER: &[u8] = b"last_container";
     /// The last pipeline id given.
     pub(crate) const LAST_PIPELINE: &[u8] = b"last_pipeline";
@@ -71,8 +71,10 @@ pub(crate) mod meta {
     pub(crate) const LAST_TOKEN_KEY: &[u8] = b"last_token_key";
     /// The time of the last command that carried one. The state's time never goes back.
     pub(crate) const CLOCK: &[u8] = b"clock";
-    /// How far OM's last deletion batch has been logged.
+    /// How far OM's last deletion batch has been logged. See [`super::group_key`].
     pub(crate) const DELETION_BATCH: &[u8] = b"deletion_batch";
+    /// The latest era of an OM group that was recovered alone. See [`super::group_key`].
+    pub(crate) const OM_ERA: &[u8] = b"om_era";
     /// The number of the latest request for a scrub.
     pub(crate) const SCRUB_REQUEST: &[u8] = b"scrub_request";
     /// The names of the paused workers. The row is absent if there are none.
@@ -252,7 +254,7 @@ pub(crate) struct DeletionBatchRow {
 pub(crate) struct RestoreRow {
     /// No container, lease, generation or deletion of the lost group had a higher number.
     pub(crate) floor: u64,
-    /// The last container that the backup knew.
+    /// The number of the last container that the backup knew.
     pub(crate) last_container: ContainerId,
     /// Whether an operator has confirmed the restore.
     pub(crate) is_confirmed: bool,
@@ -271,6 +273,19 @@ impl std::fmt::Debug for TokenKeyRow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "TokenKeyRow(***, {}..{})", self.created_ms, self.expires_ms)
     }
+}
+
+/// The row [`meta::OM_ERA`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OmEraRow {
+    pub(crate) floor: u64,
+    /// The next deletion transaction of an earlier era. None once all are cancelled.
+    pub(crate) to_cancel: Option<(ContainerId, u64)>,
+}
+
+/// Returns the key of a row that each OM group has for itself.
+pub(crate) fn group_key(row_key: &[u8], group: OmGroupId) -> Vec<u8> {
+    if group.is_first() { row_key.to_vec() } else { [row_key, &[group.0]].concat() }
 }
 
 /// Returns the row key of a deletion transaction.

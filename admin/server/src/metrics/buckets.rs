@@ -3,14 +3,14 @@
 
 use std::cmp::Reverse;
 
+use admin_api::silent_group_of;
 use tokio::time::timeout;
 use wire::names::BucketName;
 use wire::operator::{ListNamespaceBuckets, ListVolumes, NamespaceBucket, PAGE_MAX};
 
 use super::text::Samples;
-use crate::api::AdminContext;
+use crate::api::{AdminContext, CALL_TIMEOUT};
 use crate::error::ApiResult;
-use crate::status::CALL_TIMEOUT;
 
 /// Maximum number of buckets that get series.
 const REPORTED_MAX: usize = 1000;
@@ -48,6 +48,8 @@ async fn list(context: &AdminContext, buckets: &mut Vec<NamespaceBucket>) -> Api
 }
 
 fn largest(mut buckets: Vec<NamespaceBucket>, are_all: bool) -> Samples {
+    let unknown = buckets.extract_if(.., |bucket| silent_group_of(bucket).is_some()).count();
+    let are_all = are_all && unknown == 0;
     // A link has no objects of its own.
     buckets.retain(|bucket| bucket.source.is_none());
     buckets.sort_by_key(|bucket| Reverse(bucket.used_bytes));

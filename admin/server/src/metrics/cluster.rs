@@ -2,7 +2,7 @@
 //!
 //! The texts of problems stay out, because they may name buckets and keys.
 
-use admin_api::{ClusterStatus, GetStatus, Severity};
+use admin_api::{ClusterStatus, GetStatus, OmGroupStatus, Severity};
 use wire::domain::FailureDomain;
 use wire::group::{GroupInfo, MemberRole};
 use wire::om::TargetInfo;
@@ -18,8 +18,11 @@ pub(super) async fn collect(context: &AdminContext) -> Samples {
 
     add_health(&mut samples, &status);
     add_contents(&mut samples, &status);
-    for group in status.om_group.iter().chain(&status.scm_group) {
+    for group in status.raft_groups() {
         add_voters(&mut samples, group);
+    }
+    for group in &status.om_groups {
+        add_om_group(&mut samples, group);
     }
     for datanode in &status.datanodes {
         add_datanode(&mut samples, datanode, context.disk_full_percent);
@@ -56,10 +59,14 @@ fn add_health(samples: &mut Samples, status: &ClusterStatus) {
     }
 
     // Only leaders give overviews.
-    samples.set("leader_up", &[("group", "om")], status.om.is_some());
+    let is_first_up = status.om_overviews().any(|(id, _)| id.is_first());
+    samples.set("leader_up", &[("group", "om")], is_first_up);
+    for group in status.further_om_groups() {
+        samples.set("leader_up", &[("group", group.id.name())], group.overview.is_some());
+    }
     samples.set("leader_up", &[("group", "scm")], status.scm.is_some());
-    if let (Some(om), Some(scm)) = (&status.om, &status.scm) {
-        samples.set("out_of_space", &[], scm.without_room.contains(&om.default_replication));
+    if let (Some(replication), Some(scm)) = (status.default_replication(), &status.scm) {
+        samples.set("out_of_space", &[], scm.without_room.contains(&replication));
     }
 
     if let Some(tolerance) = &status.tolerance {
@@ -108,7 +115,19 @@ fn add_contents(samples: &mut Samples, status: &ClusterStatus) {
 
     if let Some(damage) = &status.damage {
         let names_keys = !damage.unreadable_keys.is_empty() || !damage.unreachable.keys.is_empty();
-        samples.set("data_unreadable", &[], names_keys || damage.rows.count > 0);
+        let is_unreadable = names_keys || damage.rows.count > 0;
+        if is_unreadable || damage.silent_om_groups.is_empty() {
+            samples.set("data_unreadable", &[], is_unreadable);
+        }
+    }
+}
+
+fn add_om_group(samples: &mut Samples, group: &OmGroupStatus) {
+    let labels = [("group", group.id.name())];
+    samples.set("om_group_open", &labels, group.is_open && group.is_founded);
+    if let Some(om) = &group.overview {
+        samples.set("om_group_buckets", &labels, om.buckets);
+        samples.set("om_group_objects", &labels, om.keys);
     }
 }
 

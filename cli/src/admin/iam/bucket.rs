@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{BlockBucket, Client, GetAccount, ListAccounts, ListBuckets, TakeOverBucket};
+use admin_api::{
+    BlockBucket, Client, GetAccount, ListAccounts, ListBuckets, TakeOverBucket, silent_group_of,
+};
 use clap::Subcommand;
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::account_id;
@@ -91,12 +93,19 @@ async fn list(context: &CliContext, account: Option<String>) -> anyhow::Result<(
     let names: BTreeMap<_, _> =
         accounts.into_iter().map(|account| (account.canonical_id, account.name)).collect();
     let row = |bucket: &NamespaceBucket| {
+        let silent = silent_group_of(bucket);
+        let known = |text| if silent.is_some() { "?".to_owned() } else { text };
         vec![
             bucket.name.to_string(),
             names.get(&bucket.owner).cloned().unwrap_or_else(|| account_id(&bucket.owner.0)),
-            bucket.keys.to_string(),
-            size(bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes),
-            if bucket.is_blocked { "blocked" } else { "" }.to_owned(),
+            known(bucket.keys.to_string()),
+            known(size(
+                bucket.used_bytes + bucket.hidden.upload_bytes + bucket.hidden.snapshot_bytes,
+            )),
+            match silent {
+                Some(id) => format!("OM group {id} is down"),
+                None => if bucket.is_blocked { "blocked" } else { "" }.to_owned(),
+            },
         ]
     };
     let text = table(&["bucket", "account", ">objects", ">used", "state"], buckets.iter().map(row));

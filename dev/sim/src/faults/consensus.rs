@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use admin_api::Service;
-use checker::{BODY_BYTES_MIN, BUCKETS, Condition, OpRequest, RequestOptions};
+use checker::{BODY_BYTES_MIN, Condition, OpRequest, RequestOptions};
 use node::config::Role;
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -29,7 +29,7 @@ use s3_client::Payload;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-use super::heal_after;
+use super::{draw_om_group, heal_after, nodes_of};
 use crate::cluster::CrashKind;
 use crate::run::Run;
 use crate::seed::{millis, pick};
@@ -52,8 +52,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// applied gives a stale answer. Clients read more than they write.
 pub(super) async fn lose_commit_index(run: &Run, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
-    let Some((leader, peers)) = leader_and_peers(run).await else { return };
-    delay_meta_links(run, 20..150, rng);
+    let group = draw_om_group(run, rng);
+    let Some((leader, peers)) = leader_and_peers(run, group).await else { return };
+    delay_links(run, group, 20..150, rng).await;
     run.is_busy.set(true);
     sleep(millis(rng, 500..2500)).await;
 
@@ -78,17 +79,18 @@ pub(super) async fn lose_commit_index(run: &Run, rng: &mut ChaCha8Rng) {
 /// it dies while it installs that.
 pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
-    let Some((leader, peers)) = leader_and_peers(run).await else { return };
+    let group = draw_om_group(run, rng);
+    let Some((leader, peers)) = leader_and_peers(run, group).await else { return };
     let behind = pick(rng, peers);
-    cluster.network.cut(&[behind], &cluster.metas());
-    let is_compacted = flood_until_compacted(run, behind).await;
+    cluster.network.cut(&[behind], &nodes_of(run, group).await);
+    let is_compacted = flood_until_compacted(run, group, behind).await;
     cluster.network.heal();
     if !is_compacted {
         run.trace.line(format!("the logs still hold what {behind} lacks"));
         return;
     }
 
-    delay_meta_links(run, 40..100, rng);
+    delay_links(run, group, 40..100, rng).await;
     cluster.network.cut(&[leader], &cluster.nodes());
     let steps = [
         "consensus_snapshot_log_reset",
@@ -104,7 +106,8 @@ pub(super) async fn die_at_snapshot(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
 /// Freezes the leader until its successor has acknowledged a write. A gateway that reaches only the
 /// old leader then reads that key, and the old leader wakes with the read waiting for it.
 pub(super) async fn read_at_old_leader(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
-    let Some((leader, peers)) = leader_and_peers(run).await else { return };
+    let group = draw_om_group(run, rng);
+    let Some((leader, peers)) = leader_and_peers(run, group).await else { return };
     let mut gateways = run.cluster.ready(Role::Gateway);
     gateways.shuffle(rng);
     // A gateway on the machine of the leader can only be the reader.
@@ -127,15 +130,18 @@ pub(super) async fn read_at_old_leader(run: &Rc<Run>, rng: &mut ChaCha8Rng) {
     tokio::join!(read, wake);
 }
 
-async fn leader_and_peers(run: &Run) -> Option<(NodeIndex, Vec<NodeIndex>)> {
-    super::leader_and_peers(run, Service::Om)
-        .await
-        .filter(|(_, peers)| peers.len() + 1 >= METAS_MIN)
+async fn leader_and_peers(run: &Run, group: Service) -> Option<(NodeIndex, Vec<NodeIndex>)> {
+    super::leader_and_peers(run, group).await.filter(|(_, peers)| peers.len() + 1 >= METAS_MIN)
 }
 
-/// Delays the links between the meta nodes, but not those to other nodes.
-fn delay_meta_links(run: &Run, range_ms: std::ops::Range<u64>, rng: &mut ChaCha8Rng) {
-    let (metas, longest) = (run.cluster.metas(), millis(rng, range_ms));
+/// Delays the links between the nodes of a group, but not those to other nodes.
+async fn delay_links(
+    run: &Run,
+    group: Service,
+    range_ms: std::ops::Range<u64>,
+    rng: &mut ChaCha8Rng,
+) {
+    let (metas, longest) = (nodes_of(run, group).await, millis(rng, range_ms));
     for (at, one) in metas.iter().enumerate() {
         for other in &metas[..at] {
             run.cluster.network.delay(
@@ -148,14 +154,18 @@ fn delay_meta_links(run: &Run, range_ms: std::ops::Range<u64>, rng: &mut ChaCha8
 }
 
 /// Writes until no other log holds what `behind` lacks. Returns whether that was reached.
-async fn flood_until_compacted(run: &Rc<Run>, behind: NodeIndex) -> bool {
-    let flooders: Vec<_> =
-        (0..FLOODERS).map(|number| spawn_local(flood(run.clone(), number, behind))).collect();
+async fn flood_until_compacted(run: &Rc<Run>, group: Service, behind: NodeIndex) -> bool {
+    let Some((bucket, _)) = run.plan.buckets().find(|(_, id)| Service::Om(*id) == group) else {
+        return false;
+    };
+    let flooders: Vec<_> = (0..FLOODERS)
+        .map(|number| spawn_local(flood(run.clone(), bucket, number, behind)))
+        .collect();
     let until = Instant::now() + COMPACTION_TIMEOUT;
     let mut is_compacted = false;
     while !is_compacted && Instant::now() < until && !run.is_load_over.get() {
         sleep(POLL_INTERVAL).await;
-        let replicas = run.cluster.registry().replicas(Service::Om).await;
+        let replicas = run.cluster.registry().replicas(group).await;
         let (lagging, others): (Vec<_>, Vec<_>) =
             replicas.iter().partition(|(replica, _)| replica.disk.node == behind);
         let Some((_, lagging)) = lagging.last() else { continue };
@@ -166,14 +176,12 @@ async fn flood_until_compacted(run: &Rc<Run>, behind: NodeIndex) -> bool {
 }
 
 /// Writes empty objects, which are nothing but log entries. The history does not record them.
-async fn flood(run: Rc<Run>, number: usize, avoided: NodeIndex) {
+async fn flood(run: Rc<Run>, bucket: &str, number: usize, avoided: NodeIndex) {
     let mut gateways = run.cluster.ready(Role::Gateway);
     gateways.retain(|gateway| *gateway != avoided);
     let Some(gateway) = gateways.get(number % gateways.len().max(1)) else { return };
     let client = run.s3(*gateway);
     for _ in 0..FLOOD_MAX {
-        drop(
-            run.cluster.outside.run(client.put_object(BUCKETS[0], "flood", Payload::empty())).await,
-        );
+        drop(run.cluster.outside.run(client.put_object(bucket, "flood", Payload::empty())).await);
     }
 }

@@ -6,7 +6,7 @@
 //!   hangs for a while
 //! ```
 //!
-//! Invariant: a disk is replaced only if every container and both groups survive that.
+//! Invariant: a disk is replaced only if every container and all groups survive that.
 //!
 //! Not here: the checks (`audit`).
 
@@ -22,7 +22,6 @@ use wire::operator::{ContainerHealth, ReplicaInfo};
 use super::{disturb_disks, restart};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
-use crate::registry::GROUPS;
 use crate::run::Run;
 use crate::seed::pick;
 use crate::shape::DiskSlot;
@@ -111,7 +110,7 @@ pub(crate) fn replace_disk(run: &Run, disk: DiskSlot) {
 /// Returns whether all members on other disks are voters that answer their leader, and a majority.
 async fn groups_survive(run: &Run, lost: DiskSlot) -> bool {
     let registry = run.cluster.registry();
-    for group in GROUPS {
+    for group in run.cluster.shape.raft_groups() {
         let Some((_, info)) = registry.leader(group).await else { return false };
         let replicas = registry.replicas(group).await;
         let survivors = info.members.iter().filter(|member| {

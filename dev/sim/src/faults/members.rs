@@ -24,11 +24,12 @@ use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 use wire::group::MemberRole;
 
-use crate::registry::GROUPS;
 use crate::run::Run;
 use crate::seed::{millis, pick};
 use crate::shape::NodeIndex;
 
+/// The groups of a meta node, in the order in which operators change them.
+const GROUPS: [Service; 2] = [Service::Scm, Service::OM];
 /// Minimum number of meta nodes for a replacement.
 const METAS_MIN: usize = 3;
 /// Pause between two attempts of the operator.

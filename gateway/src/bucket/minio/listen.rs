@@ -182,7 +182,10 @@ impl Listener {
                     return Some(Err(Failure::new(Status::Refused, error.message)));
                 }
                 // The changes wait in the journal until OM answers or memory is free.
-                Err(error) if error.status.is_server_error() => sleep(POLL_PAUSE).await,
+                Err(error) if error.status.is_server_error() => {
+                    // Buckets that cannot be reached must not delay the others.
+                    sleep(if self.round.is_empty() { POLL_PAUSE } else { PAUSE_PER_BUCKET }).await;
+                }
                 Err(_) => return None,
             }
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   caller           request                           served by              body
 //!   OmStub, ScmStub  POST /om/v1, /scm/v1              om_router, scm_router  MessagePack
-//!                    POST /om/v1/relay, /scm/v1/relay  om_relay_router, ..    the same, forwarded
+//!                    POST /om/v1/relay, /scm/v1/relay  om_group_router, ..    the same, forwarded
 //!   GatewayStub      POST /gateway/v1                  gateway_router         MessagePack
 //!   DatanodeStub     PUT  /block/v1                    datanode_router        sends a block
 //!                    POST /block/v1/read               datanode_router        returns a range
@@ -52,7 +52,7 @@ pub use exchange::RpcExchange;
 pub use holder::Holder;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{
-    GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_relay_router,
+    GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_group_router,
     om_router, scm_relay_router, scm_router,
 };
 pub use serve::{serve, serve_operators};
@@ -61,7 +61,7 @@ pub use transport::{Transport, TransportConfig};
 pub use upload::{IncomingUpload, UploadTarget};
 pub use user_slots::UserSlot;
 
-/// The path for calls to OM.
+/// The path for calls to OM's group 0. Group 1 has `/om1/v1`, and so on.
 pub const OM_PATH: &str = "/om/v1";
 /// The path for calls to SCM.
 pub const SCM_PATH: &str = "/scm/v1";

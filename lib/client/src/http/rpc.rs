@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use wire::cluster_key::body_digest;
 use wire::gateway::{GatewayReply, GatewayRequest};
 use wire::host::HostPort;
+use wire::ids::OmGroupId;
 use wire::limits::{RPC_BYTES_MAX, SCM_REQUEST_BYTES_MAX};
 use wire::message::{Message, RpcResponse};
 use wire::om::{OmReply, OmRequest};
@@ -32,6 +33,7 @@ use super::transport::Transport;
 use super::{
     GATEWAY_PATH, NODE_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH,
 };
+use crate::failover::Routing;
 use crate::service::{CallError, GatewayService, NodeService, OmService, ScmService};
 
 /// OM in another process.
@@ -39,25 +41,36 @@ use crate::service::{CallError, GatewayService, NodeService, OmService, ScmServi
 pub struct OmStub {
     transport: Arc<Transport>,
     peer: HostPort,
-    path: &'static str,
+    path: String,
 }
 
 impl OmStub {
-    /// Creates a stub for the OM at `peer`.
+    /// Creates a stub for the replica of group 0 at `peer`.
     pub fn new(transport: Arc<Transport>, peer: HostPort) -> Self {
-        Self { transport, peer, path: OM_PATH }
+        Self::of_group(transport, peer, OmGroupId::FIRST, Routing::Direct)
     }
 
-    /// Creates a stub for the leader, to which the replica at `peer` passes the calls on.
-    pub fn through(transport: Arc<Transport>, peer: HostPort) -> Self {
-        Self { transport, peer, path: OM_RELAY_PATH }
+    /// Creates a stub for the replica of a group at `peer`, or for the leader behind it.
+    pub fn of_group(
+        transport: Arc<Transport>,
+        peer: HostPort,
+        group: OmGroupId,
+        routing: Routing,
+    ) -> Self {
+        Self { transport, peer, path: om_path(group, routing) }
     }
+}
+
+/// Returns the path for calls to a group. It is signed, so no other group can answer them.
+fn om_path(group: OmGroupId, routing: Routing) -> String {
+    let path = if routing == Routing::Direct { OM_PATH } else { OM_RELAY_PATH };
+    path.replacen(OmGroupId::FIRST.name(), group.name(), 1)
 }
 
 #[async_trait]
 impl OmService for OmStub {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        call(&self.transport, &self.peer, self.path, &request).await
+        call(&self.transport, &self.peer, &self.path, &request).await
     }
 }
 
@@ -143,9 +156,18 @@ pub fn om_router(om: Arc<dyn OmService>, verifier: Arc<Verifier>) -> Router {
     om_route(OM_PATH, om, verifier)
 }
 
-/// Serves a [`Relay`](crate::relay::Relay) under [`OM_RELAY_PATH`].
-pub fn om_relay_router(relay: Arc<dyn OmService>, verifier: Arc<Verifier>) -> Router {
-    om_route(OM_RELAY_PATH, relay, verifier)
+/// Serves the replica of a group and its [`Relay`](crate::relay::Relay).
+pub fn om_group_router(
+    group: OmGroupId,
+    om: Arc<dyn OmService>,
+    relay: Arc<dyn OmService>,
+    verifier: Arc<Verifier>,
+) -> Router {
+    om_route(&om_path(group, Routing::Direct), om, verifier.clone()).merge(om_route(
+        &om_path(group, Routing::Through),
+        relay,
+        verifier,
+    ))
 }
 
 fn om_route(path: &str, om: Arc<dyn OmService>, verifier: Arc<Verifier>) -> Router {

@@ -28,7 +28,7 @@ use wire::clock::{Clock, SystemClock};
 use wire::cluster_key::ClusterKey;
 use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::host::HostPort;
-use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
+use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, OmGroupId, SessionId};
 use wire::limits::{CHUNK_BYTES, CHUNK_RUN_BYTES_MAX, CLOCK_SKEW_MS, RPC_BYTES_MAX};
 use wire::om::{EndSession, GetSigningKey, OmReply, OmRequest, OpenSession, Rejection};
 use wire::scm::{LocateContainers, LogDeletions, ScmReply, ScmRequest};
@@ -261,7 +261,11 @@ fn signing_key_request(access_key: &str) -> GetSigningKey {
 async fn scm_answers_and_fails_as_in_process() {
     let server = Server::start(Arc::default()).await;
     let scm = ScmStub::new(Transport::new(key(1)), server.peer.clone());
-    assert_eq!(call_scm(&scm, LogDeletions { batch: 1, blocks: Vec::new() }).await, Ok(()));
+    assert_eq!(
+        call_scm(&scm, LogDeletions { batch: 1, blocks: Vec::new(), group: OmGroupId::FIRST })
+            .await,
+        Ok(())
+    );
     let failed = call_scm(&scm, LocateContainers { containers: Vec::new() }).await;
     assert_eq!(failed, Err(Failure::new(Status::NotLeader, "LocateContainers")));
     server.stop().await;

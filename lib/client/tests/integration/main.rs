@@ -6,6 +6,7 @@
 mod cluster;
 mod http;
 mod key_io;
+mod om_groups;
 mod read_replicas;
 mod read_shards;
 mod replicas;

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::support::{key, listen, member};
 use async_trait::async_trait;
 use bytes::Bytes;
+use client::failover::Routing;
 use client::http::{
     DatanodeStub, GATEWAY_PATH, GatewayStub, NODE_PATH, NodeStub, OM_PATH, OM_RELAY_PATH, OmStub,
     PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, PROBE_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH,
     SCM_RELAY_PATH, ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router,
-    gateway_router, node_router, om_relay_router, om_router, scm_relay_router, scm_router,
+    gateway_router, node_router, om_group_router, scm_relay_router, scm_router,
 };
 use client::service::{
     CallError, ChunkStream, DatanodeService, GatewayService, NodeService, OmService, ReplicaStream,
@@ -31,7 +32,7 @@ use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use wire::gateway::{ExplainRefusal, GatewayReply, GatewayRequest};
 use wire::health::ProbedDisks;
 use wire::host::HostPort;
-use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
+use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, OmGroupId, SessionId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::om::{OmReply, OmRequest, OpenSession};
 use wire::recovery::{NodeReply, NodeRequest, SurveyNode};
@@ -142,15 +143,13 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
     let datanode = DatanodeStub::new(transport.clone(), peer.clone());
     match path {
         OM_PATH | OM_RELAY_PATH => {
-            let make = if path == OM_PATH { OmStub::new } else { OmStub::through };
-            drop(
-                call_om(&make(transport, peer), OpenSession { nonce: [0; 16], gateway: None })
-                    .await,
-            );
+            let routing = if path == OM_PATH { Routing::Direct } else { Routing::Through };
+            let stub = OmStub::of_group(transport, peer, OmGroupId::FIRST, routing);
+            drop(call_om(&stub, OpenSession { nonce: [0; 16], gateway: None }).await);
         }
         SCM_PATH | SCM_RELAY_PATH => {
             let make = if path == SCM_PATH { ScmStub::new } else { ScmStub::through };
-            let request = ListRetirable { after: ContainerId(0), max: 1 };
+            let request = ListRetirable { after: ContainerId(0), max: 1, group: OmGroupId::FIRST };
             drop(call_scm(&make(transport, peer), request).await);
         }
         GATEWAY_PATH => {
@@ -287,9 +286,11 @@ async fn start(services: &Arc<CountingServices>, receivers: Vec<HostPort>) -> Ho
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = HostPort::from(listener.local_addr().unwrap());
     let verifier = Verifier::of_node(key(), receivers);
-    let router = om_router(services.clone(), verifier.clone())
+    let om =
+        |id| om_group_router(OmGroupId(id), services.clone(), services.clone(), verifier.clone());
+    let router = om(0)
+        .merge(om(2))
         .merge(scm_router(services.clone(), verifier.clone()))
-        .merge(om_relay_router(services.clone(), verifier.clone()))
         .merge(scm_relay_router(services.clone(), verifier.clone()))
         .merge(gateway_router(services.clone(), verifier.clone()))
         .merge(node_router(services.clone(), verifier.clone()))
@@ -297,6 +298,21 @@ async fn start(services: &Arc<CountingServices>, receivers: Vec<HostPort>) -> Ho
         .merge(peer_router(vec![services.clone()], verifier));
     listen(listener, router);
     address
+}
+
+#[tokio::test]
+async fn a_call_reaches_only_its_own_om_group() {
+    let services = Arc::new(CountingServices::default());
+    let peer = start(&services, Vec::new()).await;
+    let transport = Transport::of_node(TransportConfig::new(key(), "m1"));
+
+    for (group, calls) in [(1, 0), (2, 2)] {
+        for routing in [Routing::Direct, Routing::Through] {
+            let stub = OmStub::of_group(transport.clone(), peer.clone(), OmGroupId(group), routing);
+            drop(call_om(&stub, OpenSession { nonce: [0; 16], gateway: None }).await);
+        }
+        assert_eq!(services.0.load(Ordering::SeqCst), calls);
+    }
 }
 
 #[tokio::test]

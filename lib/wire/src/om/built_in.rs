@@ -30,7 +30,8 @@ pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
         actions: "admin:GetStatus admin:GetActivity admin:GetWorkers admin:GetGroup \
                   admin:GetOmOverview admin:GetScmOverview admin:GetRepair admin:GetScrub \
                   admin:GetReconciliation admin:ListDatanodes admin:GetDatanode \
-                  admin:ListContainers admin:GetContainer admin:ListPipelines admin:GetUpgrade",
+                  admin:ListContainers admin:GetContainer admin:ListPipelines admin:GetUpgrade \
+                  admin:GetOmGroups",
     },
     BuiltInPolicy {
         name: "AdministratorAccess",

@@ -13,6 +13,7 @@ mod bucket;
 mod bucket_config;
 mod built_in;
 mod encryption;
+mod groups;
 mod iam;
 mod journal;
 mod key;
@@ -21,6 +22,7 @@ mod multipart;
 mod operations;
 mod policy;
 mod rejection;
+mod route;
 mod session;
 mod snapshot;
 mod target;
@@ -34,6 +36,7 @@ pub use bucket::*;
 pub use bucket_config::*;
 pub use built_in::*;
 pub use encryption::*;
+pub use groups::*;
 pub use iam::*;
 pub use journal::*;
 pub use key::*;
@@ -42,6 +45,7 @@ pub use multipart::*;
 pub use operations::*;
 pub use policy::*;
 pub use rejection::*;
+pub use route::*;
 pub use session::*;
 pub use snapshot::*;
 pub use target::*;
@@ -59,7 +63,7 @@ use crate::block::{BlockToken, ContainerLocation, Replication};
 use crate::call::service_calls;
 use crate::erasure::{GetWriteCoding, WriteCoding};
 use crate::group::{GroupInfo, MembershipChange};
-use crate::ids::{SessionId, WriteId};
+use crate::ids::{OmGroupId, SessionId, WriteId};
 use crate::names::BucketName;
 use crate::operator::{
     ContainerKeys, DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, GetGroup, GetLifecycle,
@@ -196,6 +200,15 @@ service_calls! {
     write RestoreKey => bool,
     read ListSnapshots => SnapshotList,
     read DiffSnapshot => DiffPage,
+
+    once OpenGroupSession => SessionId,
+    read ListOmGroups => Vec<OmGroupInfo>,
+    change ChangeOmGroups => OmGroupId,
+    once ReportOmGroup => OmGroupReported,
+    read ReadSharedRows => SharedRowPage,
+    once ReserveName => BucketInfo,
+    once CorrectDirectory => bool,
+    once BatchCalls => Vec<BatchedReply>,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BucketInfo, DeleteMarker, IamErrorKind, SnapshotKind, SnapshotName, UserId};
 use crate::checksum::{ChecksumAlgorithm, Etag};
-use crate::ids::BlockId;
+use crate::ids::{BlockId, OmGroupId};
 
 /// Why OM refused a request. Every replica computes the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -192,6 +192,9 @@ pub enum Rejection {
     /// The call is not one that reads a snapshot.
     #[error("the bucket is a read-only link to a snapshot")]
     ReadOnly,
+    /// Another group must answer the call. The router sends it there.
+    #[error("the bucket belongs to OM group {0}")]
+    InGroup(OmGroupId),
 }
 
 /// What a quota limits.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::{BlockToken, Pipeline, Replication};
 use crate::host::HostPort;
 use crate::ids::{
-    BlockId, ContainerId, DatanodeId, Generation, LoanId, LocalId, SessionId, WriteId,
+    BlockId, ContainerId, DatanodeId, Generation, LoanId, LocalId, OmGroupId, SessionId, WriteId,
 };
 
 /// The session that sends a command, and the command's number. A repeat with the
@@ -42,6 +42,15 @@ pub struct OpenSession {
     /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<HostPort>,
+}
+
+/// Opens a session with another group than group 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenGroupSession {
+    /// See [`OpenSession::nonce`].
+    pub nonce: [u8; 16],
+    /// The group.
+    pub group: OmGroupId,
 }
 
 /// Tells OM that the gateway is alive. A session ends after `SESSION_SILENCE_MS`

@@ -22,12 +22,12 @@ use super::rules::{check_name, invalid};
 use crate::state::command::Apply;
 use crate::state::schema::{
     ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, SCHEDULE, USAGE, UsageRow, UserRow,
-    access_row_key, owner_row_key,
+    access_row_key, bucket_row_key, owner_row_key,
 };
 use crate::state::usage::{self, account_usage_key, bucket_usage_key};
 use crate::state::{
-    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, snapshot,
-    snapshot_change, subscription,
+    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, groups,
+    snapshot, snapshot_change, subscription,
 };
 
 /// Maximum length in bytes of an imported canonical id, display name or e-mail address.
@@ -74,7 +74,8 @@ pub(crate) fn describe(rows: &impl Rows, user: UserRow) -> Result<Account, Store
         is_suspended,
         quota,
         buckets: bucket::owned_count(rows, &user.id)?,
-        used_bytes: used.charged_bytes().max(0) as u64,
+        used_bytes: used.charged_bytes().max(0) as u64
+            + groups::used_elsewhere(rows, &account_usage_key(&user.id))?,
         entities,
         canonical_id: user.id,
     })
@@ -135,6 +136,7 @@ impl Apply for ChangeAccount {
                 }
                 AccountEdit::SetQuota(quota) => {
                     count_usage(txn, &account, quota)?;
+                    groups::note_settings_changed(txn)?;
                     row.quota = quota;
                 }
                 AccountEdit::Key(edit) => {
@@ -232,6 +234,7 @@ fn delete(txn: &mut Txn<'_, '_>, user: &UserRow, row: &AccountRow) -> Result<(),
     row.root_keys.iter().try_for_each(|access_key| keys::delete(txn, access_key))?;
     txn.delete(USAGE, &account_usage_key(&user.id))?;
     txn.delete(ACCESS, &id_key(&account_id(&user.id.0)))?;
+    groups::note_settings_changed(txn)?;
     txn.delete(ACCESS, &account_key(&user.id))?;
     txn.delete(ACCESS, &access_row_key(ACCESS_USER, &user.id.0))?;
     Ok(())
@@ -277,7 +280,9 @@ impl Apply for InterveneInBucket {
                     let message = format!("{} is a link, and cannot be taken over", self.bucket);
                     return Err(Rejection::Invalid(message).into());
                 }
-                existing(txn, &owner.id)?;
+                if txn.current.defaults.group.is_first() {
+                    existing(txn, &owner.id)?;
+                }
                 // The former owner's targets must not get what the new one writes.
                 if found.has_journal {
                     subscription::end_all(txn, row.id)?;
@@ -305,7 +310,11 @@ impl Apply for InterveneInBucket {
                 let used = usage::before_command(txn, &bucket_usage_key(row.id))?;
                 txn.usage.transfer(&row.owner.id, &owner.id, used);
                 footprint::transfer(txn, row.id, &row.owner.id, &owner.id)?;
+
+                let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
+                groups::note_bucket(txn, &row_key, &row)?;
                 row.owner = owner;
+                groups::note_bucket(txn, &row_key, &row)?;
             }
         }
         Ok(bucket::put_changed(txn, &found, row)?)

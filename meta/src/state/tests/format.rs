@@ -450,6 +450,11 @@ fn all_commands() -> Vec<Command> {
     [commands(), of_journal, last, super::snapshots::apply_samples(&mut core)].concat()
 }
 
+/// Returns [`all_commands`], and those of a store with several OM groups.
+fn commands_with_groups() -> Vec<Command> {
+    [all_commands(), super::groups::commands()].concat()
+}
+
 /// Returns commands with the fields that only replicas have.
 fn of_replicas(core: &TestState) -> Vec<Command> {
     let view = core.view();
@@ -518,12 +523,12 @@ fn further_rows(core: &mut TestState) {
 fn samples() -> (String, String) {
     let mut core = TestState::new();
     let mut commands_text = String::new();
-    for command in all_commands() {
+    for command in commands_with_groups() {
         let bytes = command.encode(super::believed(core.now_ms));
         let shown = inspect::command(&bytes).unwrap();
         writeln!(commands_text, "{} = {shown:?}", hex::encode(&bytes)).unwrap();
-        core.apply(command);
     }
+    all_commands().into_iter().for_each(|command| drop(core.apply(command)));
     // Consensus writes these rows.
     let leader = [&b"l"[..], &7_u64.to_be_bytes()].concat();
     core.store.write(|batch| batch.put(schema::HISTORY, &leader, &300_u64.to_le_bytes())).unwrap();
@@ -532,13 +537,20 @@ fn samples() -> (String, String) {
     let part = schema::LayoutItem::Part(schema::PartLayout { write_id, bytes: 9000, entries: 9 });
     let row_key = schema::layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
     core.store.write(|batch| batch.put(schema::LAYOUT, &row_key, &encode(&[part]))).unwrap();
-    (rows_text(core), commands_text)
+
+    let tables = [schema::META, schema::BUCKET, schema::USED_ELSEWHERE];
+    let of_groups = super::groups::samples().map(|core| tables_text(&core, &tables));
+    (rows_text(core) + &of_groups.concat(), commands_text)
 }
 
 fn rows_text(mut core: TestState) -> String {
-    let mut rows_text = String::new();
     further_rows(&mut core);
-    for table in TABLES {
+    tables_text(&core, TABLES)
+}
+
+fn tables_text(core: &TestState, tables: &[consensus::Table]) -> String {
+    let mut rows_text = String::new();
+    for table in tables {
         core.view()
             .scan(*table, &[], None, &mut |row_key, value| {
                 let shown = inspect::row(table.name(), row_key, value).unwrap();
@@ -594,15 +606,17 @@ fn what_is_written_is_what_is_committed() {
 
 #[test]
 fn every_command_kind_has_a_sample() {
-    let kinds: std::collections::BTreeSet<u8> = all_commands().iter().map(Command::kind).collect();
+    let kinds: std::collections::BTreeSet<u8> =
+        commands_with_groups().iter().map(Command::kind).collect();
     assert_eq!(kinds.into_iter().collect::<Vec<u8>>(), Command::KINDS);
 }
 
 /// A command that forgot `Apply::context` would take effect again when it is repeated.
 #[test]
 fn every_command_with_a_context_runs_in_its_session() {
-    for command in all_commands() {
+    for command in commands_with_groups() {
         let text = format!("{command:?}");
-        assert_eq!(command.context().is_some(), text.contains("WriteContext"), "{text}");
+        let is_write = text.contains("WriteContext") || matches!(command, Command::Refuse(_));
+        assert_eq!(command.context().is_some(), is_write, "{text}");
     }
 }

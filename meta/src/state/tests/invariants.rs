@@ -453,13 +453,16 @@ pub(super) fn check_versions(view: &ReadView) {
 /// by their nonces.
 fn check_names(view: &ReadView) {
     let mut buckets: BTreeMap<String, u64> = BTreeMap::new();
-    let mut ids = BTreeSet::new();
+    let (mut ids, group) = (BTreeSet::new(), view.current().unwrap().defaults.group);
     let mut documents = BTreeSet::new();
     for (row_key, row) in all::<BucketRow>(view, BUCKET) {
         let (volume, _) = bucket_of_row_key(&row_key).unwrap();
-        *buckets.entry(volume.to_owned()).or_default() += 1;
+        if group.is_first() {
+            *buckets.entry(volume.to_owned()).or_default() += 1;
+        }
+        let is_here = row.source.is_none() && row.id.group() == group;
         let named = view.get(BUCKET_ID, &row.id.to_be_bytes()).unwrap();
-        assert_eq!(named, row.source.is_none().then_some(row_key), "an id leads to its bucket");
+        assert_eq!(named, is_here.then_some(row_key), "an id leads to its bucket");
         ids.insert(row.id);
         documents.extend(row.settings.documents.iter().map(|kind| document_row_key(row.id, kind)));
     }
@@ -550,7 +553,8 @@ pub(super) fn check_usage(view: &ReadView) {
                 .entry(volume_usage_key(bucket_of_row_key(&row_key).unwrap().0))
                 .or_default()
                 .add(&usage);
-            if account_quota(view, &row.owner.id).unwrap().bytes.is_some() {
+            let has_quota = account_quota(view, &row.owner.id).unwrap().bytes.is_some();
+            if has_quota || !row.id.group().is_first() {
                 expected.entry(account_usage_key(&row.owner.id)).or_default().add(&usage);
             }
         }

@@ -23,7 +23,7 @@ use crate::state::subscription::{self, StoredSubscription};
 use crate::state::{Reply, RowsExt, bucket, journal, version};
 use crate::workers::journal_quota;
 
-fn set_target(name: &str, kind: TargetKind) -> SetTarget {
+pub(super) fn set_target(name: &str, kind: TargetKind) -> SetTarget {
     let (url, accounts) = ("http://host/path".to_owned(), vec!["*".to_owned()]);
     let (user, region, authorities, bandwidth, buckets) = Default::default();
     let settings = TargetSettings {

@@ -18,10 +18,10 @@ use wire::clock::UnixMs;
 use wire::ids::{ContainerId, LeaseId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketRef, ConfigKind, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
-    EncryptionKeyChange, KeyOrigin, KeySettings, ObjectLock, PutBucketConfig, Rejection,
-    RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange, UploadOptions, UserId,
-    VersionName, WriteCondition,
+    BucketRef, ConfigKind, CorrectDirectory, CreateBucket, CreateUpload, DeleteBucket,
+    DeleteBucketConfig, DirectoryEntry, EncryptionKeyChange, KeyOrigin, KeySettings, ObjectLock,
+    PutBucketConfig, Rejection, RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange,
+    SharedRowKind, UploadOptions, UserId, VersionName, WriteCondition,
 };
 use wire::operator::{
     CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
@@ -31,13 +31,13 @@ use wire::operator::{
 use super::model::{self, KEYS, key_name};
 use super::staging::Gateway;
 use super::versions::{self, ModelHarness, Op};
-use super::{invariants, user};
-use crate::state::bucket::s3_volume;
+use super::{groups, invariants, user};
+use crate::state::bucket::{row_by_id, s3_volume};
 use crate::state::command::{self, Command};
 use crate::state::loan;
 use crate::state::schema::{
-    BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, encode,
-    key_row_key, pair,
+    BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, bucket_row_key,
+    encode, key_row_key, pair,
 };
 use crate::state::{Reply, RowsExt, damage, version};
 
@@ -312,15 +312,48 @@ fn check_kept(
     }
 }
 
-/// Renames and rolls back locked keys, and deletes their snapshots. Returns the kinds of the
-/// commands. They add versions that the model does not know, so they are tried apart.
-fn attack_with_snapshots() -> Vec<u8> {
+/// Returns a gateway whose bucket has one key, and locks all versions.
+fn locked_bucket() -> Gateway {
     let mut gateway = Gateway::new();
     gateway.set_versioning(true);
     let (context, bucket) = (gateway.context(), gateway.bucket.clone());
     let default_retention = Some((RetentionMode::Compliance, RetentionPeriod::Days(100)));
     gateway.configure(SetObjectLock { context, bucket, lock: ObjectLock { default_retention } });
     gateway.put("a", 2);
+    gateway
+}
+
+/// Takes the name of a locked bucket away in each way, and tries the other commands about groups.
+/// Returns the kinds of the commands. The model knows only one name, so they are tried apart.
+fn attack_with_groups() -> Vec<u8> {
+    let newer = groups::newest_entry("bucket");
+    let own = DirectoryEntry { id: locked_bucket().bucket.id, ..newer.clone() };
+    let (kind, row_key) = (SharedRowKind::Link, bucket_row_key("s3v", "bucket").into());
+    let aimed = [
+        CorrectDirectory { entry: newer, exists: true, era_floor: 0 }.into(),
+        CorrectDirectory { entry: own.clone(), exists: false, era_floor: 0 }.into(),
+        command::GiveUpName { entry: own }.into(),
+        command::CopySharedRow { state: Default::default(), kind, row_key, value: None }.into(),
+    ];
+
+    let attack = |command: Command| {
+        let Gateway { mut core, bucket, .. } = locked_bucket();
+        let (before, kind) = (objects_of(&core), command.kind());
+        core.apply(command);
+        core.work_off(true);
+
+        check_kept(&before, &objects_of(&core), &[], core.now_ms);
+        let (_, row) = row_by_id(&core.view(), bucket.id).unwrap().unwrap();
+        assert!(row.settings.lock.is_some() && core.hand_over() == 0);
+        kind
+    };
+    groups::commands().into_iter().chain(aimed).map(attack).collect()
+}
+
+/// Renames and rolls back locked keys, and deletes their snapshots. Returns the kinds of the
+/// commands. They add versions that the model does not know, so they are tried apart.
+fn attack_with_snapshots() -> Vec<u8> {
+    let mut gateway = locked_bucket();
     gateway.take("old");
     gateway.schedule_daily(1);
     ["a", "b", "c"].iter().for_each(|name| gateway.put(name, 2));
@@ -379,6 +412,7 @@ fn locked_versions_outlast_every_command() {
     try_attacks(std::iter::once(Attack::Usual(put)).chain(others).collect()).unwrap();
 
     tried.borrow_mut().extend(attack_with_snapshots());
+    tried.borrow_mut().extend(attack_with_groups());
 
     // A new kind of command has to be tried, too.
     assert_eq!(tried.into_inner().into_iter().collect::<Vec<u8>>(), Command::KINDS);

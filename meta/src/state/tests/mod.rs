@@ -2,6 +2,7 @@
 
 mod damage;
 mod format;
+mod groups;
 mod iam;
 mod invariants;
 mod journal;

@@ -41,6 +41,8 @@ pub(crate) struct FakeScmState {
     pub(crate) closed: BTreeSet<ContainerId>,
     pub(crate) deleted: Vec<BlockId>,
     pub(crate) last_batch: u64,
+    /// The floor in the last call that had one.
+    pub(crate) era_floor: u64,
     /// Where SCM says that containers are.
     pub(crate) locations: BTreeMap<ContainerId, ContainerLocation>,
     /// How often LocateContainers was called.
@@ -72,6 +74,10 @@ impl FakeScmState {
 #[async_trait]
 impl ScmService for FakeScm {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        if let ScmRequest::CallInEra(call) = request {
+            self.state.lock().era_floor = call.era.floor;
+            return Ok(ScmReply::CallInEra(Box::new(self.handle(*call.request).await?)));
+        }
         if self.is_down.load(Ordering::SeqCst) {
             return Err(Failure::new(Status::Retry, "no datanode is ready"));
         }
@@ -93,7 +99,7 @@ impl ScmService for FakeScm {
                 };
                 let lease = Lease {
                     id: LeaseId(id),
-                    container: ContainerId(id),
+                    container: ContainerId(request.group.id(id)),
                     generation: Generation(1),
                     first: LocalId(1),
                     count: 65_536,

@@ -19,7 +19,9 @@ use platform::disk::OpenMode;
 use platform::{fs, task};
 use tokio::time::sleep;
 use wire::clock;
-use wire::recovery::{Era, FenceNode, ListBackupFiles, Position, ReadBackupFile, Stamp};
+use wire::recovery::{
+    Era, FenceNode, GroupStamp, ListBackupFiles, Position, ReadBackupFile, Stamp,
+};
 
 use super::sources::{FETCHED_PREFIX, STAGING_PREFIX, is_of_group};
 use super::{GroupFindings, Recovery};
@@ -28,12 +30,15 @@ use crate::disk_set::disk::name_of;
 use crate::disk_set::holdings::{self, set_aside, set_contents_aside, write_stamp};
 use crate::disk_set::list::{member_on, names_in, replica_dir};
 use crate::disk_set::only_copy::is_empty;
+use crate::disk_set::stamps::groups_in;
 use crate::disk_set::survey::{Findings, on_disk};
-use crate::disk_set::{copy_shared_files, note, recover_command, shared_files};
+use crate::disk_set::{copy_shared_files, note, shared_files};
 use crate::{data_dir, role_config};
 
 /// How many numbers are skipped if the clock is behind. As milliseconds this is 50 days.
 const NUMBERS_SKIPPED: u64 = 1 << 32;
+/// The highest floor, which as a time is in the year 2213. Ids have 48 bits for a Raft index.
+const FLOOR_MAX: u64 = (7 << 45) / ENTRIES_PER_MS;
 /// Bytes that a new replica needs beside its state, for its log.
 const LOG_BYTES: u64 = 16 << 20;
 /// How often a node is asked to take the new stamp. Its disks may be writing the last one.
@@ -139,26 +144,32 @@ impl Recovery {
     /// # Errors
     /// If a disk fails, or another node has changed. The recovery can be repeated.
     pub async fn run(self, is_open: bool, is_confirmed: bool) -> anyhow::Result<String> {
-        let plans: Vec<&RecoveryPlan> = self.groups.iter().flat_map(|it| &it.plan).collect();
-        let [om, scm] = plans[..] else { bail!("the backups were not fetched") };
         self.refuse_if_changed().await?;
 
-        let (now_ms, stamps) = (clock::now_ms(), self.stamps());
+        let (now_ms, stamps, om) = (clock::now_ms(), self.stamps(), &self.groups[0]);
         let era = Era { id: wire::random::u64(), floor: self.floor(now_ms) };
-        let newest =
-            |findings: &GroupFindings| findings.lost().map_or(Position::default(), |it| it.1);
-        let lock_ms = stamps.iter().map(|(_, stamp)| stamp.lock_ms).max().filter(|ms| *ms > 0);
-        let stamp = Stamp {
-            cluster: self.local.cluster.id,
-            positions: [om, scm].map(|plan| plan.position_in(era)),
-            time_ms: now_ms,
-            lock_ms: lock_ms.or(self.groups[0].time_ms()).unwrap_or(now_ms),
-            replaced: [newest(&self.groups[0]), newest(&self.groups[1])],
-            is_final: false,
-        };
-        let mut text = self.fence(stamp).await?;
+        if era.floor > FLOOR_MAX {
+            bail!("the clock is centuries ahead, and nothing was changed. Set it right first");
+        }
+        let lock_ms = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).lock_ms).max();
+        let lock_ms = lock_ms.filter(|ms| *ms > 0).or(om.time_ms()).unwrap_or(now_ms);
+        let mut stamp = Stamp { cluster: self.local.cluster.id, ..Stamp::default() };
+        for findings in &self.groups {
+            let plan = findings.plan.as_ref().context("the backups were not fetched")?;
+            let replaced = findings.lost().map_or(Position::default(), |it| it.1);
+            let stamped =
+                GroupStamp { position: plan.position_in(era), time_ms: now_ms, lock_ms, replaced };
+            stamp.groups.insert(findings.group.name().to_owned(), stamped);
+        }
+        let mut text = self.fence(&stamp).await?;
 
-        let restoration = Restoration { now_ms, floor: era.floor, is_open, is_confirmed };
+        // Group 0 may go back to a time before it knew some of the others.
+        let stamped = stamps.iter().flat_map(|(_, stamp)| groups_in(stamp));
+        let added =
+            stamped.filter_map(|(group, _)| group.added()).filter(|_| om.group == Group::OM);
+        let om_groups = added.fold(0, |bits, id| bits | 1 << id.0);
+        let restoration =
+            Restoration { now_ms, floor: era.floor, is_open, is_confirmed, om_groups };
         let work = move || {
             let (mut aside, mut targets, mut is_open) = (BTreeSet::new(), Vec::new(), is_open);
             for findings in &self.groups {
@@ -166,7 +177,7 @@ impl Recovery {
                     self.continue_group(findings, &stamp, restoration, &mut aside)?;
                 targets.push(dir);
                 if !is_complete {
-                    is_open &= findings.group != Group::Om;
+                    is_open &= findings.group == Group::Scm;
                     text += "A damaged row has cost the last changes, so less is recovered than was reported.\n";
                 }
             }
@@ -183,7 +194,7 @@ impl Recovery {
                 );
             }
             if self.options.is_only && !aside.is_empty() {
-                let command = recover_command(&self.config);
+                let command = self.base_command();
                 text += &format!("\nTo undo this: {command} --only {}", aside.join(" --only "));
             }
             Ok(format!("{text}\n\nNext:\n{}", self.next_steps(is_open)))
@@ -194,7 +205,9 @@ impl Recovery {
     async fn refuse_if_changed(&self) -> anyhow::Result<()> {
         let Some(remote) = &self.remote else { return Ok(()) };
         let ends = |surveys: &crate::disk_set::nodes::NodeSurveys| {
-            let replicas = surveys.values().flat_map(|it| &it.groups).flat_map(|it| &it.replicas);
+            let names = self.groups.iter().map(|findings| findings.group.name());
+            let replicas =
+                names.flat_map(|name| surveys.values().flat_map(|it| &it.of(name).replicas));
             (surveys.len(), Vec::from_iter(replicas.map(|it| (it.raft_id, it.log_last_index))))
         };
         if ends(&remote.nodes.survey_with(remote.surveys.keys().cloned()).await)
@@ -215,13 +228,18 @@ impl Recovery {
             .iter()
             .flat_map(|it| it.evidence.iter().map(|(_, at)| *at).chain([it.end()]));
         let numbers = ends.map(|at| at.era.floor.max(at.index / ENTRIES_PER_MS));
-        let times = self.stamps().into_iter().map(|(_, stamp)| stamp.time_ms);
-        let highest = numbers.chain(times).chain(self.groups[0].time_ms()).max().unwrap_or(0);
+        let (stamps, om) = (self.stamps(), &self.groups[0]);
+        let floors =
+            stamps.iter().flat_map(|(_, it)| it.groups.values()).map(|it| it.position.era.floor);
+        let times = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).time_ms);
+        let times = times.chain(om.time_ms()).filter(|ms| *ms < FLOOR_MAX - NUMBERS_SKIPPED);
+        let highest = numbers.chain(floors).chain(times).max().unwrap_or(0);
         if now_ms > highest { now_ms } else { highest + NUMBERS_SKIPPED }
     }
 
     /// Gives the stamp to all disks, the note and all nodes. Returns a line for each that failed.
-    async fn fence(&self, stamp: Stamp) -> anyhow::Result<String> {
+    async fn fence(&self, stamp: &Stamp) -> anyhow::Result<String> {
+        let updated = |old: Option<&Stamp>| old.unwrap_or(stamp).updated(stamp);
         let mut text = String::new();
         let is_target =
             |at: &Findings| self.groups.iter().any(|it| self.target(it).path == at.path);
@@ -234,6 +252,7 @@ impl Recovery {
             .collect();
         for at in &disks {
             let config = Config { data_dir: at.path.clone(), ..self.config.clone() };
+            let stamp = updated(self.local.stamps.get(&at.path));
             let write = move || {
                 data_dir::prepare(&config).and_then(|()| Ok(write_stamp(&config.data_dir, &stamp)?))
             };
@@ -251,12 +270,14 @@ impl Recovery {
             }
         }
         let ids = disks.iter().map(|at| (at.path.clone(), at.id().unwrap_or_default()));
-        note::write(&self.config, ids.collect(), stamp).await;
+        let noted = updated(self.local.note.as_ref().map(|note| &note.stamp));
+        note::write(&self.config, ids.collect(), BTreeSet::new(), noted).await;
 
         for remote in self.remote.iter().filter(|_| !is_skipped) {
             for (address, survey) in &remote.surveys {
                 let (stub, mut attempts) = (remote.nodes.stub(address), 1);
-                while let Err(failure) = call_node(&stub, FenceNode { stamp }).await {
+                while let Err(failure) = call_node(&stub, FenceNode { stamp: stamp.clone() }).await
+                {
                     if attempts == FENCE_ATTEMPTS {
                         bail!(
                             "node {} was not fenced: {failure}. Stop it, and run the command again",
@@ -282,7 +303,7 @@ impl Recovery {
     ) -> anyhow::Result<(PathBuf, bool)> {
         let (group, plan) = (findings.group, findings.plan.as_ref().context("there is no plan")?);
         let (files, config, target) = (fs::current(), &self.config, self.target(findings));
-        let era = stamp.positions[0].era;
+        let GroupStamp { position: Position { era, .. }, lock_ms, .. } = stamp.of(group.name());
         copy_shared_files(
             &shared_files(&Config { data_dir: self.local.key_dir.clone(), ..config.clone() })?,
             &target.path,
@@ -320,8 +341,8 @@ impl Recovery {
             reserve_bytes: 0,
             ..GroupConfig::new(group.name(), io.clone(), stamp.cluster.0)
         };
-        if group == Group::Om {
-            meta::continue_clock(&*io, stamp.lock_ms)?;
+        if group != Group::Scm {
+            meta::continue_clock(&*io, lock_ms)?;
         }
         let known: Vec<Position> =
             findings.evidence.iter().map(|(_, position)| *position).collect();
@@ -346,7 +367,7 @@ impl Recovery {
         Ok((dir, is_complete))
     }
 
-    /// Sets all other metadata on the disks aside. What stays is retired by the next start. Blocking.
+    /// Sets all other metadata of these groups aside. The next start retires what stays. Blocking.
     fn set_rest_aside(
         &self,
         targets: &[PathBuf],
@@ -358,7 +379,7 @@ impl Recovery {
             let names = names_in(&at.path).unwrap_or_default();
             let old = names
                 .iter()
-                .filter(|name| Group::ALL.iter().any(|group| is_of_group(name, *group)));
+                .filter(|name| self.groups.iter().any(|it| is_of_group(name, it.group)));
             for dir in old
                 .map(|name| at.path.join(name))
                 .filter(|dir| !targets.contains(dir) && !is_empty(dir))
@@ -372,7 +393,8 @@ impl Recovery {
             }
 
             // Old metadata may be from before the server had several disks.
-            let is_backup = self.groups.iter().any(|findings| !self.is_in_place(findings));
+            let is_backup = self.groups[0].group == Group::OM
+                && self.groups.iter().any(|findings| !self.is_in_place(findings));
             if let Some(mut file) =
                 at.list.clone().filter(|_| is_backup && !self.options.sources.is_empty())
             {

@@ -24,10 +24,11 @@ fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     Vec::from_iter(names.into_iter().map(|name| name.as_ref().to_owned())).join(", ")
 }
 
-const fn contents(group: Group) -> &'static str {
+fn contents(group: Group) -> String {
     match group {
-        Group::Om => "buckets, objects and users",
-        Group::Scm => "containers",
+        Group::OM => "buckets, objects and users".to_owned(),
+        Group::Om(id) => format!("the buckets and objects of OM group {id}"),
+        Group::Scm => "containers".to_owned(),
     }
 }
 
@@ -74,9 +75,10 @@ impl Recovery {
 
         let om = &self.groups[0];
         let time = time_text(om.time_ms());
-        let _ = writeln!(text, "\nThe store can be recovered up to {time}.");
+        let has_lost_containers = self.groups.get(1).is_some_and(|scm| scm.lost().is_some());
+        let _ = writeln!(text, "\n{} can be recovered up to {time}.", self.subject());
         text += &self.loss_text(om);
-        if self.groups[1].lost().is_some() {
+        if has_lost_containers {
             text += "The list of containers is incomplete too. The datanodes make up for that.\n";
         }
         if self.groups.iter().flat_map(|it| &it.plan).any(|plan| !plan.is_intact()) {
@@ -88,11 +90,16 @@ impl Recovery {
                 writeln!(text, "{} If you can bring that back, do so instead.", self.absent_text());
         }
 
-        text += "\nWhatever was changed after that time is undone:\n  * An object that was written is \
-                 missing or has its old content. One that was deleted is back.\n  * An access key \
-                 that was revoked works again. Repeat all later revocations before you open the store.\n  \
-                 * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
-        if self.config.is_cluster() && self.groups[1].lost().is_some() {
+        text += &self.other_groups_text();
+
+        text += "\nWhatever was changed after that time is undone:\n  * An object that was written \
+                 is missing or has its old content. One that was deleted is back.\n";
+        if om.group == Group::OM {
+            text += "  * An access key that was revoked works again. Repeat all later revocations \
+                     before you open the store.\n";
+        }
+        text += "  * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
+        if self.config.is_cluster() && has_lost_containers {
             text += "  * Containers that were raised to three replicas have one again. If you have run \
                      `ferrozone admin container raise` since, repeat it before you confirm.\n";
         }
@@ -107,6 +114,23 @@ impl Recovery {
         text
     }
 
+    /// Returns what is recovered, as the subject of a sentence.
+    fn subject(&self) -> String {
+        self.groups[0].group.added().map_or("The store".to_owned(), |id| format!("OM group {id}"))
+    }
+
+    fn other_groups_text(&self) -> String {
+        let mut text = String::new();
+        if self.stamps().iter().any(|(_, stamp)| stamp.groups.len() > Group::ALL.len()) {
+            text += "The other OM groups keep all their buckets and objects.\n";
+        }
+        let has_scm = self.remote.iter().all(|remote| remote.leader(Group::Scm).is_some());
+        if !has_scm && self.groups[0].group != Group::OM {
+            text += "SCM has no leader, so a node with a newer backup may not have been found.\n";
+        }
+        text
+    }
+
     fn loss_text(&self, om: &GroupFindings) -> String {
         let changes = om.plan.as_ref().filter(|_| om.to_fetch.is_none());
         let changes =
@@ -115,8 +139,8 @@ impl Recovery {
             None if !changes.is_empty() => String::new(),
             None => "No disk that is here knows of a later change.\n".to_owned(),
             Some((name, known)) => {
-                let stamps = self.stamps().into_iter().filter(|(_, it)| it.positions[0] == *known);
-                let until = stamps.map(|(_, stamp)| stamp.time_ms).min();
+                let stamps = self.stamps().into_iter().map(|(_, it)| it.of(om.group.name()));
+                let until = stamps.filter(|it| it.position == *known).map(|it| it.time_ms).min();
                 let until = until
                     .map_or(String::new(), |ms| format!(", up to about {}", time_text(Some(ms))));
                 let count = known
@@ -159,8 +183,14 @@ impl Recovery {
             "the metadata of {} went on in different ways, which cannot be merged. Nothing was \
              changed.\n{lines}Choose the disk or the backup with the metadata to keep: {} --only PATH",
             contents(group),
-            recover_command(&self.config)
+            self.base_command()
         )
+    }
+
+    /// Returns the command that surveys the same group.
+    pub(super) fn base_command(&self) -> String {
+        let group = self.options.om_group.map(|id| format!(" --om-group {id}"));
+        recover_command(&self.config) + &group.unwrap_or_default()
     }
 
     /// Returns the command that carries the recovery out.
@@ -170,7 +200,7 @@ impl Recovery {
             self.options.sources.iter().map(|it| format!(" {flag} {}", it.path.display()));
         let lost = self.options.lost.iter().map(String::as_str).chain(self.undeclared());
         let flags: String = sources.chain(lost.map(|name| format!(" --lost {name}"))).collect();
-        format!("{}{flags} --yes", recover_command(&self.config))
+        format!("{}{flags} --yes", self.base_command())
     }
 
     /// Returns the command that starts the node.
@@ -181,7 +211,12 @@ impl Recovery {
     /// Returns the steps that follow a recovery.
     pub(super) fn next_steps(&self, is_open: bool) -> String {
         let recover = recover_command(&self.config);
+        let added = self.groups[0].group.added();
         let mut steps = vec![match self.config.is_cluster() {
+            true if added.is_some() => format!(
+                "Start this node. The group's other nodes join it by themselves:\n     {}",
+                self.start_command()
+            ),
             true => format!(
                 "Start this node. The other meta nodes join it by themselves:\n     {}",
                 self.start_command()
@@ -198,11 +233,18 @@ impl Recovery {
         }
         if !is_open {
             steps.push(format!(
-                "The store is closed to all but the root user. Repeat lost changes of access and \
-                 locks, then admit clients:\n     {recover} --open"
+                "{} is closed to all but the root user. Repeat lost changes of access and \
+                 locks, then admit clients:\n     {recover} --open",
+                self.subject()
             ));
         }
         let admin = self.config.admin_arguments(&self.target(&self.groups[0]).path);
+        if let Some(id) = added.filter(|_| !self.absent.is_empty()) {
+            steps.push(format!(
+                "Give the group other nodes in place of the lost ones:\n     ferrozone admin \
+                 om-group move {id} --nodes NAME,NAME,NAME {admin}"
+            ));
+        }
         steps.push(format!(
             "See which objects cannot be read:\n     ferrozone admin damage {admin}"
         ));

@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
-use client::http::{Verifier, node_router, serve};
-use client::service::NodeService;
+use client::http::{OmStub, ScmStub, Verifier, node_router, serve};
+use client::service::{NodeService, call_om, call_scm};
 use consensus::GroupSurvey;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::{fs, task};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use wire::clock::UnixMs;
 use wire::cluster_key::ClusterKey;
 use wire::group::GroupInfo;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
+use wire::om::{ListOmGroups, OmGroupInfo};
+use wire::operator::ListDatanodes;
 use wire::recovery::{NodeReply, NodeRequest, Position, Stamp, SurveyNode};
 use wire::status::{Failure, Status};
 
@@ -27,8 +29,8 @@ use super::{RecoveryOptions, RecoverySource, StoreInUse};
 use crate::backup_file;
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::disk_set::holdings::read_stamp;
-use crate::disk_set::list::names_in;
-use crate::disk_set::nodes::{NodeSurveys, OtherNodes};
+use crate::disk_set::list::{names_in, replica_dir, replicas_in};
+use crate::disk_set::nodes::{NodeSurveys, OtherNodes, replica_as_backup};
 use crate::disk_set::note::{self, FoundNote};
 use crate::disk_set::survey::{Findings, key_directory, on_each, refuse_mistakes};
 use crate::identity::ClusterIdentity;
@@ -40,6 +42,8 @@ pub(super) const STAGING_PREFIX: &str = "recovering-";
 pub(super) const FETCHED_PREFIX: &str = "fetched-";
 /// How long a recovery listens for other nodes. Without a leader, each calls every five seconds.
 const LISTEN_DURATION: Duration = Duration::from_secs(8);
+/// How long it waits for a leader to list the groups or the datanodes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 type OpenDirs = BTreeMap<PathBuf, Arc<dyn DiskIo>>;
 
@@ -108,17 +112,63 @@ impl LocalDisks {
         Ok(Self { cluster, key_dir, found, stamps, note, absent, unreadable, read_only, open })
     }
 
+    /// Returns the OM groups that have a replica on these disks.
+    fn om_groups(&self) -> BTreeSet<Group> {
+        let mut groups = BTreeSet::new();
+        for at in &self.found {
+            for (group, number) in replicas_in(&at.path).unwrap_or_default() {
+                let identity = replica_dir(&at.path, group, number).join(consensus::IDENTITY);
+                groups.extend(Some(group).filter(|it| *it != Group::Scm && fs::exists(&identity)));
+            }
+        }
+        groups
+    }
+
     /// Returns whether a directory can be changed. A disk that fails often becomes read-only.
     pub(super) fn is_writable(&self, dir: &Path) -> bool {
         !self.read_only.iter().any(|disk| dir.starts_with(disk))
     }
 }
 
+/// Returns the OM group to recover. Refuses one that serves, or that this node cannot take.
+pub(super) fn choose_group(
+    config: &Config,
+    options: &RecoveryOptions,
+    local: &LocalDisks,
+    remote: Option<&Remote>,
+) -> anyhow::Result<Group> {
+    let held = local.om_groups();
+    let files = options.sources.iter().filter_map(|it| consensus::backup_group(it.file.clone()?));
+    let of_files = files.filter_map(|name| Group::named(&name)).filter(|it| *it != Group::Scm);
+    let named = options.om_group.map(Group::Om).or(of_files.min_by_key(|it| !held.contains(it)));
+    let group = match (named.or(held.first().copied()), remote) {
+        (Some(group), _) => group,
+        (None, Some(remote)) => remote.group_without_leader(&config.node.name)?,
+        (None, None) => Group::OM,
+    };
+
+    if let Some(Group::Om(other)) = held.iter().find(|_| !held.contains(&group)) {
+        bail!(
+            "this node holds OM group {other}, and cannot take another one. Nothing was changed. \
+             Run the command on a node of that group, or on one without an OM group"
+        );
+    }
+    if group == Group::OM && config.groups().count() < 2 {
+        bail!("a recovery needs a node with the roles om and scm. Run it on a meta node");
+    }
+    match remote {
+        Some(remote) => remote.check_recoverable(group)?,
+        None if group != Group::OM => bail!("a single server has only OM group 0"),
+        None => {}
+    }
+    Ok(group)
+}
+
 /// Locks all directories on a disk that a server would. Blocking.
 fn lock_disk(disk: &Path) -> anyhow::Result<Result<OpenDirs, StoreInUse>> {
     let mut dirs = vec![disk.to_owned(), disk.join(DATANODE_NAME)];
     dirs.retain(|dir| fs::exists(&dir.join("lock")));
-    for group in Group::ALL {
+    for group in Group::possible() {
         dirs.extend(metadata_in(disk, group)?);
     }
 
@@ -206,7 +256,7 @@ pub(super) async fn read(
 
 fn new_survey(group: Group, cluster: ClusterId) -> GroupSurvey {
     match group {
-        Group::Om => meta::survey(cluster),
+        Group::Om(id) => meta::survey(cluster, id),
         Group::Scm => scm::survey(cluster),
     }
 }
@@ -224,7 +274,7 @@ fn add_source(
             file.clone(),
             backup_file::part(&**file, group)?,
         ) {
-            // It is the separate backup of the other group.
+            // It is the separate backup of another group.
             Err(consensus::RestoreError::Group { .. }) => Ok(()),
             added => added.map_err(|error| {
                 anyhow!(error).context("it is damaged, cut short or not of this store")
@@ -237,7 +287,7 @@ fn add_source(
 
     // What was set aside of a mount point lies inside it.
     let mut names = path.iter().rev().take(2).filter_map(|name| name.to_str());
-    let of_group = names.find_map(|name| Group::ALL.into_iter().find(|it| is_of_group(name, *it)));
+    let of_group = names.find_map(|name| Group::possible().find(|it| is_of_group(name, *it)));
     let dirs = match of_group {
         Some(found) if found == group => with_staged(path)?,
         Some(_) => Vec::new(),
@@ -250,6 +300,8 @@ fn add_source(
 pub(super) struct Remote {
     pub(super) nodes: Arc<OtherNodes>,
     pub(super) surveys: NodeSurveys,
+    /// What group 0 knows of the groups. It is empty if group 0 does not serve.
+    pub(super) om_groups: Vec<OmGroupInfo>,
 }
 
 /// Collects the addresses of the nodes that call.
@@ -283,27 +335,90 @@ impl Remote {
         let _ = serve(listener, tls, router, sleep(LISTEN_DURATION)).await;
 
         let callers = std::mem::take(&mut *callers.0.lock());
-        let remote = Self { surveys: nodes.survey_with(callers).await, nodes };
-        let leads = |group| {
-            let serves = |info: &GroupInfo| {
-                info.leader == Some(info.raft_id) && info.recovery.conflicts.is_empty()
-            };
-            remote.replicas(group).find(|(_, info)| serves(info)).map(|(node, _)| node.to_owned())
-        };
-        if let (Some(node), Some(_)) = (leads(Group::Om), leads(Group::Scm)) {
-            bail!(
-                "the store serves, and {node} leads it, so nothing was changed. Start this node: a \
-                 replica that is lost or damaged is replaced. To go back to a backup, stop all meta \
-                 nodes first"
-            );
-        }
+        let mut remote =
+            Self { surveys: nodes.survey_with(callers).await, nodes, om_groups: Vec::new() };
+        remote.survey_added_groups().await;
         Ok(Some(remote))
+    }
+
+    /// Asks the nodes that may hold something of an added group. They do not call while group 0 and
+    /// SCM serve, so these name them.
+    async fn survey_added_groups(&mut self) {
+        let transport = &self.nodes.transport;
+        if let Some(address) = self.leader(Group::OM)
+            && let stub = OmStub::new(transport.clone(), address.clone())
+            && let Ok(Ok(groups)) = timeout(CALL_TIMEOUT, call_om(&stub, ListOmGroups {})).await
+        {
+            self.om_groups = groups;
+        }
+        if self.om_groups.len() < 2 {
+            return;
+        }
+
+        let members = self.om_groups.iter().flat_map(|it| it.record.members.values());
+        let mut addresses: BTreeSet<_> = members.chain(self.surveys.keys()).cloned().collect();
+        // Stopping this node may have cost SCM its majority.
+        if let Some(address) = self.leader(Group::Scm)
+            && let stub = ScmStub::new(transport.clone(), address.clone())
+            && let Ok(Ok(all)) = timeout(CALL_TIMEOUT, call_scm(&stub, ListDatanodes {})).await
+        {
+            addresses.extend(all.into_iter().filter_map(|info| info.datanode.address));
+        }
+        addresses.remove(&self.nodes.own);
+        self.surveys = self.nodes.survey_with(addresses).await;
+    }
+
+    /// Returns the address of a group's leader, if the group serves.
+    pub(super) fn leader(&self, group: Group) -> Option<&HostPort> {
+        let serves = |info: &GroupInfo| {
+            info.leader == Some(info.raft_id) && info.recovery.conflicts.is_empty()
+        };
+        let mut surveys = self.surveys.iter();
+        Some(surveys.find(|(_, it)| it.of(group.name()).replicas.iter().any(serves))?.0)
+    }
+
+    /// Returns the group that a node without an OM replica should recover.
+    fn group_without_leader(&self, node: &str) -> anyhow::Result<Group> {
+        let is_down =
+            |it: &&OmGroupInfo| it.record.is_founded && self.leader(Group::Om(it.id)).is_none();
+        let down = Vec::from_iter(self.om_groups.iter().filter(is_down));
+        let own = down.iter().find(|it| it.record.members.contains_key(node));
+        match (own, &down[..]) {
+            (Some(group), _) | (None, [group]) => Ok(Group::Om(group.id)),
+            (None, []) => Ok(Group::OM),
+            _ => {
+                let ids = Vec::from_iter(down.iter().map(|it| it.id.to_string())).join(", ");
+                bail!("the OM groups {ids} have no leader. Choose one with --om-group")
+            }
+        }
+    }
+
+    fn check_recoverable(&self, group: Group) -> anyhow::Result<()> {
+        let leader = self.leader(group).map(|address| &self.surveys[address].node);
+        match (group.added(), leader) {
+            (None, Some(node)) if self.leader(Group::Scm).is_some() => bail!(
+                "the store serves, and {node} leads it, so nothing was changed. Start this node: a \
+                 replica that is lost or damaged is replaced. To go back to a backup, stop all \
+                 meta nodes first"
+            ),
+            (Some(id), _) if self.om_groups.is_empty() => bail!(
+                "OM group {id} can be recovered only while group 0 serves, and nothing was \
+                 changed. Start this node again. Then start the nodes of group 0, or run \
+                 `ferrozone recover` on one of them"
+            ),
+            (Some(id), Some(node)) => bail!(
+                "OM group {id} serves, and {node} leads it, so nothing was changed. Start this \
+                 node: a replica that is lost or damaged is replaced. To go back to a backup, stop \
+                 all nodes of the group first"
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the running replicas of a group, each with its node.
     pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = (&str, &GroupInfo)> {
         self.surveys.values().flat_map(move |survey| {
-            survey.groups[group.index()].replicas.iter().map(|info| (survey.node.as_str(), info))
+            survey.of(group.name()).replicas.iter().map(|info| (survey.node.as_str(), info))
         })
     }
 
@@ -315,7 +430,7 @@ impl Remote {
     ) -> Vec<(HostPort, String, Position, UnixMs)> {
         let mut backups = Vec::new();
         for (address, survey) in &self.surveys {
-            for (disk, end, time_ms) in &survey.groups[group.index()].backups {
+            for (disk, end, time_ms) in &survey.of(group.name()).backups {
                 if !options.is_only || options.sources.iter().any(|it| it.path == Path::new(disk)) {
                     backups.push((address.clone(), disk.clone(), *end, *time_ms));
                 }
@@ -324,9 +439,23 @@ impl Remote {
         backups
     }
 
+    /// Returns the running replica that has applied most, as if it were an automatic backup.
+    pub(super) fn newest_replica(
+        &self,
+        group: Group,
+    ) -> Option<(HostPort, String, Position, UnixMs)> {
+        let usable =
+            self.replicas(group).filter(|(_, it)| it.applied_index > 0 && !it.recovery.is_damaged);
+        let (node, info) = usable.max_by_key(|(_, info)| info.applied_index)?;
+        let (address, survey) = self.surveys.iter().find(|(_, survey)| survey.node == node)?;
+        let stamp = survey.stamp.of(group.name());
+        let end = Position { index: info.applied_index, ..stamp.position };
+        Some((address.clone(), replica_as_backup(node), end, stamp.time_ms))
+    }
+
     fn has_disk(&self, name: &Path) -> bool {
         let mut backups =
-            self.surveys.values().flat_map(|it| &it.groups).flat_map(|it| &it.backups);
+            self.surveys.values().flat_map(|it| it.groups.values()).flat_map(|it| &it.backups);
         backups.any(|(disk, ..)| Path::new(disk) == name)
     }
 }

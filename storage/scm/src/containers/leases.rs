@@ -10,9 +10,9 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError};
 use wire::block::Replication;
 use wire::domain::FailureDomain;
-use wire::ids::{ContainerId, DatanodeId, LeaseId};
+use wire::ids::{ContainerId, DatanodeId, LeaseId, OmGroupId};
 use wire::limits::LEASE_IDS;
-use wire::scm::{ContainerState, GrantLease};
+use wire::scm::{ContainerState, GrantLease, SyncLeases};
 
 use super::closing::must_close;
 use super::view::ContainerView;
@@ -51,7 +51,7 @@ pub(crate) fn grant(
     request: &GrantLease,
     seed: u64,
 ) -> Result<GrantPlan, StoreError> {
-    let open = open_containers(rows, request.replication)?;
+    let open = open_containers(rows, request)?;
     let avoid: BTreeSet<_> = request.avoid.iter().collect();
 
     // Find the writable nodes, and prefer those with free space.
@@ -138,6 +138,7 @@ pub(crate) fn grant(
         members,
         count: LEASE_IDS,
         now_ms: cluster.now_ms,
+        group: request.group,
     };
     Ok(GrantPlan { close, command, awaited, is_full })
 }
@@ -147,13 +148,13 @@ pub(crate) fn grant(
 pub(crate) fn compare_leases(
     cluster: &ClusterView<'_>,
     rows: &impl Rows,
-    held: &[LeaseId],
-    ended: &[LeaseId],
+    request: &SyncLeases,
 ) -> Result<(Vec<LeaseId>, Vec<LeaseId>), StoreError> {
+    let SyncLeases { held, ended, group, .. } = request;
     let mut end = Vec::new();
     for id in held {
         let lease: Option<LeaseRow> = load(rows, LEASE, &id.to_be_bytes())?;
-        let row = match &lease {
+        let row = match lease.filter(|lease| lease.container.group() == *group) {
             Some(lease) => container(rows, lease.container)?,
             None => None,
         };
@@ -166,9 +167,9 @@ pub(crate) fn compare_leases(
 
     let named: BTreeSet<_> = held.iter().chain(ended).copied().collect();
     let mut unknown = Vec::new();
-    scan(rows, LEASE, &[], None, |row_key, _: LeaseRow| {
+    scan(rows, LEASE, &[], None, |row_key, lease: LeaseRow| {
         let id = LeaseId(parse_number(LEASE, row_key)?);
-        if !named.contains(&id) {
+        if lease.container.group() == *group && !named.contains(&id) {
             unknown.push(id);
         }
         Ok(ControlFlow::Continue(()))
@@ -265,14 +266,15 @@ fn has_silent_member(cluster: &ClusterView<'_>, row: &ContainerRow) -> bool {
     row.valid().any(is_silent) && (row.is_coded() || has_others())
 }
 
+/// Returns the open containers of the group and type of a request. Limits count only these.
 fn open_containers(
     rows: &impl Rows,
-    replication: Replication,
+    request: &GrantLease,
 ) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
     let mut open = Vec::new();
-    for id in active_containers(rows)? {
+    for id in active_containers(rows)?.into_iter().filter(|id| id.group() == request.group) {
         let row = container(rows, id)?.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))?;
-        if row.state == ContainerState::Open && row.replication == replication {
+        if row.state == ContainerState::Open && row.replication == request.replication {
             open.push((id, row));
         }
     }
@@ -331,8 +333,10 @@ fn adds_disks(candidates: &[PlacementCandidate], replication: Replication, open:
 }
 
 /// Splits the return of leases into commands of bounded size.
-pub(crate) fn split_returns(ended: &[LeaseId]) -> Vec<Command> {
+pub(crate) fn split_returns(ended: &[LeaseId], group: OmGroupId) -> Vec<Command> {
     let cut = ended.chunks(RETURNS_MAX);
-    cut.map(|leases| Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec() }))
-        .collect()
+    cut.map(|leases| {
+        Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec(), group })
+    })
+    .collect()
 }

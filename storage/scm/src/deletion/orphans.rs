@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
-use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
+use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, OmGroupId};
 use wire::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanCandidates, UnlistedBlocks};
 use wire::scm::ContainerState;
 use wire::status::{Failure, Status};
@@ -31,7 +31,19 @@ const ANSWER_TIMEOUT_NS: u64 = 60_000_000_000;
 /// Names an answer by its datanode, its container and the first id of the list.
 pub(crate) type AnswerId = (DatanodeId, ContainerId, LocalId);
 
-/// The datanodes' answers to OM's lists.
+/// A queue for each OM group, so that one that is down fills only its own.
+#[derive(Default)]
+pub(crate) struct UnlistedQueues(BTreeMap<OmGroupId, UnlistedQueue>);
+
+impl UnlistedQueues {
+    /// Returns the queue for the containers of a group.
+    pub(crate) fn of(&mut self, group: OmGroupId) -> &mut UnlistedQueue {
+        let is_shared = wire::planted::other_group_frees_orphans();
+        self.0.entry(if is_shared { OmGroupId::FIRST } else { group }).or_default()
+    }
+}
+
+/// The datanodes' answers to the lists of one OM group.
 #[derive(Default)]
 pub(crate) struct UnlistedQueue {
     blocks: BTreeSet<BlockId>,

@@ -46,8 +46,14 @@ pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
     let commands = parts.chunks(COMMAND_DELETIONS_MAX).zip(0..);
     commands
         .map(|(deletions, part)| {
-            let (batch, deletions) = (request.batch, deletions.to_vec());
-            Command::LogDeletions(command::LogDeletions { batch, fingerprint, part, deletions })
+            let (batch, group, deletions) = (request.batch, request.group, deletions.to_vec());
+            Command::LogDeletions(command::LogDeletions {
+                batch,
+                fingerprint,
+                part,
+                deletions,
+                group,
+            })
         })
         .collect()
 }
@@ -90,12 +96,14 @@ pub(crate) fn lagging_report<'a>(
     (is_behind && !fleet.is_read_only(replica.datanode)).then_some(report)
 }
 
-/// Returns the orders for the next transactions of a replica that has reported this.
+/// Returns the orders for the next transactions of a replica that has reported this. If blocks must
+/// be kept, only empty ones go on: repair compares only replicas that have done the same.
 pub(crate) fn deletion_orders(
     rows: &impl Rows,
     row: &ContainerRow,
     (replica, report): (&ReplicaRow, &ReportedReplica),
     term: u64,
+    keeps_blocks: bool,
     budget: &mut DeletionBudget,
 ) -> Result<Vec<DatanodeCommand>, StoreError> {
     let (id, mut orders) = (report.container, Vec::new());
@@ -106,6 +114,9 @@ pub(crate) fn deletion_orders(
     let from = deletion_key(id, report.deletion_done + 1);
     let to = deletion_key(ContainerId(id.0 + 1), 0);
     scan(rows, DELETION, &from, Some(&to), |row_key, deletion: DeletionRow| {
+        if keeps_blocks && !deletion.blocks.is_empty() {
+            return Ok(ControlFlow::Break(()));
+        }
         let (_, transaction) = parse_deletion_key(row_key)?;
         budget.transactions = budget.transactions.saturating_sub(1);
         budget.blocks = budget.blocks.saturating_sub(deletion.blocks.len());

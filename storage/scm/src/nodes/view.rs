@@ -11,7 +11,7 @@ use consensus::{Rows, StoreError};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;
-use wire::ids::{ContainerId, DatanodeId};
+use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 
 use super::fleet::{Fleet, Liveness, RegisteredDatanode};
 use crate::config::ScmConfig;
@@ -188,6 +188,7 @@ fn opens_often(rows: &impl Rows, now_ms: UnixMs) -> bool {
     let Some(earlier) = last.checked_sub(OFTEN_CONTAINERS).filter(|earlier| *earlier > 0) else {
         return false;
     };
-    let row = container(rows, ContainerId(earlier)).ok().flatten();
+    let mut ids = (0..OmGroupId::COUNT_MAX).map(|group| ContainerId(OmGroupId(group).id(earlier)));
+    let row = ids.find_map(|id| container(rows, id).ok().flatten());
     row.is_some_and(|row| now_ms.abs_diff(row.created_ms) < OFTEN_MS)
 }

@@ -126,8 +126,19 @@ impl Activity {
         &self,
         datanode: DatanodeId,
         class: OrderClass,
+        now_ns: u64,
     ) -> impl Iterator<Item = ContainerId> {
-        self.due.get(&(datanode, class)).into_iter().flat_map(Rotation::iter)
+        let due = self.due.get(&(datanode, class)).into_iter().flat_map(Rotation::iter);
+        due.filter(move |id| match class {
+            OrderClass::Drop => !self.read_backs.awaits_group(*id, now_ns),
+            OrderClass::DeleteBlocks => self.read_backs.is_group_up(*id, now_ns),
+            _ => true,
+        })
+    }
+
+    /// Whether no file of a container may be replaced or dropped.
+    pub(crate) fn keeps_files(&self, id: ContainerId, now_ns: u64) -> bool {
+        self.keeps_all_files || self.read_backs.awaits_group(id, now_ns)
     }
 
     /// Records which containers a heartbeat has looked at.

@@ -175,7 +175,7 @@ fn copy_replica(
 
     // The copy overwrites what its target has of the container. That is rare, and to look it up on
     // every datanode would take most of a repair's time.
-    let is_allowed = |target: DatanodeId| match activity.keeps_all_files {
+    let is_allowed = |target: DatanodeId| match activity.keeps_files(*id, cluster.now_ns) {
         true => !cluster.fleet.may_have_file(target, *id),
         false => {
             cluster.fleet.stored(target, *id).is_none()
@@ -227,7 +227,8 @@ fn copy_or_reconstruct_shard(
     let has_row = |target: DatanodeId| row.kept_on(target).is_some();
     let mut targets = shard_targets(container, index, bytes);
     targets.retain(|target| can_decode || !has_row(target.id));
-    targets.retain(|it| !(activity.keeps_all_files && cluster.fleet.may_have_file(it.id, *id)));
+    let keeps_files = activity.keeps_files(*id, cluster.now_ns);
+    targets.retain(|it| !(keeps_files && cluster.fleet.may_have_file(it.id, *id)));
     let others = other_shards(container, index);
     let best = targets.iter().map(|target| others.at(target.id)).min().ok_or(Deferral::Blocked)?;
     if source.is_some_and(|source| source.is_counted() && others.at(source.datanode) <= best) {

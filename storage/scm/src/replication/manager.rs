@@ -100,6 +100,7 @@ impl ReplicationManager {
     ) -> Result<(), StoreError> {
         let kind = TaskKind::RepairBlocks;
         let mut next = self.next(&(kind..=kind), usize::MAX);
+        next.retain(|id| self.activity.read_backs.is_group_up(*id, cluster.now_ns));
         let first = seed.checked_rem(next.len() as u64).unwrap_or(0);
         next.rotate_left(first as usize);
         next.truncate(VISITS_MAX);
@@ -133,7 +134,7 @@ impl ReplicationManager {
                 (container.is_copying() || awaits_read_back(&container, &self.activity))
                     && self.activity.read_backs.is_current(&container)
             });
-            if !is_kept {
+            if !is_kept || !self.activity.read_backs.is_group_up(id, cluster.now_ns) {
                 self.activity.read_backs.end(id);
             }
         }
@@ -144,6 +145,9 @@ impl ReplicationManager {
         let mut random = SplitMix64::seed_from_u64(seed);
         let next = self.queue.window(&(kind..=kind), VISITS_MAX);
         self.offer(cluster, rows, &(kind..=kind), next, |activity, container| {
+            if !activity.read_backs.is_group_up(container.id, cluster.now_ns) {
+                return Err(Deferral::Blocked);
+            }
             let readers = readers_of(container);
             if !readers.iter().all(|reader| slots.has(kind, *reader)) {
                 return Err(Deferral::Busy);

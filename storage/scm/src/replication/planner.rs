@@ -253,7 +253,7 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
                     id,
                     Generation(generation.0.saturating_sub(1)),
                 );
-            if has_nothing_else && !activity.keeps_all_files {
+            if has_nothing_else && !activity.keeps_files(id, cluster.now_ns) {
                 given_up.push(copy.key());
             } else {
                 let keep =

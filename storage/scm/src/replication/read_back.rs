@@ -21,13 +21,16 @@
 //! * A result counts only while the replicas and their nodes are as they were when the read-back
 //!   began. So it is never older than the reason to give a replica up.
 //! * An answer counts only for the ticket that it was asked with.
+//! * Only the container's OM group lists its blocks. Nothing is given up on a list that the group
+//!   made while it was unconfirmed.
 //!
 //! Not here: which replicas should go (`planner`), the weekly check that blocks exist
 //! (`containers::checks`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
+use wire::recovery::OmEra;
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, LiveBlockList, UNREADABLE_BLOCKS_MAX,
 };
@@ -48,10 +51,25 @@ const RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
 /// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may
 /// have been deleted.
 const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
+/// Nanoseconds of silence after which an OM group counts as down. An election takes less.
+const GROUP_SILENCE_NS: u64 = 20 * SECOND_NS;
 
 /// The read-backs of one leader: those under way, and results that are still needed.
 #[derive(Debug, Default)]
-pub(crate) struct ReadBacks(BTreeMap<ContainerId, ReadBack>);
+pub(crate) struct ReadBacks {
+    by_container: BTreeMap<ContainerId, ReadBack>,
+    contacts: BTreeMap<OmGroupId, OmContact>,
+    /// The floors of the eras that groups have begun in this term.
+    era_floors: BTreeMap<OmGroupId, u64>,
+}
+
+/// The last time that an OM group asked which lists are wanted.
+#[derive(Debug)]
+struct OmContact {
+    at_ns: u64,
+    /// See [`wire::scm::SyncLeases::is_unconfirmed`].
+    is_unconfirmed: bool,
+}
 
 /// The read-back of one container.
 #[derive(Debug)]
@@ -118,6 +136,45 @@ struct ReadBackGap {
 }
 
 impl ReadBacks {
+    /// Forgets what earlier eras of a group have said. It counts as down until this one asks for
+    /// tickets. Returns whether the era is new.
+    pub(crate) fn begin_era(&mut self, OmEra { group, floor }: OmEra) -> bool {
+        let is_new = self.era_floors.get(&group) < Some(&floor);
+        if is_new {
+            self.era_floors.insert(group, floor);
+            self.contacts.remove(&group);
+            self.by_container.retain(|id, _| id.group() != group);
+        }
+        is_new
+    }
+
+    /// Records that a group asks for tickets. Its read-backs begin again when it is recovered or
+    /// confirmed, so that no ticket or result outlasts that.
+    pub(crate) fn record_contact(&mut self, era: OmEra, is_unconfirmed: bool, at_ns: u64) {
+        let OmEra { group, floor } = era;
+        // A call may have been admitted just before its era ended.
+        if self.era_floors.get(&group) > Some(&floor) {
+            return;
+        }
+        if self.is_unconfirmed(group) != is_unconfirmed {
+            self.by_container.retain(|id, _| id.group() != group);
+        }
+        self.contacts.insert(group, OmContact { at_ns, is_unconfirmed });
+    }
+
+    /// Whether a container's group has called lately. A group that is down sends no lists, and
+    /// datanodes delete and overwrite nothing of it, so such work would only take slots from the
+    /// other groups. Group 0 always counts as up, because these cannot work without it.
+    pub(crate) fn is_group_up(&self, id: ContainerId, now_ns: u64) -> bool {
+        let is_recent = |it: &OmContact| now_ns.saturating_sub(it.at_ns) < GROUP_SILENCE_NS;
+        id.group().is_first() || self.contacts.get(&id.group()).is_some_and(is_recent)
+    }
+
+    /// Whether no replica of a container can be given up, because its group is down or unconfirmed.
+    pub(crate) fn awaits_group(&self, id: ContainerId, now_ns: u64) -> bool {
+        !self.is_group_up(id, now_ns) || self.is_unconfirmed(id.group())
+    }
+
     /// Whether the replicas in `staying` have read back every live chunk that the one on `leaving`
     /// may still read. Every decision that gives up a replica with data asks this.
     pub(crate) fn may_give_up(
@@ -150,6 +207,7 @@ impl ReadBacks {
             holders.is_disjoint(&staying) && (holders.contains(&leaving) || may_hold_any)
         };
         result.age_ns(cluster.now_ns) < RESULT_AGE_MAX_NS
+            && !self.is_unconfirmed(id.group())
             && !staying.is_empty()
             && !result.gaps.keys().any(would_be_lost)
     }
@@ -184,17 +242,18 @@ impl ReadBacks {
     pub(crate) fn begin(&mut self, container: &ContainerView<'_>, ticket: u64) {
         let ContainerView { cluster, id, row, .. } = container;
         let origin = if wire::planted::read_back_of_coded_id() { *id } else { row.origin(*id) };
-        self.0.insert(*id, ReadBack::new(origin, facts(container), ticket, cluster.now_ns));
+        self.by_container
+            .insert(*id, ReadBack::new(origin, facts(container), ticket, cluster.now_ns));
     }
 
     /// Ends the read-back of a container, or discards its result.
     pub(crate) fn end(&mut self, id: ContainerId) {
-        self.0.remove(&id);
+        self.by_container.remove(&id);
     }
 
     /// Returns the containers that have a read-back or its result.
     pub(crate) fn containers(&self) -> Vec<ContainerId> {
-        self.0.keys().copied().collect()
+        self.by_container.keys().copied().collect()
     }
 
     /// Whether a container has a read-back, and its replicas are as they were when that began.
@@ -204,12 +263,15 @@ impl ReadBacks {
 
     /// Returns each datanode once for every read-back under way that it takes part in.
     pub(crate) fn busy_readers(&self) -> impl Iterator<Item = DatanodeId> {
-        self.0.values().filter(|it| !it.is_done()).flat_map(|it| it.readers.keys().copied())
+        self.by_container
+            .values()
+            .filter(|it| !it.is_done())
+            .flat_map(|it| it.readers.keys().copied())
     }
 
     /// Stops waiting for replicas that take too long.
     pub(crate) fn time_out(&mut self, now_ns: u64) {
-        for read_back in self.0.values_mut() {
+        for read_back in self.by_container.values_mut() {
             if let ReadBackStage::Reading { unreadable, .. } = &read_back.stage
                 && read_back.age_ns(now_ns) >= PAGE_TIMEOUT_NS
             {
@@ -221,8 +283,9 @@ impl ReadBacks {
 
     /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
     /// waited longest.
-    pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<BlockListRequest> {
-        let wanted = self.0.values().filter_map(|read_back| {
+    pub(crate) fn wanted_lists(&self, group: OmGroupId, now_ns: u64) -> Vec<BlockListRequest> {
+        let own = self.by_container.values().filter(|read_back| read_back.is_listed_by(group));
+        let wanted = own.filter_map(|read_back| {
             let (confirmed_ns, first) = match read_back.stage {
                 ReadBackStage::Listing(first) => (None, first),
                 ReadBackStage::Reading { .. } => return None,
@@ -246,8 +309,9 @@ impl ReadBacks {
 
     /// Records a list that OM was asked for. Returns the container that is read by it.
     pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) -> Option<ContainerId> {
-        let asked = self.0.iter_mut().find(|(_, read_back)| {
+        let asked = self.by_container.iter_mut().find(|(_, read_back)| {
             (read_back.origin, read_back.ticket) == (list.blocks.container, list.ticket)
+                && read_back.is_listed_by(list.group)
         });
         let (&id, read_back) = asked?;
         let page = CheckBlocks { container: id, ..list.blocks };
@@ -260,7 +324,7 @@ impl ReadBacks {
             ReadBackStage::Listing(_) | ReadBackStage::Reading { .. } => {}
             ReadBackStage::Confirming | ReadBackStage::Done => {
                 if !read_back.confirm(&page, now_ns) {
-                    self.0.remove(&id);
+                    self.by_container.remove(&id);
                 }
             }
         }
@@ -274,7 +338,7 @@ impl ReadBacks {
         id: ContainerId,
         datanode: DatanodeId,
     ) -> Option<(&CheckBlocks, u64, Generation)> {
-        let read_back = self.0.get(&id)?;
+        let read_back = self.by_container.get(&id)?;
         match &read_back.stage {
             ReadBackStage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
                 Some((page, read_back.ticket, *read_back.readers.get(&datanode)?))
@@ -299,8 +363,14 @@ impl ReadBacks {
         }
     }
 
+    fn is_unconfirmed(&self, group: OmGroupId) -> bool {
+        self.contacts.get(&group).is_some_and(|contact| contact.is_unconfirmed)
+    }
+
     fn current(&self, container: &ContainerView<'_>) -> Option<&ReadBack> {
-        self.0.get(&container.id).filter(|read_back| read_back.replicas == facts(container))
+        self.by_container
+            .get(&container.id)
+            .filter(|read_back| read_back.replicas == facts(container))
     }
 
     /// Returns the container's read-back, if it is complete and still counts.
@@ -309,7 +379,7 @@ impl ReadBacks {
     }
 
     fn asked(&mut self, id: ContainerId, ticket: u64) -> Option<&mut ReadBack> {
-        self.0.get_mut(&id).filter(|read_back| read_back.ticket == ticket)
+        self.by_container.get_mut(&id).filter(|read_back| read_back.ticket == ticket)
     }
 }
 
@@ -323,6 +393,10 @@ impl ReadBack {
         let readers = readers(&replicas);
         let stage = ReadBackStage::Listing(LocalId(0));
         Self { origin, replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
+    }
+
+    fn is_listed_by(&self, group: OmGroupId) -> bool {
+        self.origin.group() == group || wire::planted::other_group_lists_blocks()
     }
 
     fn is_done(&self) -> bool {
@@ -462,16 +536,16 @@ mod tests {
     fn begin() -> ReadBacks {
         let mut read_back = ReadBack::new(ID, BTreeMap::new(), u64::MAX, 0);
         read_back.readers = [1, 2].map(|number| (node(number), Generation(1))).into();
-        ReadBacks([(ID, read_back)].into())
+        ReadBacks { by_container: [(ID, read_back)].into(), ..ReadBacks::default() }
     }
 
     /// Answers as OM. Returns the ticket that the datanodes get.
     fn list(all: &mut ReadBacks, live: &[(u64, u32)], last: u64) -> u64 {
         let BlockListRequest { container, first, ticket } =
-            all.wanted_lists(CONFIRM_INTERVAL_NS)[0];
+            all.wanted_lists(OmGroupId::FIRST, CONFIRM_INTERVAL_NS)[0];
         let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();
         let blocks = CheckBlocks { container, first, last: LocalId(last), live };
-        all.record_list(LiveBlockList { ticket, blocks }, 0);
+        all.record_list(LiveBlockList { ticket, blocks, group: OmGroupId::FIRST }, 0);
         ticket.wrapping_add(1)
     }
 
@@ -506,16 +580,19 @@ mod tests {
         reply(&mut all, 2, first, []);
         assert!(all.page_for(ID, node(2)).is_some(), "the answer was for the page before");
         reply(&mut all, 2, second, [7]);
-        assert!(!all.0[&ID].is_done());
+        assert!(!all.by_container[&ID].is_done());
 
         // Block 2 was deleted after it was listed.
         list(&mut all, &[(7, 4)], u64::MAX);
         list(&mut all, &[(3, 8)], u64::MAX);
-        assert!(all.0[&ID].is_done());
-        assert!(all.0[&ID].gaps.keys().eq([&BTreeSet::from([node(1)])]));
+        assert!(all.by_container[&ID].is_done());
+        assert!(all.by_container[&ID].gaps.keys().eq([&BTreeSet::from([node(1)])]));
 
         list(&mut all, &[(8, 3)], u64::MAX);
-        assert!(all.0.is_empty(), "the container is read again once block 7 is deleted too");
+        assert!(
+            all.by_container.is_empty(),
+            "the container is read again once block 7 is deleted too"
+        );
     }
 
     #[test]
@@ -525,7 +602,7 @@ mod tests {
         reply(&mut all, 1, ticket, 1..=2000);
         reply(&mut all, 2, ticket, []);
         list(&mut all, &[(2000, 1)], u64::MAX);
-        assert!(all.0.is_empty());
+        assert!(all.by_container.is_empty());
     }
 
     #[test]
@@ -543,7 +620,7 @@ mod tests {
         let ticket = list(&mut all, &[(1, 5)], u64::MAX);
         reply(&mut all, 1, ticket, []);
         all.time_out(PAGE_TIMEOUT_NS);
-        let result = &all.0[&ID];
+        let result = &all.by_container[&ID];
         assert!(result.is_done() && result.has_read(node(1)) && !result.has_read(node(2)));
     }
 }

@@ -174,7 +174,10 @@ fn find_move(
             && report.written_bytes < to.available_bytes
             && bytes < to.available_bytes
             && from.used() - from.share(bytes) >= to.used() + to.share(bytes);
-        if !fits || activity.moves.contains_key(&id) {
+        if !fits
+            || activity.moves.contains_key(&id)
+            || activity.read_backs.awaits_group(id, cluster.now_ns)
+        {
             continue;
         }
 

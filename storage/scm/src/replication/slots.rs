@@ -81,7 +81,9 @@ impl<'a> DiskSlots<'a> {
             }
         }
 
-        slots.take(TaskKind::Rebalance, activity.moves.values().flat_map(|it| [it.from, it.to]));
+        let moves = activity.moves.iter();
+        let moves = moves.filter(|(id, _)| !activity.read_backs.awaits_group(**id, cluster.now_ns));
+        slots.take(TaskKind::Rebalance, moves.flat_map(|(_, it)| [it.from, it.to]));
         slots.take(TaskKind::ReadBack, activity.read_backs.busy_readers());
         slots
     }

@@ -2,7 +2,8 @@
 
 use consensus::{MemoryStore, ReadView, StoreError};
 use wire::block::{DatanodeAddress, Replication};
-use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
+use wire::recovery::OmEra;
 use wire::scm::{ContainerState, DiskReport, ReplicaCondition, ReplicaReport};
 use wire::upgrade::FeatureLevel;
 
@@ -186,6 +187,35 @@ fn before_a_recovery_is_confirmed_a_copy_goes_only_to_a_datanode_without_a_file(
         leader.unreadable = has_lost_file.then_some((id(3), ContainerId(101)));
         leader.audit();
         assert_eq!(leader.copied(), copied);
+    }
+}
+
+#[test]
+fn a_copy_replaces_no_file_of_a_group_that_is_down_or_unconfirmed() {
+    let era = OmEra { group: OmGroupId(1), floor: 0 };
+    let (container, row) = (ContainerId(era.group.id(1)), closed_row(Replication::Three, &[1, 2]));
+    for (is_unconfirmed, copies) in [(None, 0), (Some(true), 0), (Some(false), 1)] {
+        let mut leader = TestLeader::new(3, &[]);
+        leader.store.write(|batch| save(batch, CONTAINER, &container.to_be_bytes(), &row)).unwrap();
+        leader.unreadable = Some((id(3), container));
+        if let Some(is_unconfirmed) = is_unconfirmed {
+            leader.manager.activity.read_backs.record_contact(era, is_unconfirmed, 0);
+        }
+        leader
+            .manage(|manager, cluster, rows, _| manager.refresh(cluster, rows, [container].into()));
+        assert_eq!(leader.copied().len(), copies, "{is_unconfirmed:?}");
+    }
+}
+
+#[test]
+fn a_late_call_of_an_ended_era_does_not_confirm_the_next() {
+    let [old, new] = [0, 9].map(|floor| OmEra { group: OmGroupId(1), floor });
+    let mut read_backs = ReplicationManager::default().activity.read_backs;
+    read_backs.record_contact(old, false, 0);
+    read_backs.begin_era(new);
+    for (era, is_awaited) in [(old, true), (new, false)] {
+        read_backs.record_contact(era, false, 0);
+        assert_eq!(read_backs.awaits_group(ContainerId(era.group.id(1)), 0), is_awaited);
     }
 }
 

@@ -17,6 +17,7 @@ use wire::host::HostPort;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::operator::PAGE_MAX;
+use wire::recovery::OmEra;
 use wire::scm::{
     DatanodeCommand, GrantLease, Heartbeat, HeartbeatReply, Lease, LeasesSynced, ListRetirable,
     LocateContainers, LogDeletions, RegisterDatanode, RegistrationReply, RetireContainer, ScmReply,
@@ -37,8 +38,8 @@ use crate::metrics;
 use crate::nodes::DatanodeReport;
 use crate::orders::{OrderWriter, note_orders};
 use crate::replication::findings::Label;
-use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
-use crate::state::{Reply, locate, paused_workers, scrub_request};
+use crate::schema::{DATANODE, DatanodeRow, DiskRow, load};
+use crate::state::{Reply, is_unused, locate, paused_workers, scrub_request};
 
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
 /// applied.
@@ -93,25 +94,29 @@ impl Scm {
     async fn sync_leases(
         &self,
         leader: &ScmLeader,
+        era: OmEra,
         request: SyncLeases,
     ) -> Result<LeasesSynced, Failure> {
-        for command in leases::split_returns(&request.ended) {
+        for command in leases::split_returns(&request.ended, request.group) {
             self.propose(command, Priority::Freeing).await?;
         }
 
         let view = self.read().await?;
         let ((end, unknown_to_om), is_space_short) = self.decide(leader, &view, |cluster| {
-            let compared = leases::compare_leases(cluster, &*view, &request.held, &request.ended)?;
+            let compared = leases::compare_leases(cluster, &*view, &request)?;
             Ok((compared, cluster.is_space_short()))
         })?;
 
         // In a fresh cluster, OM may call before the worker has made the first key.
         self.checking_keys(leader).await?;
         let token_keys = self.signing_keys(&self.view()?)?;
-        let wanted_lists =
-            leader.replication.lock().activity.read_backs.wanted_lists(self.clock.steady_ns());
-        let last_lease = load::<u64>(&*view, META, meta::LAST_LEASE);
-        let is_unused = last_lease.map_err(store_failure)?.is_none();
+        let wanted_lists = {
+            let (mut manager, now_ns) = (leader.replication.lock(), self.clock.steady_ns());
+            let read_backs = &mut manager.activity.read_backs;
+            read_backs.record_contact(era, request.is_unconfirmed, now_ns);
+            read_backs.wanted_lists(request.group, now_ns)
+        };
+        let is_unused = is_unused(&*view, request.group).map_err(store_failure)?;
         let coding = self.decide(leader, &view, |cluster| Ok(write_coding(cluster)))?;
         Ok(LeasesSynced {
             end,
@@ -138,7 +143,7 @@ impl Scm {
             return Err(Failure::new(Status::Retry, why));
         }
 
-        leader.unlisted.lock().forget(&request.blocks);
+        leader.unlisted.lock().of(request.group).forget(&request.blocks);
         failpoint::hit("scm_deletion_logged");
         metrics::deletions_logged(request.blocks.len());
         Ok(())
@@ -158,8 +163,8 @@ impl Scm {
     }
 
     async fn retire_container(&self, request: RetireContainer) -> Result<(), Failure> {
-        let id = request.container;
-        let command = Command::RetireContainer(command::RetireContainer { container: id });
+        let RetireContainer { container: id, group } = request;
+        let command = Command::RetireContainer(command::RetireContainer { container: id, group });
         match self.propose(command, Priority::Freeing).await? {
             Reply::Refused(why) => {
                 Err(Failure::new(Status::Retry, format!("container {id} stays: {why}")))
@@ -179,7 +184,10 @@ impl Scm {
         // OM knows only origins, so these stand for the containers that serve their blocks.
         let known_to_om =
             |(origin, id)| if wire::planted::coded_container_retired() { id } else { origin };
-        let found = findings.list(Label::Retirable, request.after).map(known_to_om);
+        let is_own =
+            |id: &ContainerId| id.group() == request.group || wire::planted::other_group_retires();
+        let after = Some(request.after).filter(is_own).unwrap_or(ContainerId(request.group.id(0)));
+        let found = findings.list(Label::Retirable, after).map(known_to_om).take_while(is_own);
         Ok(found.take(request.max.min(PAGE_MAX) as usize).collect())
     }
 
@@ -455,23 +463,43 @@ impl Scm {
 #[async_trait]
 impl ScmService for Scm {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        use ScmReply as A;
-        use ScmRequest as Q;
-        if let Q::GetGroup(_) = request {
+        if let ScmRequest::GetGroup(_) = request {
             let info = self.group.info();
             // A replica that was removed, or waits to be added, knows nothing of the group. Callers
             // must ask others.
             if !info.is_member() {
                 self.leading()?;
             }
-            return Ok(A::GetGroup(info));
+            return Ok(ScmReply::GetGroup(info));
         }
 
-        let leader = &*self.leading()?;
+        let (leader, era) = (&*self.leading()?, request.om_era().unwrap_or_default());
+        self.enter_era(leader, era).await?;
         match request {
+            ScmRequest::CallInEra(call) => {
+                Ok(ScmReply::CallInEra(Box::new(self.serve(leader, era, *call.request).await?)))
+            }
+            request => self.serve(leader, era, request).await,
+        }
+    }
+}
+
+impl Scm {
+    async fn serve(
+        &self,
+        leader: &ScmLeader,
+        era: OmEra,
+        request: ScmRequest,
+    ) -> Result<ScmReply, Failure> {
+        use ScmReply as A;
+        use ScmRequest as Q;
+        match request {
+            Q::CallInEra(_) => Err(Failure::new(Status::Invalid, "a call has two eras")),
             Q::GetGroup(_) => Ok(A::GetGroup(self.group.info())),
             Q::GrantLease(request) => self.grant_lease(leader, request).await.map(A::GrantLease),
-            Q::SyncLeases(request) => self.sync_leases(leader, request).await.map(A::SyncLeases),
+            Q::SyncLeases(request) => {
+                self.sync_leases(leader, era, request).await.map(A::SyncLeases)
+            }
             Q::LogDeletions(request) => {
                 self.log_deletions(leader, request).await.map(A::LogDeletions)
             }
@@ -511,9 +539,10 @@ impl ScmService for Scm {
                 self.check_and_await(leader, request).await.map(A::CheckBlocks)
             }
             Q::UnlistedBlocks(page) => self.queue_unlisted(leader, &page).map(A::UnlistedBlocks),
-            Q::TakeOrphanCandidates(_) => {
-                self.take_orphan_candidates(leader).await.map(A::TakeOrphanCandidates)
-            }
+            Q::TakeOrphanCandidates(request) => self
+                .take_orphan_candidates(leader, request.group)
+                .await
+                .map(A::TakeOrphanCandidates),
             Q::GroupRequest(request) => self.serve_group(request).await.map(A::GroupRequest),
             Q::GetRestoreUnconfirmed(_) => {
                 self.get_restore_unconfirmed().await.map(A::GetRestoreUnconfirmed)

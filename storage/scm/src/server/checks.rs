@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use wire::ids::{BlockId, ContainerId, DatanodeId, LeaseId, LocalId};
+use wire::ids::{BlockId, ContainerId, DatanodeId, LeaseId, LocalId, OmGroupId};
 use wire::operator::{DamageScope, ListUnreadableBlocks, PAGE_MAX};
 use wire::reconcile::{OrphanCandidates, UNLISTED_BLOCKS_MAX, UnlistedBlocks};
 use wire::scm::{CheckBlocks, DatanodeCommand};
@@ -112,11 +112,12 @@ impl Scm {
         let keys: Vec<_> = replicas.map(|(datanode, id)| (datanode, id, check.first)).collect();
 
         // The note comes first, because an answer may arrive as soon as the list is queued.
-        leader.unlisted.lock().expect(&keys, self.clock().steady_ns())?;
+        let group = check.container.group();
+        leader.unlisted.lock().of(group).expect(&keys, self.clock().steady_ns())?;
 
         let accepted = self.check_blocks(leader, check).await;
         if accepted.is_err() {
-            leader.unlisted.lock().cancel(&keys);
+            leader.unlisted.lock().of(group).cancel(&keys);
         }
         accepted
     }
@@ -134,17 +135,19 @@ impl Scm {
 
         // The lock comes before the view. So a deletion is either in the view, or it finds its
         // blocks in the queue.
-        let mut queue = leader.unlisted.lock();
-        queue.push(&self.view()?, page, self.clock().steady_ns())
+        let mut queues = leader.unlisted.lock();
+        queues.of(page.container.group()).push(&self.view()?, page, self.clock().steady_ns())
     }
 
     /// Hands the next unlisted blocks to OM.
     pub(crate) async fn take_orphan_candidates(
         &self,
         leader: &ScmLeader,
+        group: OmGroupId,
     ) -> Result<OrphanCandidates, Failure> {
         let mut taken = {
-            let (fleet, mut queue) = (leader.fleet.lock(), leader.unlisted.lock());
+            let (fleet, mut queues) = (leader.fleet.lock(), leader.unlisted.lock());
+            let queue = queues.of(group);
             queue.give_up(&fleet, self.config(), self.clock().steady_ns());
             queue.take()
         };

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::worker_reports::WorkerReports;
 use crate::containers::checks::BlockChecks;
-use crate::deletion::orphans::UnlistedQueue;
+use crate::deletion::orphans::UnlistedQueues;
 use crate::nodes::Fleet;
 use crate::replication::ReplicationManager;
 
@@ -37,7 +37,7 @@ pub(crate) struct ScmLeader {
     /// Blocks that datanodes are asked to check.
     pub(crate) checks: Mutex<BlockChecks>,
     /// Blocks that datanodes have and OM did not list.
-    pub(crate) unlisted: Mutex<UnlistedQueue>,
+    pub(crate) unlisted: Mutex<UnlistedQueues>,
     /// Wakes the worker `repair`.
     pub(crate) round_ended: Notify,
     pub(crate) worker_reports: Mutex<WorkerReports>,

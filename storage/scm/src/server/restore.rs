@@ -1,5 +1,6 @@
 //! What the leader of a restored SCM does: it adopts what datanodes hold, and it holds back
-//! whatever deletes or moves data until an operator confirms the restore.
+//! whatever deletes or moves data until an operator confirms the restore. It also follows the
+//! recoveries of single OM groups.
 //!
 //! Invariant: a report is adopted before it enters the fleet. So no other decision takes a replica
 //! from after the backup for a stray.
@@ -8,7 +9,7 @@
 
 use consensus::{GroupService, Priority, Rows, StoreError};
 use wire::ids::DatanodeId;
-use wire::recovery::{GroupReply, GroupRequest};
+use wire::recovery::{GroupReply, GroupRequest, OmEra};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
 use wire::status::Failure;
 
@@ -17,7 +18,7 @@ use super::leader::ScmLeader;
 use crate::command::{AdoptReplicas, Command, FoundReplica};
 use crate::error::store_failure;
 use crate::schema::container;
-use crate::state::{is_unconfirmed, last_restore, policy};
+use crate::state::{is_unconfirmed, last_restore, om_era, policy};
 
 /// Maximum number of replicas in a command. Each takes a few rows.
 const COMMAND_REPLICAS_MAX: usize = 64;
@@ -33,6 +34,27 @@ impl Scm {
             shown.parity = code.map_or(0, |code| code.parity().into());
         }
         self.group.serve(request).await
+    }
+
+    /// Returns when calls of this era may be served. Fails if its group has a later one.
+    pub(crate) async fn enter_era(&self, leader: &ScmLeader, era: OmEra) -> Result<(), Failure> {
+        if era.group.is_first() {
+            return Ok(());
+        }
+        loop {
+            let step = om_era::next_step(&*self.read().await?, era).map_err(store_failure)?;
+            let Some(step) = step else { return self.check_era(era) };
+
+            if leader.replication.lock().activity.read_backs.begin_era(era) {
+                tracing::info!(group = %era.group, "cancelling a recovered OM group's deletions");
+            }
+            self.propose(Command::BeginOmEra(step), Priority::Freeing).await?;
+        }
+    }
+
+    fn check_era(&self, era: OmEra) -> Result<(), Failure> {
+        let latest = om_era::latest(&self.view()?, era.group).map_err(store_failure)?;
+        if era.floor < latest.floor { Err(era.ended()) } else { Ok(()) }
     }
 
     /// Logs the reported replicas that are newer than the restored rows.

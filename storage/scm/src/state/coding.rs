@@ -14,6 +14,7 @@
 //!
 //! Invariants:
 //! * Exactly one of the related containers serves, until OM has retired the origin.
+//! * Related containers belong to one OM group, so the newer one has the higher id.
 //! * OM knows only origins. A container with another origin is never retired by itself.
 //! * Replicas are given up for shards only when all of these are built, and placed so that no
 //!   failure domain has more of them than may be lost.
@@ -125,7 +126,7 @@ pub(super) fn begin(
         (replica.state, replica.generation) = (ReplicaState::Copying, row.last_generation);
     }
 
-    let id = ContainerId(next_number(batch, meta::LAST_CONTAINER)?);
+    let id = ContainerId(origin.group().id(next_number(batch, meta::LAST_CONTAINER)?));
     origin_row.coding.coded.push(id);
     save_container(batch, origin, &origin_row)?;
     save_container(batch, id, &row)?;

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Invariants:
-//! * Ids are given once, in ascending order, also across restarts.
+//! * An id is an OM group and a number. Numbers are given once, in ascending order.
 //! * Every VALID replica has received every committed block, because writers need the acknowledgement
 //!   of all members.
 //! * CLOSED means that enough VALID replicas to read the container have durably sealed. No further
@@ -30,7 +30,7 @@ use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
 use wire::clock::UnixMs;
 use wire::erasure::CodedContainer;
-use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::ContainerState;
 use wire::upgrade::FeatureLevel;
 
@@ -39,7 +39,8 @@ use super::{
     pipeline,
 };
 use crate::command::{
-    CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
+    CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, RetireContainer,
+    SealContainer,
 };
 use crate::schema::{
     ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, META, REPLICATING,
@@ -63,12 +64,13 @@ pub(crate) const fn replicas_min(replication: Replication) -> usize {
 pub(super) fn open(
     batch: &mut WriteBatch<'_>,
     level: FeatureLevel,
+    group: OmGroupId,
     replication: Replication,
     members: Vec<DatanodeId>,
     now_ms: UnixMs,
 ) -> Result<(ContainerId, ContainerRow), StoreError> {
     let row = new_row(batch, level, replication, members, FIRST_GENERATION, now_ms)?;
-    let id = ContainerId(next_number(batch, meta::LAST_CONTAINER)?);
+    let id = ContainerId(group.id(next_number(batch, meta::LAST_CONTAINER)?));
     save_container(batch, id, &row)?;
     Ok((id, row))
 }
@@ -206,7 +208,14 @@ pub(super) fn degrade(
 
 /// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
 /// on.
-pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Reply, StoreError> {
+pub(super) fn retire(
+    batch: &mut WriteBatch<'_>,
+    command: &RetireContainer,
+) -> Result<Reply, StoreError> {
+    let id = command.container;
+    if id.group() != command.group && !wire::planted::other_group_retires() {
+        return Ok(Reply::Refused("the container belongs to another OM group"));
+    }
     let Some(row) = container(batch, id)? else {
         return Ok(Reply::Refused("this container was never opened"));
     };

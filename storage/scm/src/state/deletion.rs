@@ -10,6 +10,7 @@
 //!   numbers.
 //! * A transaction is kept until every VALID and COPYING replica has done it.
 //! * A batch is logged once: its parts are applied in order, each one once.
+//! * Each OM group numbers its own batches, and deletes only from its own containers.
 //!
 //! Not here: which blocks may be deleted. Only OM decides that.
 
@@ -23,7 +24,7 @@ use super::container::save_container;
 use crate::command::{LogDeletions, PassDeletions};
 use crate::schema::{
     ContainerRow, DELETION, DeletionBatchRow, DeletionRow, META, ReplicaState, container,
-    deletion_key, load, meta, parse_deletion_key, save,
+    deletion_key, group_key, load, meta, parse_deletion_key, save,
 };
 
 /// Maximum number of transactions that one command removes. The rest wait for the next command.
@@ -33,7 +34,14 @@ pub(crate) const PASS_CONTAINERS_MAX: usize = 128;
 
 /// Logs one part of a batch.
 pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<Reply, StoreError> {
-    let last: DeletionBatchRow = load(batch, META, meta::DELETION_BATCH)?.unwrap_or_default();
+    if command.deletions.iter().any(|part| part.container.group() != command.group)
+        && !wire::planted::other_group_frees_orphans()
+    {
+        return Ok(Reply::Refused("a block belongs to another OM group"));
+    }
+
+    let batch_key = group_key(meta::DELETION_BATCH, command.group);
+    let last: DeletionBatchRow = load(batch, META, &batch_key)?.unwrap_or_default();
     let is_same = last.batch == command.batch && last.fingerprint == command.fingerprint;
     let parts_done = if is_same { last.parts_done } else { 0 };
     if command.batch < last.batch || command.part < parts_done {
@@ -61,7 +69,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
         fingerprint: command.fingerprint,
         parts_done: command.part + 1,
     };
-    save(batch, META, meta::DELETION_BATCH, &progress)?;
+    save(batch, META, &batch_key, &progress)?;
     Ok(Reply::Done)
 }
 

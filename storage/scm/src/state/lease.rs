@@ -3,6 +3,7 @@
 //! Invariants:
 //! * No local id of a container is ever granted twice. The container's `next_local` only grows, and
 //!   is saved with the lease in one transaction.
+//! * Only the OM group of a container gets or returns its leases.
 //! * A repeated request gets the same lease again, until that lease is returned. A later repeat
 //!   gets a new lease that OM does not know, which OM's next `SyncLeases` reveals.
 //!
@@ -11,15 +12,16 @@
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError, WriteBatch};
-use wire::ids::{ContainerId, LeaseId, LocalId};
+use wire::ids::{ContainerId, LeaseId, LocalId, OmGroupId};
 use wire::scm::{ContainerState, Lease};
 use wire::upgrade::FeatureLevel;
 
+use super::restore::is_unconfirmed;
 use super::{Reply, advance_clock, container as containers, next_number, pipeline};
-use crate::command::GrantLease;
+use crate::command::{GrantLease, ReturnLeases};
 use crate::schema::{
-    CONTAINER, ContainerRow, LEASE, LOCAL_IDS_MAX, LeaseRow, REQUEST, container, corrupt, load,
-    meta, save, scan,
+    CONTAINER, ContainerRow, LEASE, LOCAL_IDS_MAX, LeaseRow, META, REQUEST, container, corrupt,
+    group_key, load, meta, parse_number, save, scan,
 };
 
 /// Grants a lease.
@@ -28,7 +30,7 @@ pub(super) fn grant(
     level: FeatureLevel,
     command: GrantLease,
 ) -> Result<Reply, StoreError> {
-    let request_key = command.request.to_be_bytes();
+    let request_key = group_key(&command.request.to_be_bytes(), command.group);
     if let Some(id) = load::<LeaseId>(batch, REQUEST, &request_key)? {
         return Ok(Reply::Lease(Box::new(describe(batch, id)?)));
     }
@@ -37,7 +39,7 @@ pub(super) fn grant(
     let has_own_pipeline = level >= FeatureLevel::FIRST_RELEASE;
     let has_members =
         |row: &ContainerRow| row.valid().count() >= containers::replicas_min(row.replication);
-    let chosen = match command.container {
+    let chosen = match command.container.filter(|id| id.group() == command.group) {
         Some(id) => container(batch, id)?
             .filter(|row| row.replication == command.replication && row.can_grant(command.count))
             .filter(|row| !has_own_pipeline || has_members(row))
@@ -51,7 +53,14 @@ pub(super) fn grant(
     let now_ms = advance_clock(batch, command.now_ms)?;
     let (container_id, mut row) = match chosen {
         Some(found) => found,
-        None => containers::open(batch, level, command.replication, command.members, now_ms)?,
+        None => containers::open(
+            batch,
+            level,
+            command.group,
+            command.replication,
+            command.members,
+            now_ms,
+        )?,
     };
     let first = row.next_local;
     row.next_local = LocalId(first.0 + command.count);
@@ -70,6 +79,18 @@ pub(super) fn grant(
     Ok(Reply::Lease(Box::new(describe(batch, id)?)))
 }
 
+/// Whether a group has never had a lease, so that no datanode has a block of it.
+pub(crate) fn is_unused(rows: &impl Rows, group: OmGroupId) -> Result<bool, StoreError> {
+    if group.is_first() {
+        return Ok(rows.get(META, meta::LAST_LEASE)?.is_none());
+    }
+
+    // The rows of deleted containers stay. After a recovery, others may have yet to be adopted.
+    let first = rows.seek(CONTAINER, &group.id(0).to_be_bytes(), None)?;
+    let first = first.map(|(row_key, _)| parse_number(CONTAINER, &row_key)).transpose()?;
+    Ok(first.is_none_or(|id| ContainerId(id).group() != group) && !is_unconfirmed(rows)?)
+}
+
 /// Whether some lease of the container has not been returned.
 pub(super) fn is_leased(rows: &impl Rows, container: ContainerId) -> Result<bool, StoreError> {
     let mut found = false;
@@ -83,18 +104,20 @@ pub(super) fn is_leased(rows: &impl Rows, container: ContainerId) -> Result<bool
 /// Removes leases whose end OM has logged. Unknown ones were returned before.
 pub(super) fn give_back(
     batch: &mut WriteBatch<'_>,
-    leases: &[LeaseId],
+    command: &ReturnLeases,
 ) -> Result<Reply, StoreError> {
     let mut standing = Vec::new();
-    for id in leases {
-        if let Some(row) = load::<LeaseRow>(batch, LEASE, &id.to_be_bytes())? {
+    for id in &command.leases {
+        if let Some(row) = load::<LeaseRow>(batch, LEASE, &id.to_be_bytes())?
+            && row.container.group() == command.group
+        {
             standing.push((id, row.request));
         }
     }
 
     for (id, request) in standing {
         batch.delete(LEASE, &id.to_be_bytes())?;
-        batch.delete(REQUEST, &request.to_be_bytes())?;
+        batch.delete(REQUEST, &group_key(&request.to_be_bytes(), command.group))?;
     }
     Ok(Reply::Done)
 }

@@ -12,6 +12,7 @@ mod container;
 mod datanode;
 mod deletion;
 mod lease;
+pub(crate) mod om_era;
 mod pipeline;
 mod replica;
 mod restore;
@@ -33,6 +34,7 @@ pub(crate) use self::coding::{find_serving, policy, related, serving};
 pub(crate) use self::container::{address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::deletion::{PASS_CONTAINERS_MAX, PURGE_MAX};
+pub(crate) use self::lease::is_unused;
 pub(crate) use self::restore::{is_unconfirmed, last_restore};
 pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
@@ -100,7 +102,7 @@ pub(crate) fn apply(
 
     match command {
         Command::GrantLease(command) => lease::grant(batch, level, command),
-        Command::ReturnLeases(command) => lease::give_back(batch, &command.leases),
+        Command::ReturnLeases(command) => lease::give_back(batch, &command),
         Command::CloseContainers(command) => container::close(batch, &command),
         Command::SealContainer(command) => container::seal(batch, level, &command),
         Command::LogDeletions(command) => deletion::log(batch, command),
@@ -109,7 +111,7 @@ pub(crate) fn apply(
         Command::RegisterDatanode(command) => datanode::register(batch, command),
         Command::AddTokenKey(command) => token_key::add(batch, &command),
         Command::DegradeContainer(command) => container::degrade(batch, &command),
-        Command::RetireContainer(command) => container::retire(batch, command.container),
+        Command::RetireContainer(command) => container::retire(batch, &command),
         Command::RaiseContainers(command) => container::raise(batch, &command),
         Command::InvalidateReplicas(command) => replica::invalidate(batch, &command),
         Command::BeginCopy(command) => replica::begin_copy(batch, &command),
@@ -125,6 +127,7 @@ pub(crate) fn apply(
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
         Command::PauseWorker(command) => pause_worker(batch, command),
         Command::AdoptReplicas(command) => restore::adopt(batch, level, &command),
+        Command::BeginOmEra(command) => om_era::begin(batch, &command),
         Command::ConfirmRestore => restore::confirm(batch),
         Command::SetFailureDomain(command) => datanode::set_domain(batch, &command),
         Command::SetCoding(policy) => coding::set_policy(batch, &policy),

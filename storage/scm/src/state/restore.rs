@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 use consensus::{Restoration, Rows, StoreError, WriteBatch};
 use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::ids::{ContainerId, DatanodeId, Generation};
+use wire::ids::{ContainerId, DatanodeId, Generation, OmGroupId};
 use wire::scm::ContainerState;
 use wire::upgrade::FeatureLevel;
 
@@ -29,7 +29,7 @@ use super::{Reply, advance_clock, last_number};
 use crate::command::{AdoptReplicas, Command, FoundReplica};
 use crate::schema::{
     CONTAINER, ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, RestoreRow,
-    container, deletion_key, load, meta, parse_number, save, scan,
+    container, deletion_key, group_key, load, meta, parse_number, save, scan,
 };
 
 /// How many numbers are skipped if the clock is behind the backup. As milliseconds this is 50 days.
@@ -85,7 +85,9 @@ pub(super) fn begin(
     save(batch, META, meta::RESTORE, &RestoreRow { floor, last_container, is_confirmed })?;
     save(batch, META, meta::LAST_CONTAINER, &floor)?;
     save(batch, META, meta::LAST_LEASE, &floor)?;
-    batch.delete(META, meta::DELETION_BATCH)?;
+    for group in (0..OmGroupId::COUNT_MAX).map(OmGroupId) {
+        batch.delete(META, &group_key(meta::DELETION_BATCH, group))?;
+    }
 
     // The ids of token keys have only 32 bits, so they follow the minutes.
     let last_key = last_number(batch, meta::LAST_TOKEN_KEY)? + TOKEN_KEYS_SKIPPED;
@@ -277,7 +279,7 @@ impl RestoreRow {
             })
         } else {
             listed.is_none()
-                && found.container > self.last_container
+                && found.container.number() > self.last_container.0
                 && (found.is_sealed || row.state == ContainerState::Closing || row.is_coded())
         };
         is_adoptable.then_some(ReplicaState::Valid)
@@ -286,7 +288,9 @@ impl RestoreRow {
     /// Whether a replica was made before the restore and has not done a deletion since. All others
     /// have been judged by the restored SCM.
     pub(crate) fn predates(&self, found: &FoundReplica) -> bool {
-        (1..=self.floor).contains(&found.container.0)
+        let id = found.container;
+        let number = if wire::planted::floor_counts_group_bits() { id.0 } else { id.number() };
+        (1..=self.floor).contains(&number)
             && (FIRST_GENERATION.0..=self.floor).contains(&found.generation.0)
             && found.deletion_done <= self.floor
     }

@@ -16,7 +16,7 @@ use consensus::{MemoryStore, ReadView, StoreError};
 use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::domain::FailureDomain;
-use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
     DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder, RepairReport,
@@ -606,7 +606,7 @@ impl ClusterModel {
     /// Answers SCM's questions as OM, with at most two blocks in a list.
     fn list_live_blocks(&mut self) {
         for BlockListRequest { container, first, ticket } in
-            self.manager.activity.read_backs.wanted_lists(self.now_ns)
+            self.manager.activity.read_backs.wanted_lists(OmGroupId::FIRST, self.now_ns)
         {
             let live = self
                 .acknowledged
@@ -616,7 +616,10 @@ impl ClusterModel {
             let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
             let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
             let blocks = CheckBlocks { container, first, last, live };
-            self.manager.record_list(LiveBlockList { ticket, blocks }, self.now_ns);
+            self.manager.record_list(
+                LiveBlockList { ticket, blocks, group: OmGroupId::FIRST },
+                self.now_ns,
+            );
         }
     }
 
@@ -703,6 +706,7 @@ impl ClusterModel {
             full_datanodes: Vec::new(),
             held: Vec::new(),
             keeps_width: false,
+            group: OmGroupId::FIRST,
         };
         let seed = self.seed;
         let grant = self.decide(|_, cluster, rows| grant(cluster, rows, &request, seed));
@@ -769,9 +773,11 @@ impl ClusterModel {
 
         self.acknowledged.get_mut(&block.container).unwrap().remove(&block.local.0);
         self.deletion_batch += 1;
-        for command in
-            split_deletions(&LogDeletions { batch: self.deletion_batch, blocks: vec![block] })
-        {
+        for command in split_deletions(&LogDeletions {
+            batch: self.deletion_batch,
+            blocks: vec![block],
+            group: OmGroupId::FIRST,
+        }) {
             self.apply(command);
         }
     }
@@ -821,8 +827,14 @@ impl ClusterModel {
         if let Some((container, _)) = empty {
             self.acknowledged.remove(&container);
             let leases = (1..=self.seed).map(wire::ids::LeaseId).collect();
-            self.apply(Command::ReturnLeases(command::ReturnLeases { leases }));
-            self.apply(Command::RetireContainer(command::RetireContainer { container }));
+            self.apply(Command::ReturnLeases(command::ReturnLeases {
+                leases,
+                group: OmGroupId::FIRST,
+            }));
+            self.apply(Command::RetireContainer(command::RetireContainer {
+                container,
+                group: OmGroupId::FIRST,
+            }));
         }
     }
 

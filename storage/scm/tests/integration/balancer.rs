@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::service::call_scm;
-use wire::ids::ContainerId;
+use wire::ids::{ContainerId, OmGroupId};
 
 use crate::harness::{CLUSTER, TestFleet, registration, valid_on};
 
@@ -69,6 +69,19 @@ async fn a_new_datanode_relieves_full_ones_and_then_nothing_moves() {
     let spread = replicas.iter().max().unwrap() - replicas.iter().min().unwrap();
     assert!(spread <= DISK_REPLICAS / 10, "{replicas:?}");
     assert!(fleet.copies <= 30, "{} copies for {replicas:?}", fleet.copies);
+    fleet.cluster.scm.shutdown().await;
+}
+
+#[tokio::test]
+async fn containers_of_an_om_group_that_is_down_do_not_move() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fleet, mut containers) = three_with(dir.path(), 4).await;
+    for request in 0..16 {
+        containers.push(fleet.closed_of(OmGroupId(1), request).await.0);
+    }
+    add_fourth(&mut fleet, 4).await;
+
+    assert_eq!(settle(&mut fleet, &containers).await[3], 4);
     fleet.cluster.scm.shutdown().await;
 }
 

@@ -8,7 +8,7 @@ use client::service::call_scm;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::domain::{FailureDomain, SetFailureDomain};
-use wire::ids::{ContainerId, DatanodeId};
+use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview, RepairInfo,
 };
@@ -88,6 +88,7 @@ async fn all_leases(cluster: &TestScm, first_request: u64, avoided: &[u128]) -> 
             full_datanodes: Vec::new(),
             held: leases.iter().map(|lease| lease.container).collect(),
             keeps_width: false,
+            group: OmGroupId::FIRST,
         };
         match call_scm(&*cluster.scm, request).await {
             Ok(lease) => leases.push(lease),
@@ -294,6 +295,7 @@ async fn a_node_with_two_full_disks_is_not_taken_for_down() {
         full_datanodes: ids(&[9, 10]),
         held: Vec::new(),
         keeps_width: false,
+        group: OmGroupId::FIRST,
     };
     let lease = call_scm(&*fleet.cluster.scm, request).await.unwrap();
     assert_eq!(nodes_of(&sorted_members(&[lease])), [0, 1, 2]);

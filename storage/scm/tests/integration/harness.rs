@@ -10,7 +10,7 @@ use scm::{Scm, ScmConfig};
 use uuid::Uuid;
 use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
-use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
+use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
 use wire::operator::{
     CloseContainer, ContainerDetails, DatanodeChange, GetContainers, GetScmOverview, ListDatanodes,
     ScmOverview, SetDatanode,
@@ -109,6 +109,16 @@ impl TestScm {
         request: u64,
         avoid: &[u64],
     ) -> Result<Lease, Failure> {
+        self.grant_to(OmGroupId::FIRST, replication, request, avoid).await
+    }
+
+    pub(crate) async fn grant_to(
+        &self,
+        group: OmGroupId,
+        replication: Replication,
+        request: u64,
+        avoid: &[u64],
+    ) -> Result<Lease, Failure> {
         let avoid = avoid.iter().map(|id| ContainerId(*id)).collect();
         call_scm(
             &*self.scm,
@@ -120,6 +130,7 @@ impl TestScm {
                 full_datanodes: Vec::new(),
                 held: Vec::new(),
                 keeps_width: false,
+                group,
             },
         )
         .await
@@ -139,6 +150,7 @@ impl TestScm {
                 full_datanodes: Vec::new(),
                 held: Vec::new(),
                 keeps_width: false,
+                group: OmGroupId::FIRST,
             },
         )
         .await
@@ -148,7 +160,7 @@ impl TestScm {
     /// Returns which of these leases OM is told to end.
     pub(crate) async fn ends(&self, held: &[&Lease]) -> Vec<LeaseId> {
         let held = held.iter().map(|lease| lease.id).collect();
-        call_scm(&*self.scm, SyncLeases { held, ended: Vec::new() }).await.unwrap().end
+        call_scm(&*self.scm, SyncLeases { held, ..SyncLeases::default() }).await.unwrap().end
     }
 
     pub(crate) async fn overview(&self) -> ScmOverview {
@@ -230,6 +242,8 @@ pub(crate) struct TestFleet {
     pub(crate) capacity_bytes: Option<u64>,
     /// Number of copies that were made.
     pub(crate) copies: usize,
+    /// The regular calls of the OM groups that run.
+    pub(crate) om_groups: Vec<SyncLeases>,
 }
 
 impl TestFleet {
@@ -246,6 +260,7 @@ impl TestFleet {
             count,
             capacity_bytes: None,
             copies: 0,
+            om_groups: vec![SyncLeases::default()],
         }
     }
 
@@ -257,10 +272,9 @@ impl TestFleet {
     }
 
     /// Answers as OM that block 1 is live in each container that SCM asks for.
-    async fn list_live_blocks(&self) {
+    async fn list_live_blocks(&self, sync: &SyncLeases) {
         let scm = &*self.cluster.scm;
-        let synced =
-            call_scm(scm, SyncLeases { held: Vec::new(), ended: Vec::new() }).await.unwrap();
+        let synced = call_scm(scm, sync.clone()).await.unwrap();
         for BlockListRequest { container, first, ticket } in synced.wanted_lists {
             let blocks = CheckBlocks {
                 container,
@@ -268,14 +282,16 @@ impl TestFleet {
                 last: LocalId(u64::MAX),
                 live: vec![(LocalId(1), 1)],
             };
-            call_scm(scm, LiveBlockList { ticket, blocks }).await.unwrap();
+            call_scm(scm, LiveBlockList { ticket, blocks, group: sync.group }).await.unwrap();
         }
     }
 
     /// Lets all datanodes that are not silent report everything they hold, and carry out their
     /// orders.
     pub(crate) async fn beat(&mut self) {
-        self.list_live_blocks().await;
+        for sync in &self.om_groups {
+            self.list_live_blocks(sync).await;
+        }
         for number in 1..=self.count {
             if self.silent.contains(&number) {
                 continue;
@@ -398,7 +414,15 @@ impl TestFleet {
 
     /// Returns a closed container with a replica on each of its three members.
     pub(crate) async fn closed(&mut self, request: u64) -> (ContainerId, Vec<u128>) {
-        let lease = self.cluster.grant(Replication::Three, request, &[]).await.unwrap();
+        self.closed_of(OmGroupId::FIRST, request).await
+    }
+
+    pub(crate) async fn closed_of(
+        &mut self,
+        group: OmGroupId,
+        request: u64,
+    ) -> (ContainerId, Vec<u128>) {
+        let lease = self.cluster.grant_to(group, Replication::Three, request, &[]).await.unwrap();
         let members: Vec<u128> =
             lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
         for member in &members {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use client::service::call_scm;
 use uuid::Uuid;
 use wire::block::Replication;
-use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::limits::LEASE_IDS;
 use wire::operator::GetScmOverview;
 use wire::scm::{
@@ -99,9 +99,10 @@ async fn full_container_is_sealed_and_its_leases_end() {
     let other = cluster.grant(Replication::One, 2, &[]).await.unwrap();
     assert_ne!(other.container, lease.container);
     let held = vec![lease.id, other.id];
-    let synced = call_scm(&*cluster.scm, SyncLeases { held, ended: Vec::new() }).await.unwrap();
+    let synced =
+        call_scm(&*cluster.scm, SyncLeases { held, ..SyncLeases::default() }).await.unwrap();
     assert_eq!((synced.end, synced.unknown_to_om), (vec![lease.id], Vec::new()));
-    let sync = SyncLeases { held: Vec::new(), ended: vec![lease.id] };
+    let sync = SyncLeases { ended: vec![lease.id], ..SyncLeases::default() };
     let synced = call_scm(&*cluster.scm, sync).await.unwrap();
     assert_eq!(synced.unknown_to_om, vec![other.id]);
 
@@ -155,7 +156,10 @@ async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
         assert_ne!(other.container, lease.container);
         let (held, ended) = (vec![lease.id], vec![other.id]);
         assert_eq!(
-            call_scm(&*cluster.scm, SyncLeases { held, ended }).await.unwrap().end,
+            call_scm(&*cluster.scm, SyncLeases { held, ended, ..SyncLeases::default() })
+                .await
+                .unwrap()
+                .end,
             [lease.id]
         );
 
@@ -245,6 +249,7 @@ async fn narrow_containers_stay_for_a_while_when_many_are_opened() {
             full_datanodes: Vec::new(),
             held: Vec::new(),
             keeps_width: false,
+            group: OmGroupId::FIRST,
         };
         let lease = call_scm(&*cluster.scm, grant).await.unwrap();
         opened.push(lease.container);
@@ -345,6 +350,7 @@ async fn lack_of_space_never_gives_a_narrow_container() {
             held: Vec::new(),
             full_datanodes: full_datanodes.to_vec(),
             keeps_width: false,
+            group: OmGroupId::FIRST,
         };
         let lease = call_scm(&*cluster.scm, request).await;
         lease.map(|lease| members_of(&lease)).map_err(|failure| failure.status)
@@ -372,7 +378,7 @@ async fn full_disks_are_told_as_such() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestScm::open(dir.path()).await;
     let compare = async || {
-        let request = SyncLeases { held: Vec::new(), ended: Vec::new() };
+        let request = SyncLeases::default();
         call_scm(&*cluster.scm, request).await.unwrap().is_space_short
     };
 
@@ -427,11 +433,17 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
     cluster.register(1, 10).await;
     let lease = cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let block = |local| BlockId { container: lease.container, local: LocalId(local) };
-    let batch = LogDeletions { batch: 1, blocks: vec![block(3), block(2)] };
+    let batch =
+        LogDeletions { batch: 1, blocks: vec![block(3), block(2)], group: OmGroupId::FIRST };
     call_scm(&*cluster.scm, batch.clone()).await.unwrap();
     call_scm(&*cluster.scm, batch).await.unwrap();
     // After a crash, OM may use a number again for other blocks. None of them is lost.
-    call_scm(&*cluster.scm, LogDeletions { batch: 1, blocks: vec![block(4)] }).await.unwrap();
+    call_scm(
+        &*cluster.scm,
+        LogDeletions { batch: 1, blocks: vec![block(4)], group: OmGroupId::FIRST },
+    )
+    .await
+    .unwrap();
     assert_eq!(cluster.overview().await.deletions_pending, 2);
 
     let mut report = replica(lease.container);
@@ -445,7 +457,12 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
 
     // These were sent but are not done. No later one is sent, because the datanode would record
     // only the last number.
-    call_scm(&*cluster.scm, LogDeletions { batch: 2, blocks: vec![block(5)] }).await.unwrap();
+    call_scm(
+        &*cluster.scm,
+        LogDeletions { batch: 2, blocks: vec![block(5)], group: OmGroupId::FIRST },
+    )
+    .await
+    .unwrap();
     assert!(cluster.heartbeat(1, 10, Vec::new()).await.commands.is_empty());
 
     report.deletion_done = 1;
@@ -520,7 +537,7 @@ async fn keys_rotate_daily_and_datanodes_learn_them_before_om_signs() {
         tokio::task::yield_now().await;
     };
 
-    let sync = SyncLeases { held: Vec::new(), ended: Vec::new() };
+    let sync = SyncLeases::default();
     let signing = call_scm(&*cluster.scm, sync.clone()).await.unwrap().token_keys;
     assert_eq!(signing, keys[..1]);
     cluster.clock.advance_ms(60_000);
@@ -575,6 +592,7 @@ async fn spread(cluster: &TestScm, replication: Replication, count: u128) -> Vec
             full_datanodes: Vec::new(),
             held,
             keeps_width: false,
+            group: OmGroupId::FIRST,
         };
         match call_scm(&*cluster.scm, extra).await {
             Ok(lease) => leases.push(lease),

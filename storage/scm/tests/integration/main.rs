@@ -8,6 +8,7 @@ mod coding;
 mod domains;
 mod harness;
 mod leases;
+mod om_groups;
 mod operators;
 mod replicas;
 mod restore;

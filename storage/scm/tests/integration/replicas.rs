@@ -5,7 +5,7 @@ use client::service::call_scm;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::clock::Clock;
-use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::operator::{
     CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview,
     ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo,
@@ -63,7 +63,7 @@ async fn a_container_is_sealed_without_a_dead_member_which_serves_again_without_
     for number in 1..=3 {
         fleet.held.insert((number, container.0), replica(container));
     }
-    call_scm(&*fleet.cluster.scm, SyncLeases { held: vec![], ended: vec![lease.id] })
+    call_scm(&*fleet.cluster.scm, SyncLeases { ended: vec![lease.id], ..SyncLeases::default() })
         .await
         .unwrap();
 
@@ -122,7 +122,9 @@ async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_dele
 
     for batch in 1..=2 {
         let blocks = vec![BlockId { container, local: LocalId(batch) }];
-        call_scm(&*fleet.cluster.scm, LogDeletions { batch, blocks }).await.unwrap();
+        call_scm(&*fleet.cluster.scm, LogDeletions { batch, blocks, group: OmGroupId::FIRST })
+            .await
+            .unwrap();
         fleet.until(container, |details| has_done(details, batch)).await;
         // The datanode loses its index and rebuilds it from the container files.
         fleet.held.get_mut(&(2, container.0)).unwrap().deletion_done = 0;
@@ -293,8 +295,11 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
             fleet.until(container, |details| details.state == ContainerState::Closed).await;
         }
     }
-    let deleted =
-        LogDeletions { batch: 1, blocks: vec![BlockId { container: closed, local: LocalId(1) }] };
+    let deleted = LogDeletions {
+        batch: 1,
+        blocks: vec![BlockId { container: closed, local: LocalId(1) }],
+        group: OmGroupId::FIRST,
+    };
     for number in 2..=3 {
         fleet.cluster.register(number, 1).await;
     }
@@ -303,7 +308,10 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     let refused = fleet.set_datanode(1, DatanodeChange::Forget, false).await.unwrap_err();
     assert!(refused.message.starts_with("2 containers (1, 2) have no other replica"), "{refused}");
     let after = ContainerId(0);
-    assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), []);
+    assert_eq!(
+        call_scm(&*scm, ListRetirable { after, max: 10, group: OmGroupId::FIRST }).await.unwrap(),
+        []
+    );
 
     fleet.set_datanode(1, DatanodeChange::Forget, true).await.unwrap();
     assert_eq!(
@@ -326,11 +334,14 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
 
     // Their keys are deleted, so OM finds the containers empty.
     call_scm(&*scm, deleted).await.unwrap();
-    assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), [closed, open]);
+    assert_eq!(
+        call_scm(&*scm, ListRetirable { after, max: 10, group: OmGroupId::FIRST }).await.unwrap(),
+        [closed, open]
+    );
     let ended = vec![wire::ids::LeaseId(1), wire::ids::LeaseId(2)];
-    call_scm(&*scm, SyncLeases { held: Vec::new(), ended }).await.unwrap();
+    call_scm(&*scm, SyncLeases { ended, ..SyncLeases::default() }).await.unwrap();
     for container in [closed, open] {
-        call_scm(&*scm, RetireContainer { container }).await.unwrap();
+        call_scm(&*scm, RetireContainer { container, group: OmGroupId::FIRST }).await.unwrap();
         fleet.until(container, |details| details.state == ContainerState::Deleted).await;
     }
     let repair = call_scm(&*scm, GetRepair {}).await.unwrap();
@@ -413,22 +424,29 @@ async fn retired_container_is_dropped_everywhere() {
     let (container, _) = fleet.closed(1).await;
     let scm = fleet.cluster.scm.clone();
     let after = ContainerId(0);
-    assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), [container]);
-    let refused = call_scm(&*scm, RetireContainer { container }).await.unwrap_err();
+    assert_eq!(
+        call_scm(&*scm, ListRetirable { after, max: 10, group: OmGroupId::FIRST }).await.unwrap(),
+        [container]
+    );
+    let refused =
+        call_scm(&*scm, RetireContainer { container, group: OmGroupId::FIRST }).await.unwrap_err();
     assert_eq!(
         (refused.status, &*refused.message),
         (Status::Retry, "container 1 stays: a lease of the container stands")
     );
     let ended = vec![wire::ids::LeaseId(1)];
-    call_scm(&*scm, SyncLeases { held: Vec::new(), ended }).await.unwrap();
-    call_scm(&*scm, RetireContainer { container }).await.unwrap();
-    call_scm(&*scm, RetireContainer { container }).await.unwrap();
+    call_scm(&*scm, SyncLeases { ended, ..SyncLeases::default() }).await.unwrap();
+    call_scm(&*scm, RetireContainer { container, group: OmGroupId::FIRST }).await.unwrap();
+    call_scm(&*scm, RetireContainer { container, group: OmGroupId::FIRST }).await.unwrap();
     fleet.until(container, |details| details.state == ContainerState::Deleted).await;
     assert!(
         fleet.held.is_empty()
             || fleet.held.values().all(|held| held.condition == ReplicaCondition::Dropped)
     );
-    assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), []);
+    assert_eq!(
+        call_scm(&*scm, ListRetirable { after, max: 10, group: OmGroupId::FIRST }).await.unwrap(),
+        []
+    );
 
     // A replica that reappears is deleted again. One whose container never existed is left alone.
     fleet.held.insert((2, container.0), replica(container));

@@ -10,7 +10,7 @@ use platform::disk::{BlockFile, block_file};
 use tempfile::TempDir;
 use uuid::Uuid;
 use wire::block::Replication;
-use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::reconcile::{ConfirmRestore, TakeOrphanCandidates, UnlistedBlocks};
 use wire::recovery::Era;
 use wire::scm::{
@@ -102,7 +102,7 @@ async fn om_hears_only_of_granted_ids_whose_deletion_is_not_logged() {
 
     let delete = async |batch, local| {
         let blocks = vec![BlockId { container, local: LocalId(local) }];
-        call_scm(scm, LogDeletions { batch, blocks }).await.unwrap();
+        call_scm(scm, LogDeletions { batch, blocks, group: OmGroupId::FIRST }).await.unwrap();
     };
     let (first, last) = (LocalId(0), LocalId(u64::MAX));
     call_scm(scm, CheckBlocks { container, first, last, live: Vec::new() }).await.unwrap();
@@ -114,13 +114,13 @@ async fn om_hears_only_of_granted_ids_whose_deletion_is_not_logged() {
         .unwrap();
     delete(2, 3).await;
 
-    let taken = call_scm(scm, TakeOrphanCandidates {}).await.unwrap();
+    let taken = call_scm(scm, TakeOrphanCandidates { group: OmGroupId::FIRST }).await.unwrap();
     assert_eq!((taken.blocks, taken.leases), (vec![LocalId(1)], vec![lease.id]));
     assert!(taken.has_more, "datanode 2 has yet to answer");
 
     // Datanode 3 has no replica, so only datanode 2 is given up.
     cluster.clock.advance_ms(20_000);
-    let taken = call_scm(scm, TakeOrphanCandidates {}).await.unwrap();
+    let taken = call_scm(scm, TakeOrphanCandidates { group: OmGroupId::FIRST }).await.unwrap();
     assert_eq!((taken.blocks.len(), taken.has_more, taken.unanswered), (0, false, 1));
     cluster.scm.shutdown().await;
 }

@@ -573,7 +573,9 @@ impl Cluster {
     ) -> (Result<Vec<BlockEntry>, Failure>, Duration) {
         let started = Instant::now();
         let written = match data.len() <= CHUNK_BYTES {
-            true => self.writer.write_small(replication, ChunkRun::new(data.clone())).await,
+            true => {
+                self.writer.write_small(BucketId(1), replication, ChunkRun::new(data.clone())).await
+            }
             false => async { self.begin(replication, data).await?.finish().await }.await,
         };
         (written.map(|written| self.commit(written)), started.elapsed())

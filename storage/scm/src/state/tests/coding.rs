@@ -17,7 +17,7 @@ fn code() -> ErasureCode {
     "rs-2-2".parse().unwrap()
 }
 
-fn begin(container: u64, members: &[u64], last_deletion: u64) -> Command {
+pub(super) fn begin(container: u64, members: &[u64], last_deletion: u64) -> Command {
     let (container, members) = (ContainerId(container), members.iter().copied().map(datanode));
     let (code, members) = (code(), members.collect());
     Command::BeginCoding(BeginCoding { container, code, members, last_deletion, now_ms: 9 })

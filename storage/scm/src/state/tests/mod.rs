@@ -2,6 +2,7 @@
 
 mod coding;
 mod format;
+mod om_groups;
 mod property;
 mod recorded;
 mod restore;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use consensus::{LogRecorder, MemoryStore, Rows};
 use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
-use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
 use wire::upgrade::FeatureLevel;
 
 use super::{Reply, apply};
@@ -95,6 +96,7 @@ fn grant(request: u64, container: Option<u64>, members: &[u64], now_ms: u64) -> 
         members: members.iter().map(|number| datanode(*number)).collect(),
         count: 100,
         now_ms,
+        group: OmGroupId::FIRST,
     })
 }
 
@@ -113,7 +115,13 @@ fn seal(container: u64, members: &[u64]) -> Command {
 fn delete(batch: u64, part: u32, container: u64, blocks: &[u64]) -> Command {
     let blocks = blocks.iter().map(|local| LocalId(*local)).collect();
     let deletions = vec![command::DeletionPart { container: ContainerId(container), blocks }];
-    Command::LogDeletions(command::LogDeletions { batch, fingerprint: batch * 31, part, deletions })
+    Command::LogDeletions(command::LogDeletions {
+        batch,
+        fingerprint: batch * 31,
+        part,
+        deletions,
+        group: OmGroupId::FIRST,
+    })
 }
 
 fn pass(container: u64, done: &[(u64, u64)]) -> Command {
@@ -124,7 +132,7 @@ fn pass(container: u64, done: &[(u64, u64)]) -> Command {
 
 fn give_back(leases: &[u64]) -> Command {
     let leases = leases.iter().map(|id| LeaseId(*id)).collect();
-    Command::ReturnLeases(command::ReturnLeases { leases })
+    Command::ReturnLeases(command::ReturnLeases { leases, group: OmGroupId::FIRST })
 }
 
 fn add_token_key(after: u32, now_ms: u64) -> Command {
@@ -150,7 +158,10 @@ fn degrade(container: u64, generation: u64, acknowledged: &[u64], now_ms: u64) -
 }
 
 fn retire(container: u64) -> Command {
-    Command::RetireContainer(command::RetireContainer { container: ContainerId(container) })
+    Command::RetireContainer(command::RetireContainer {
+        container: ContainerId(container),
+        group: OmGroupId::FIRST,
+    })
 }
 
 fn invalidate(container: u64, replicas: &[(u64, u64)], now_ms: u64) -> Command {

@@ -13,7 +13,7 @@ use crate::schema::ReplicaState::{self, Invalid, Valid};
 use crate::schema::{RestoreRow, encode};
 use crate::state::restore;
 
-const FLOOR: u64 = 1_700_000_000_000;
+pub(super) const FLOOR: u64 = 1_700_000_000_000;
 
 /// Returns a backup with container 1, which is closed, and container 2, which is open. Both are on
 /// the datanodes 1, 2 and 3.
@@ -40,7 +40,7 @@ fn restored(mut core: TestScmState, now_ms: u64) -> TestScmState {
     core
 }
 
-fn found(container: u64, generation: u64) -> FoundReplica {
+pub(super) fn found(container: u64, generation: u64) -> FoundReplica {
     FoundReplica {
         container: ContainerId(container),
         generation: Generation(generation),
@@ -52,7 +52,7 @@ fn found(container: u64, generation: u64) -> FoundReplica {
     }
 }
 
-fn adopt(number: u64, found: FoundReplica) -> Command {
+pub(super) fn adopt(number: u64, found: FoundReplica) -> Command {
     let (datanode, replicas) = (datanode(number), vec![found]);
     Command::AdoptReplicas(AdoptReplicas { datanode, replicas, now_ms: 9 })
 }

@@ -1,0 +1,154 @@
+//! Sends the calls of many requests to group 0 in one message, with one message under way at a time.
+//!
+//! A fast group 0 would get a message for nearly every request. So while many clients write, their
+//! calls linger for a few round trips, which is short beside their syncs. Reads never linger.
+//!
+//! Invariant: a call is answered by a message that was sent after the call began. An earlier one
+//! could miss a revocation that the client knows of.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use platform::task;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
+use wire::om::{BATCH_CALLS_MAX, BatchCalls, BatchedCall, BatchedReply};
+use wire::status::{Failure, Status};
+
+use crate::service::{CallError, OmService, call_om};
+
+/// Calls linger only after this many have met in one round trip, so that few clients never wait.
+const BUSY_CALLS: usize = 3;
+/// Calls stop lingering when this many wait.
+const ENOUGH_CALLS: usize = 24;
+/// How many round trips calls linger.
+const LINGER_ROUND_TRIPS: u32 = 4;
+/// The longest time that calls linger.
+const LINGER_MAX: Duration = Duration::from_millis(40);
+
+/// Gathers calls to group 0.
+pub struct CallBatcher {
+    first_group: Arc<dyn OmService>,
+    queue: Mutex<CallQueue>,
+    /// Ends the lingering.
+    due: Notify,
+}
+
+#[derive(Default)]
+struct CallQueue {
+    waiting: VecDeque<(BatchedCall, oneshot::Sender<BatchedReply>)>,
+    /// Whether a task is sending them.
+    is_sending: bool,
+    /// Whether they must be sent as soon as possible.
+    is_due: bool,
+}
+
+/// The calls of one message. Equal calls are sent once.
+#[derive(Default)]
+struct Batch {
+    calls: Vec<BatchedCall>,
+    /// Who waits, and for which of the calls.
+    callers: Vec<(usize, oneshot::Sender<BatchedReply>)>,
+}
+
+impl CallBatcher {
+    /// Creates a batcher. `first_group` must find the leader and repeat calls itself.
+    pub fn new(first_group: Arc<dyn OmService>) -> Arc<Self> {
+        Arc::new(Self { first_group, queue: Mutex::default(), due: Notify::new() })
+    }
+
+    /// Makes a call. Rejections and failures are returned as errors.
+    pub async fn call(self: &Arc<Self>, call: BatchedCall) -> Result<BatchedReply, CallError> {
+        let is_write = matches!(call, BatchedCall::Seal(_));
+        self.call_for(call, is_write).await
+    }
+
+    /// Like [`Self::call`], and says whether the call is made for a write.
+    pub async fn call_for(
+        self: &Arc<Self>,
+        call: BatchedCall,
+        is_write: bool,
+    ) -> Result<BatchedReply, CallError> {
+        let (caller, reply) = oneshot::channel();
+        let was_sending = {
+            let mut queue = self.queue.lock();
+            queue.waiting.push_back((call, caller));
+            if !is_write || queue.waiting.len() >= ENOUGH_CALLS {
+                queue.is_due = true;
+                self.due.notify_waiters();
+            }
+            std::mem::replace(&mut queue.is_sending, true)
+        };
+        if !was_sending {
+            task::spawn(self.clone().send_all());
+        }
+
+        match reply.await.map_err(|_| Failure::new(Status::Retry, "this node is stopping"))? {
+            BatchedReply::Rejected(rejection) => Err(rejection.into()),
+            BatchedReply::Failed(failure) => Err(failure.into()),
+            reply => Ok(reply),
+        }
+    }
+
+    async fn send_all(self: Arc<Self>) {
+        while let Some(mut batch) = self.next_batch() {
+            let (sent_at, served) = (Instant::now(), batch.callers.len());
+            let outcome = call_om(&*self.first_group, BatchCalls(batch.calls.clone())).await;
+            if wire::planted::check_joins_earlier_call() {
+                batch.fill(&mut self.queue.lock(), 0);
+            }
+
+            for (at, caller) in batch.callers {
+                let reply = match &outcome {
+                    Ok(replies) => replies.get(at).cloned(),
+                    Err(error) => Some(error.clone().into()),
+                };
+                drop(reply.map(|reply| caller.send(reply)));
+            }
+
+            let due = self.due.notified();
+            if self.should_linger(served) {
+                let _ = timeout(LINGER_MAX.min(LINGER_ROUND_TRIPS * sent_at.elapsed()), due).await;
+            }
+        }
+    }
+
+    fn should_linger(&self, served: usize) -> bool {
+        let queue = self.queue.lock();
+        !queue.is_due && served + queue.waiting.len() >= BUSY_CALLS
+    }
+
+    fn next_batch(&self) -> Option<Batch> {
+        let (mut queue, mut batch) = (self.queue.lock(), Batch::default());
+        queue.waiting.retain(|(_, caller)| !caller.is_closed());
+        batch.fill(&mut queue, BATCH_CALLS_MAX);
+        queue.is_due = !queue.waiting.is_empty();
+        queue.is_sending = !batch.calls.is_empty();
+        queue.is_sending.then_some(batch)
+    }
+}
+
+impl Batch {
+    /// Takes callers from the queue, until one would add a call beyond `calls_max`.
+    fn fill(&mut self, queue: &mut CallQueue, calls_max: usize) {
+        while let Some((call, caller)) = queue.waiting.pop_front() {
+            let known = self.calls.iter().position(|other| *other == call);
+            if known.is_none() && self.calls.len() >= calls_max {
+                return queue.waiting.push_front((call, caller));
+            }
+            self.callers.push((known.unwrap_or(self.calls.len()), caller));
+            self.calls.extend(known.is_none().then_some(call));
+        }
+    }
+}
+
+impl From<CallError> for BatchedReply {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Rejected(rejection) => Self::Rejected(rejection),
+            CallError::Failed(failure) => Self::Failed(failure),
+        }
+    }
+}

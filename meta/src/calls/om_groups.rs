@@ -1,0 +1,159 @@
+//! What group 0 answers to operators and to the other groups about them.
+//!
+//! Not here: the calling side (see `first_group` and `directory`).
+
+use std::cmp::Ordering;
+
+use client::service::CallError;
+use consensus::ReadView;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+use wire::ids::OmGroupId;
+use wire::om::{
+    AccessCheck, BatchCalls, BatchedCall, BatchedReply, BucketInfo, ChangeOmGroups,
+    CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ReadSharedRows, Rejection,
+    ReportOmGroup, ReserveName, SharedRowPage, StoreState,
+};
+use wire::status::{Failure, Status};
+
+use super::Handle;
+use crate::directory::note_freed;
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::command::NoteOmGroup;
+use crate::state::schema::{META, META_SETTINGS_VERSION};
+use crate::state::{RowsExt, StateError, directory, groups, shared};
+
+impl Handle for ListOmGroups {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<OmGroupInfo>, CallError> {
+        let groups = om.read(|view| Ok(groups::list(view)?)).await?;
+        Ok(groups.into_iter().map(|(id, record)| OmGroupInfo { id, record }).collect())
+    }
+}
+
+impl Handle for ChangeOmGroups {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<OmGroupId, CallError> {
+        // The members of group 0 are in no row, so apply cannot check them.
+        let nodes = match &self {
+            Self::Add(nodes) => nodes.as_slice(),
+            Self::Move(group, nodes) if !group.is_first() => nodes,
+            Self::Replace { group, new, .. } if !group.is_first() => std::slice::from_ref(new),
+            _ => &[],
+        };
+        let members = om.group().info().members;
+        if let Some(node) = nodes.iter().find(|node| members.iter().any(|it| it.member.is_on(node)))
+        {
+            return Err(groups::node_is_taken(node, OmGroupId::FIRST).into());
+        }
+
+        let change = format!("{self:?}");
+        let group = om.propose(self).await?;
+        tracing::info!(%group, change, "changed the OM groups");
+        Ok(group)
+    }
+}
+
+fn store_state(om: &Om, view: &ReadView) -> Result<StoreState, StateError> {
+    Ok(StoreState {
+        era_floor: om.era_floor(),
+        settings_version: view.row(META, META_SETTINGS_VERSION)?.unwrap_or(0),
+        is_closed: view.current()?.defaults.is_closed,
+    })
+}
+
+impl Handle for ReportOmGroup {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmGroupReported, CallError> {
+        let Self {
+            group,
+            raft_id,
+            members,
+            voters,
+            directory_hash,
+            used,
+            takes_buckets,
+            era_floor,
+        } = self;
+        let note = NoteOmGroup { group, raft_id, members, voters, directory_hash, era_floor };
+        let is_new =
+            om.read(|view| Ok(groups::after_report(view, &note)? != groups::list(view)?)).await?;
+        memory.reported_at.lock().insert(group, (Instant::now(), takes_buckets));
+        if is_new {
+            om.propose(note).await?;
+        }
+        om.note_usage(group, used).await?;
+
+        let state = om.read(|view| store_state(om, view)).await?;
+        om.read_many(false, move |view| {
+            let directory_hash = groups::directory_hash(view, group)?;
+            Ok(OmGroupReported {
+                state,
+                directory_hash,
+                used_elsewhere: shared::used_without(view, group)?,
+            })
+        })
+        .await
+    }
+}
+
+impl Handle for ReadSharedRows {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SharedRowPage, CallError> {
+        om.read_many(false, move |view| Ok(shared::page(view, self.kind, &self.from)?)).await
+    }
+}
+
+impl Handle for ReserveName {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<BucketInfo, CallError> {
+        om.check_directory_is_whole(memory)?;
+        om.propose(self).await
+    }
+}
+
+impl Handle for CorrectDirectory {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<bool, CallError> {
+        note_freed(memory, self.entry.name.clone(), self.entry.id.group());
+        om.propose(self).await
+    }
+}
+
+/// Only the reported era of a group passes, so no two eras serve at once.
+async fn check_access(om: &Om, check: &AccessCheck) -> Result<StoreState, CallError> {
+    let era = check.era;
+    let read = |view: &ReadView| match era.floor.cmp(&groups::era_floor(view, era.group)?) {
+        Ordering::Less => Ok(Err(era.ended())),
+        Ordering::Equal => {
+            directory::check(view, check).and_then(|()| store_state(om, view)).map(Ok)
+        }
+        Ordering::Greater => Ok(Err(Failure::new(Status::Retry, "the group's report is awaited"))),
+    };
+    Ok(om.read(read).await??)
+}
+
+impl Handle for BatchCalls {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<BatchedReply>, CallError> {
+        let answer = |call| async move {
+            let outcome = match call {
+                BatchedCall::Seal(call) => call.handle(om, memory).await.map(BatchedReply::Sealed),
+                BatchedCall::Open(call) => call.handle(om, memory).await.map(BatchedReply::Opened),
+                BatchedCall::Check(check) => {
+                    check_access(om, &check).await.map(BatchedReply::Checked)
+                }
+            };
+            match outcome {
+                // The caller must look for the leader again.
+                Err(CallError::Failed(failure))
+                    if matches!(
+                        failure.status,
+                        Status::NotLeader | Status::Retry | Status::Unknown
+                    ) =>
+                {
+                    Err(failure.into())
+                }
+                Err(absent @ CallError::Rejected(Rejection::NoSuchBucket)) => {
+                    Ok(om.check_directory_is_whole(memory).err().unwrap_or(absent).into())
+                }
+                outcome => Ok(outcome.unwrap_or_else(BatchedReply::from)),
+            }
+        };
+        join_all(self.0.into_iter().map(answer)).await.into_iter().collect()
+    }
+}

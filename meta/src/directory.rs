@@ -1,0 +1,318 @@
+//! Creates and deletes buckets so that the directory of group 0 agrees with the other groups.
+//!
+//! ```text
+//!   create: group 0 names a group --> that group reserves the name --> it creates the bucket
+//!   delete: the bucket's group deletes it --> it gives the name back
+//! ```
+//!
+//! Nothing records which step was taken. Each report compares two hashes, and if they differ, the
+//! further group compares all its buckets with the directory. That mends a crash and a recovery alike.
+//!
+//! Not here: the commands (see `state::directory`).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use client::service::{CallError, wrong_reply};
+use consensus::ReadView;
+use futures_util::future::try_join_all;
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep_until};
+use wire::ids::OmGroupId;
+use wire::limits::BUCKET_CACHE_TTL;
+use wire::names::{BucketName, VolumeName};
+use wire::om::{
+    CorrectDirectory, DirectoryEntry, OmCall, OmRequest, Rejection, ReserveName, SharedRowKind,
+    UserInfo,
+};
+use wire::status::{Failure, Status};
+use wire::{failpoint, message_pack};
+
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::command::{Apply, CreateReserved, Creation, EndReservations, GiveUpName};
+use crate::state::{Output, bucket, directory, groups};
+use crate::turns::Turn;
+
+/// A group that has not reported for this long gets no new buckets, if another one can have them.
+const REPORT_TTL: Duration = Duration::from_secs(3);
+/// Number of entries that are corrected at once.
+const CORRECTIONS_AT_ONCE: usize = 64;
+/// Maximum number of times that one call asks for a name that a lost answer or a crash has left taken.
+const RESERVATIONS_MAX: usize = 3;
+
+/// A bucket that a command would create.
+pub(crate) struct NewBucket {
+    pub(crate) volume: VolumeName,
+    pub(crate) name: BucketName,
+    pub(crate) owner: UserInfo,
+    /// Whether any group may get it. Links and clones stay with the group that is asked.
+    pub(crate) is_placed: bool,
+}
+
+impl Om {
+    /// Fails while the directory may lack names, because group 0 was recovered.
+    pub(crate) fn check_directory_is_whole(&self, memory: &LeaderMemory) -> Result<(), CallError> {
+        let groups = self.read_applied(|view| Ok(groups::list(view)?))?;
+        let Some((id, _)) = groups.iter().find(|(_, group)| group.is_unlisted) else {
+            return Ok(());
+        };
+        let message = format!("OM group {id} has not named its buckets since the recovery");
+        // Callers wait only for a group that is about to do so.
+        let status = if takes_buckets(memory, *id) { Status::Retry } else { Status::Refused };
+        Err(Failure::new(status, message).into())
+    }
+
+    /// Runs a command that creates a bucket or a link, or names the group that must.
+    pub(crate) async fn create_bucket<C: Apply + OmCall + Clone>(
+        &self,
+        memory: &LeaderMemory,
+        new: NewBucket,
+        command: C,
+        wrap: fn(C) -> Creation,
+    ) -> Result<C::Output, CallError> {
+        let write_id = command.context().map(|context| context.write_id());
+        if self.config().group.is_first() {
+            if let Err(error) = self.place(memory, &new).await {
+                self.refuse(write_id, error).await?;
+            }
+            return self.propose(command).await;
+        }
+
+        let (owner, is_placed) = (new.owner.id.clone(), new.is_placed);
+        let _turn = self.lock_directory(memory, &owner.0, command.clone().into()).await?;
+        let entry = match self.reserve(memory, new).await {
+            Ok(entry) => entry,
+            // Another group may be creating it, and only that one knows whether it succeeds.
+            Err(CallError::Rejected(Rejection::BucketExists { owner: of }))
+                if of == owner && is_placed && write_id.is_some() =>
+            {
+                self.refuse(write_id, Rejection::InGroup(OmGroupId::FIRST).into())
+                    .await
+                    .map(|()| None)?
+            }
+            Err(error) => self.refuse(write_id, error).await.map(|()| None)?,
+        };
+        // Without a reservation, the command creates nothing.
+        let Some(entry) = entry else { return self.propose(command).await };
+        failpoint::hit("om_after_reserve_name");
+
+        let create = CreateReserved { entry: entry.clone(), creation: wrap(command) };
+        let outcome = self.propose(create).await;
+        // If this fails, the next report finds the entry.
+        let _ = self.correct(vec![entry], true).await;
+        Output::from_reply(outcome?).ok_or_else(wrong_reply)
+    }
+
+    /// Waits until a call may change the directory, and checks it again after that wait.
+    async fn lock_directory<'a>(
+        &self,
+        memory: &'a LeaderMemory,
+        account: &str,
+        request: OmRequest,
+    ) -> Result<(Turn, MutexGuard<'a, ()>), CallError> {
+        // Operators' calls have no session. A tenant must not be able to fill their queue.
+        let turn = memory.directory_turns.wait(request.write_id().map_or("", |_| account)).await?;
+        let lock = memory.directory.lock().await;
+        self.admit(memory, &request).await?;
+        Ok((turn, lock))
+    }
+
+    /// Returns `InGroup` unless group 0 itself should answer the creation of a bucket.
+    async fn place(&self, memory: &LeaderMemory, new: &NewBucket) -> Result<(), CallError> {
+        let groups = self.read_applied(|view| Ok(groups::list(view)?))?;
+        if groups.len() == 1 {
+            return Ok(());
+        }
+
+        let chosen = match self.read(|view| Ok(bucket::row(view, &new.volume, &new.name)?)).await? {
+            // The owner would be told that it has the bucket, and only that group knows.
+            Some(row) if row.owner.id == new.owner.id => Some(row.id.group()),
+            Some(_) => None,
+            None => {
+                self.check_directory_is_whole(memory)?;
+                // A gateway that remembers the last bucket with this name writes blocks for its group.
+                let freed = memory.freed_names.lock().get(&new.name).copied();
+                let freed = freed.filter(|(at, _)| at.elapsed() < BUCKET_CACHE_TTL);
+                let former = freed.map(|(_, group)| group);
+                let chosen =
+                    new.is_placed.then(|| choose_group(memory, &groups, &new.volume, former));
+                if let Some((at, _)) = freed.filter(|_| chosen != former) {
+                    sleep_until(at + BUCKET_CACHE_TTL).await;
+                }
+                chosen
+            }
+        };
+        let further = chosen.filter(|group| new.is_placed && !group.is_first());
+        further.map_or(Ok(()), |group| Err(Rejection::InGroup(group).into()))
+    }
+
+    /// Takes a name in the directory. Returns None if this group has the name already.
+    async fn reserve(
+        &self,
+        memory: &LeaderMemory,
+        NewBucket { volume, name, owner, .. }: NewBucket,
+    ) -> Result<Option<DirectoryEntry>, CallError> {
+        let request = ReserveName {
+            group: self.config().group,
+            volume,
+            name,
+            owner,
+            era_floor: memory.era.floor,
+        };
+        for _ in 0..RESERVATIONS_MAX {
+            let read = |view: &ReadView| Ok(bucket::row(view, &request.volume, &request.name)?);
+            if self.read(read).await?.is_some() {
+                return Ok(None);
+            }
+
+            match self.call_first_group(request.clone()).await {
+                Ok(info) => {
+                    let (volume, name, owner) = (request.volume, info.name, info.owner);
+                    let (id, created_ms) = (info.id, info.created_ms);
+                    return Ok(Some(DirectoryEntry { volume, name, id, owner, created_ms }));
+                }
+                Err(CallError::Rejected(Rejection::BucketExists { .. }))
+                    if self.mend_directory(memory).await? => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Failure::new(Status::Retry, "the directory of buckets is being corrected").into())
+    }
+
+    /// Runs a change that may delete a bucket or the links to its snapshots, or give it another owner.
+    pub(crate) async fn change_bucket<T>(
+        &self,
+        memory: &LeaderMemory,
+        (volume, name): (VolumeName, BucketName),
+        request: OmRequest,
+        change: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        if self.config().group.is_first() {
+            return change.await.inspect(|_| note_freed(memory, name, OmGroupId::FIRST));
+        }
+        let entries =
+            self.read(|view| Ok(directory::entries_around(view, &volume, &name)?)).await?;
+        let account = entries.last().map_or("", |entry| &entry.owner.id.0);
+        let _turn = self.lock_directory(memory, account, request).await?;
+
+        let output = change.await?;
+        // If the call is a repeat, the entries of its first attempt are not among these.
+        let unknown = |error: CallError| Failure::new(Status::Unknown, error.to_string());
+        self.correct(entries, true).await.map_err(unknown)?;
+        self.mend_directory(memory).await.map_err(unknown)?;
+        Ok(output)
+    }
+
+    /// Corrects all wrong entries of this group, and returns whether there were any. The caller holds
+    /// [`LeaderMemory::directory`].
+    pub(crate) async fn mend_directory(&self, memory: &LeaderMemory) -> Result<bool, CallError> {
+        if Box::pin(self.report(memory)).await? {
+            return Ok(false);
+        }
+
+        let (mut listed, mut own) = (Vec::new(), Vec::new());
+        for (_, theirs, ours) in
+            self.differences(SharedRowKind::Directory(self.config().group)).await?
+        {
+            for (entries, value) in [(&mut listed, theirs), (&mut own, ours)] {
+                let entry = value.map(|value| message_pack::decode::<DirectoryEntry>(&value));
+                entries.extend(entry.transpose().map_err(|_| wrong_reply())?);
+            }
+        }
+
+        // A recovery from a better source may bring buckets back, so nobody gets their names yet.
+        if self.is_closed()? {
+            listed.clear();
+        }
+        let (wrong, missing) = (listed.len(), own.len());
+        if wrong + missing == 0 {
+            return Ok(false);
+        }
+        self.correct(listed, true).await?;
+        self.correct(own, false).await?;
+        tracing::info!(wrong, missing, "corrected the directory of buckets");
+        Ok(true)
+    }
+
+    /// Tells group 0 what has become of these buckets. `are_listed` says whether it has the entries.
+    async fn correct(
+        &self,
+        entries: Vec<DirectoryEntry>,
+        are_listed: bool,
+    ) -> Result<(), CallError> {
+        failpoint::hit("om_before_correct_directory");
+        let last = entries.iter().map(|entry| entry.id).max().unwrap_or_default();
+        if last > self.read_applied(|view| Ok(directory::last_reservation(view)?))? {
+            self.propose(EndReservations { last }).await?;
+        }
+
+        for entries in entries.chunks(CORRECTIONS_AT_ONCE) {
+            try_join_all(entries.iter().map(|entry| self.correct_entry(entry, are_listed))).await?;
+        }
+        failpoint::hit("om_after_correct_directory");
+        Ok(())
+    }
+
+    async fn correct_entry(&self, old: &DirectoryEntry, is_listed: bool) -> Result<(), CallError> {
+        let own = self.read(|view| Ok(directory::entry(view, &old.volume, &old.name)?)).await?;
+        let own = own.filter(|own| own.id == old.id);
+        if is_listed && own.as_ref() == Some(old) {
+            return Ok(());
+        }
+
+        let (exists, entry) = (own.is_some(), own.unwrap_or_else(|| old.clone()));
+        let correction =
+            CorrectDirectory { entry: entry.clone(), exists, era_floor: self.era_floor() };
+        if !self.call_first_group(correction).await? {
+            self.propose(GiveUpName { entry }).await?;
+            tracing::warn!(
+                bucket = %old.name,
+                "a newer bucket has the name of a recovered one, which was blocked and renamed to \
+                 recovered-{}-*",
+                old.id
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Remembers that a bucket may have been deleted, for as long as gateways may not know it.
+pub(crate) fn note_freed(memory: &LeaderMemory, name: BucketName, group: OmGroupId) {
+    let mut names = memory.freed_names.lock();
+    names.retain(|_, (at, _)| at.elapsed() < BUCKET_CACHE_TTL);
+    names.insert(name, (Instant::now(), group));
+}
+
+/// Returns whether a group has said lately that it takes buckets.
+fn takes_buckets(memory: &LeaderMemory, id: OmGroupId) -> bool {
+    let report = memory.reported_at.lock().get(&id).copied();
+    id.is_first() || report.is_some_and(|(at, takes)| takes && at.elapsed() < REPORT_TTL)
+}
+
+/// Chooses the group of a new bucket: that of its volume, that of the bucket that has just had its
+/// name, or else the open ones in turn.
+fn choose_group(
+    memory: &LeaderMemory,
+    groups: &groups::GroupRecords,
+    volume: &VolumeName,
+    former: Option<OmGroupId>,
+) -> OmGroupId {
+    let open = groups.iter().filter(|(_, group)| groups::is_open(group));
+    let ranked = open.map(|(id, group)| {
+        (
+            (
+                group.volumes.contains(volume.as_str()),
+                takes_buckets(memory, *id),
+                former == Some(*id),
+            ),
+            *id,
+        )
+    });
+
+    let best = ranked.clone().map(|(rank, _)| rank).max();
+    let candidates: Vec<_> = ranked.filter(|(rank, _)| Some(*rank) == best).collect();
+    let turn =
+        memory.buckets_placed.fetch_add(usize::from(candidates.len() > 1), Ordering::Relaxed);
+    candidates.get(turn % candidates.len().max(1)).map_or(OmGroupId::FIRST, |(_, id)| *id)
+}

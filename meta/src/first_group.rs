@@ -1,0 +1,281 @@
+//! What the leader of a further group asks of group 0: it has calls checked, copies settings, and
+//! reports.
+//!
+//! Invariants:
+//! * Each attempt of a call is checked by a message that was sent after the attempt arrived.
+//! * The call then sees all settings that group 0 had at that check.
+//!
+//! Not here: names of buckets (see `directory`), the answers of group 0 (see `calls::groups`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::service::{CallError, call_om, wrong_reply};
+use consensus::{ReadView, Rows};
+use futures_util::future::try_join_all;
+use serde_bytes::ByteBuf;
+use wire::group::MemberRole;
+use wire::ids::{OmGroupId, WriteId};
+use wire::om::{
+    AccessCheck, Authority, BatchedCall, BatchedReply, BucketRef, OmCall, OmRequest,
+    ReadSharedRows, ReportOmGroup, Route, SharedRowKind, SharedRowPage, StoreState, UsedBytes,
+};
+use wire::status::{Failure, Status};
+
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::command::{
+    CopySharedRow, EndLeases, EndSession, FinishCopy, NoteUsedElsewhere, Refuse,
+};
+use crate::state::schema::{META, META_DEFAULTS, SESSION, SessionRow};
+use crate::state::{RowsExt, groups, lease, session, shared};
+
+/// Maximum number of rows that are changed at once, by one command or by one command each.
+const ROWS_AT_ONCE: usize = 128;
+
+/// A shared row that differs: its key, its value in group 0, and its value here.
+pub(crate) type RowDifference = (ByteBuf, Option<ByteBuf>, Option<ByteBuf>);
+
+/// Keeps a caller from taking group 0's leader for ours, or its silence for an effect here.
+fn of_first_group(error: CallError) -> CallError {
+    let CallError::Failed(failure) = error else { return error };
+    let is_final = matches!(failure.status, Status::DiskFull | Status::Refused);
+    let status = if is_final { failure.status } else { Status::Retry };
+    Failure::new(status, format!("OM group 0: {failure}")).into()
+}
+
+/// Returns what group 0 must confirm before a further group serves a call.
+fn checks_of(request: &OmRequest) -> Vec<AccessCheck> {
+    let of_key = |authority| AccessCheck { authority: Some(authority), ..AccessCheck::default() };
+    let of_bucket = |bucket: &BucketRef| {
+        let (access_key, access_version) = (bucket.access_key.clone(), bucket.access_version);
+        let bucket = Some((bucket.name.clone(), bucket.id));
+        AccessCheck { bucket, ..of_key(Authority { access_key, access_version }) }
+    };
+
+    match (request, request.route()) {
+        (OmRequest::CopyKey(call), _) => {
+            vec![of_bucket(&call.source_bucket), of_bucket(&call.bucket)]
+        }
+        (OmRequest::RestoreKey(call), _) => {
+            vec![of_bucket(&call.snapshot), of_bucket(&call.bucket)]
+        }
+        (_, Route::Bucket(bucket)) => vec![of_bucket(bucket)],
+        (OmRequest::GetBucket(call), _) => vec![of_key(call.authority.clone())],
+        (OmRequest::CreateBucket(call), _) => vec![of_key(call.authority.clone())],
+        // These need only current settings.
+        (_, Route::Name)
+        | (
+            OmRequest::OpenSession(_)
+            | OmRequest::OpenGroupSession(_)
+            | OmRequest::ListNamespaceBuckets(_)
+            | OmRequest::GetSubscription(_)
+            | OmRequest::ChangeTarget(_)
+            | OmRequest::GetReconciliation(_)
+            | OmRequest::OpenStore(_)
+            | OmRequest::ConfirmRestore(_),
+            _,
+        ) => vec![AccessCheck::default()],
+        _ => Vec::new(),
+    }
+}
+
+/// Reads all pages of shared rows.
+async fn read_all<F: Future<Output = Result<SharedRowPage, CallError>>>(
+    read: impl Fn(ByteBuf) -> F,
+) -> Result<SharedRowPage, CallError> {
+    let (mut all, mut next) = (SharedRowPage::default(), Some(ByteBuf::new()));
+    while let Some(from) = next {
+        let page = read(from).await?;
+        all.rows.extend(page.rows);
+        all.damaged.extend(page.damaged);
+        next = page.next;
+    }
+    Ok(all)
+}
+
+impl Om {
+    /// Makes a call to group 0.
+    pub(crate) async fn call_first_group<C: OmCall>(&self, call: C) -> Result<C::Reply, CallError> {
+        let first_group = self.config().first_group.as_ref().ok_or_else(wrong_reply)?;
+        call_om(&**first_group, call).await.map_err(of_first_group)
+    }
+
+    /// Returns an error unless a further group may serve this call.
+    pub(crate) async fn admit(
+        &self,
+        memory: &LeaderMemory,
+        request: &OmRequest,
+    ) -> Result<(), CallError> {
+        let is_write = request.write_id().is_some();
+        let checks =
+            checks_of(request).into_iter().map(|check| self.check(memory, check, is_write));
+        match try_join_all(checks).await {
+            Ok(_) => Ok(()),
+            Err(error) => self.refuse(request.write_id(), error).await,
+        }
+    }
+
+    /// Returns the error, unless an earlier attempt of this write has succeeded. The caller then goes
+    /// on, and gets the stored reply. A rejection is logged, so that no late attempt can succeed.
+    pub(crate) async fn refuse(
+        &self,
+        write_id: Option<WriteId>,
+        error: CallError,
+    ) -> Result<(), CallError> {
+        match (write_id, error) {
+            (Some(write_id), CallError::Rejected(rejection)) => {
+                self.propose(Refuse { write_id, rejection }).await
+            }
+            (_, error) => Err(error),
+        }
+    }
+
+    /// Has group 0 make a check, and copies its settings if they have changed. Does nothing in
+    /// group 0.
+    pub(crate) async fn check(
+        &self,
+        memory: &LeaderMemory,
+        check: AccessCheck,
+        is_write: bool,
+    ) -> Result<(), CallError> {
+        let Some(batcher) = self.access_checks() else { return Ok(()) };
+        let (is_closed, era) = (self.is_closed()?, memory.era);
+        let call = BatchedCall::Check(AccessCheck { is_closed, era, ..check });
+        match batcher.call_for(call, is_write).await.map_err(of_first_group)? {
+            BatchedReply::Checked(state) => self.catch_up(memory, state).await,
+            _ => Err(wrong_reply()),
+        }
+    }
+
+    /// Returns whether this group is closed after a recovery.
+    pub(crate) fn is_closed(&self) -> Result<bool, CallError> {
+        self.read_applied(|view| Ok(view.current()?.defaults.is_closed))
+    }
+
+    /// Returns when this group has the settings and the era of this state of group 0.
+    async fn catch_up(&self, memory: &LeaderMemory, state: StoreState) -> Result<(), CallError> {
+        let is_current = || self.read_applied(|view| Ok(shared::has_copied(view, state)?));
+        if is_current()? {
+            return Ok(());
+        }
+        let _one_at_a_time = memory.copying.lock().await;
+        if is_current()? {
+            return Ok(());
+        }
+        Box::pin(self.copy_settings(memory, state)).await
+    }
+
+    async fn copy_settings(
+        &self,
+        memory: &LeaderMemory,
+        state: StoreState,
+    ) -> Result<(), CallError> {
+        // While this row is missing, the lease keeper looks for signs of an earlier life.
+        if !self.read(|view| Ok(view.contains(META, META_DEFAULTS)?)).await? {
+            return Err(Failure::new(Status::Retry, "the new group waits for SCM").into());
+        }
+        for kind in shared::SETTINGS {
+            for rows in self.differences(kind).await?.chunks(ROWS_AT_ONCE) {
+                let copy = |(row_key, value, _)| {
+                    self.propose(CopySharedRow { state, kind, row_key, value })
+                };
+                try_join_all(rows.iter().cloned().map(copy)).await?;
+            }
+        }
+
+        let copied = self.read(|view| Ok(shared::copied(view)?)).await?;
+        let is_new_era = copied.is_some_and(|old| old.era_floor < state.era_floor);
+        if is_new_era {
+            self.end_leases_and_sessions().await?;
+        }
+        self.propose(FinishCopy { group: self.config().group, state }).await?;
+        if is_new_era {
+            tracing::info!(group = %self.config().group, "followed the recovery of OM group 0");
+            memory.reconciliation.request_pass();
+        }
+        Ok(())
+    }
+
+    /// SCM was recovered with group 0, so it may not know the containers that are being written.
+    async fn end_leases_and_sessions(&self) -> Result<(), CallError> {
+        for leases in self.read(|view| Ok(lease::all(view)?)).await?.chunks(ROWS_AT_ONCE) {
+            self.propose(EndLeases { leases: leases.iter().map(|(id, _)| *id).collect() }).await?;
+        }
+        let read = |view: &ReadView| {
+            Ok(view.readable_rows::<SessionRow>(SESSION, &[], None, usize::MAX)?)
+        };
+        for (row_key, row) in self.read(read).await?.rows {
+            if let Some(session) = session::id_of(&row_key).filter(|_| !row.is_ended) {
+                self.propose(EndSession { session }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rows of a kind that differ between group 0 and this group.
+    pub(crate) async fn differences(
+        &self,
+        kind: SharedRowKind,
+    ) -> Result<Vec<RowDifference>, CallError> {
+        let theirs = read_all(|from| self.call_first_group(ReadSharedRows { kind, from })).await?;
+        let read =
+            |from: ByteBuf| self.read_many(false, move |view| Ok(shared::page(view, kind, &from)?));
+        let ours = read_all(read).await?;
+
+        let (damaged, theirs, ours) =
+            ([theirs.damaged, ours.damaged].concat(), theirs.rows, ours.rows);
+        let mut row_keys = BTreeSet::from_iter(theirs.keys().chain(ours.keys()));
+        row_keys.retain(|row_key| !damaged.contains(row_key));
+        let differing = row_keys.into_iter().filter(|it| theirs.get(*it) != ours.get(*it));
+        Ok(differing
+            .map(|it| (it.clone(), theirs.get(it).cloned(), ours.get(it).cloned()))
+            .collect())
+    }
+
+    /// Reports to group 0, and takes in its answer. Returns whether the directory is right.
+    pub(crate) async fn report(&self, memory: &LeaderMemory) -> Result<bool, CallError> {
+        let group = self.config().group;
+        let read = move |view: &ReadView| {
+            Ok((groups::directory_hash(view, group)?, shared::used_here(view)?))
+        };
+        let (directory_hash, used) = self.read_many(false, read).await?;
+
+        let (info, mut members, mut voters) =
+            (self.group().info(), BTreeMap::new(), BTreeSet::new());
+        let takes_buckets =
+            !self.is_closed()? && !info.members.iter().any(|it| it.is_leader && it.is_full);
+        for info in info.members {
+            let node = info.member.node.split(":/").next().unwrap_or_default().to_owned();
+            voters.extend((info.role == MemberRole::Voter).then(|| node.clone()));
+            members.insert(node, info.member.address);
+        }
+        let report = ReportOmGroup {
+            group,
+            raft_id: info.raft_id,
+            members,
+            voters,
+            directory_hash,
+            used,
+            takes_buckets,
+            era_floor: memory.era.floor,
+        };
+        let reply = self.call_first_group(report).await?;
+
+        self.catch_up(memory, reply.state).await?;
+        self.note_usage(OmGroupId::FIRST, reply.used_elsewhere).await?;
+        Ok(reply.directory_hash == directory_hash)
+    }
+
+    /// Logs what has changed in the usage that a group has told this one.
+    pub(crate) async fn note_usage(
+        &self,
+        group: OmGroupId,
+        used: UsedBytes,
+    ) -> Result<(), CallError> {
+        let read = move |view: &ReadView| Ok(shared::changed_usage(view, group, used)?);
+        for used in self.read_many(false, read).await?.chunks(ROWS_AT_ONCE) {
+            self.propose(NoteUsedElsewhere { group, used: used.to_vec() }).await?;
+        }
+        Ok(())
+    }
+}

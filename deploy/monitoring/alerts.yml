@@ -44,7 +44,7 @@ groups:
           severity: critical
         annotations:
           summary: No leader of {{ $labels.group }} answers, so requests fail.
-          description: Start the meta nodes. A majority of them must run and reach one another.
+          description: Start the nodes of that group. A majority must run and reach one another.
           runbook: docs/cluster.md#when-no-node-leads
 
       # A pod that does not run is no target on Kubernetes, so FerrozoneNodeDown can miss it.

@@ -154,9 +154,10 @@ function WhoMay({ bucket }: { bucket: string }) {
   );
 }
 
-function Holds({ usage: { keys, used_bytes, hidden } }: { usage: NamespaceBucket }) {
+function Holds({ usage: { keys, used_bytes, hidden, om_group } }: { usage: NamespaceBucket }) {
+  const group = om_group && ` It belongs to OM group ${om_group.id}.`;
   if (keys + hidden.noncurrent + hidden.delete_markers + hidden.snapshot_bytes === 0)
-    return <p class="verdict">Holds nothing yet.</p>;
+    return <p class="verdict">Holds nothing yet.{group}</p>;
   return (
     <p class="verdict">
       Holds {count(keys, "object")}, <Size bytes={used_bytes - hidden.noncurrent_bytes} />
@@ -173,6 +174,7 @@ function Holds({ usage: { keys, used_bytes, hidden } }: { usage: NamespaceBucket
           Only snapshots hold another <Size bytes={hidden.snapshot_bytes} />.
         </>
       )}
+      {group}
     </p>
   );
 }

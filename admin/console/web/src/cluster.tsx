@@ -8,12 +8,14 @@ import type {
   Drive,
   RebuildProgress,
   GroupInfo,
+  OmGroupStatus,
   RepairInfo,
 } from "./admin-api";
 import { admin } from "./api";
 import { Coding } from "./coding";
 import { count, duration, size } from "./format";
 import { Command, Confirm, Name, Problem, Size, Time } from "./components";
+import { OmGroups, silentGroups } from "./om-groups";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
 import { failures, isWorking, stateOf, useStatus } from "./status";
@@ -28,8 +30,12 @@ const STATES: Record<string, string> = {
   maintenance: "may be away",
 };
 
-/** What the Raft groups keep: the names of objects, and the places of their bytes. */
-const GROUPS: Record<string, string> = { om: "names (om)", scm: "places (scm)" };
+function operationalState({ operational, node }: DatanodeInfo, groups?: OmGroupStatus[]) {
+  const held = groups?.find(({ members }) => members.includes(node.split(":")[0]!));
+  return held && operational === "decommissioned"
+    ? `emptied, but OM group ${held.id} still uses its node`
+    : (STATES[operational] ?? operational);
+}
 
 /** Says how much a disk has written and read in the last few seconds. */
 function load({ write_rate: written = 0, read_rate: read = 0 }: DiskReport) {
@@ -46,13 +52,18 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
   if (!status)
     return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
-  const { datanodes, repair, scm } = status;
+  const { datanodes, repair, scm, om_groups: groups } = status;
   const silent = datanodes.filter(({ liveness }) => liveness !== "live").length;
   const silence =
     silent > 0 &&
     `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`;
   // Without SCM, nothing is known of the datanodes.
-  const headline = [failures(status.disks), silence, !scm && "SCM does not answer."]
+  const headline = [
+    failures(status.disks),
+    silence,
+    !scm && "SCM does not answer.",
+    silentGroups(groups),
+  ]
     .filter(Boolean)
     .join(" ");
   const hasRacks = datanodes.some(({ rack }) => rack);
@@ -114,7 +125,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
                 <td>
                   <span class={isWorking(datanode) ? "good" : "bad"}>{stateOf(datanode)}</span>
                   {datanode.operational !== "in_service" &&
-                    `, ${STATES[datanode.operational] ?? datanode.operational}`}
+                    `, ${operationalState(datanode, groups)}`}
                 </td>
                 <td class="number extra">{datanode.containers}</td>
                 <td class="number extra">{datanode.containers_needing_it}</td>
@@ -243,6 +254,12 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
         </p>
       ))}
       <h2 id="metadata">Metadata</h2>
+      {groups && (
+        <>
+          <OmGroups of={groups} />
+          <h2>Voters</h2>
+        </>
+      )}
       <table>
         <thead>
           <tr>
@@ -253,7 +270,9 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
           </tr>
         </thead>
         <tbody>
-          {[status.om_group, status.scm_group].flatMap((group) => (group ? members(group) : []))}
+          {[...(groups?.map(({ raft }) => raft) ?? [status.om_group]), status.scm_group].flatMap(
+            (group) => (group ? members(group) : []),
+          )}
         </tbody>
       </table>
       <Workers mayChange={mayChange} onChange={refresh} />
@@ -308,7 +327,7 @@ function Repair(repair: RepairInfo & { isDamaged: boolean }) {
 function members({ group, members }: GroupInfo) {
   return members.map(({ member, role, is_leader, is_active, is_behind }) => (
     <tr key={`${group} ${member.raft_id}`}>
-      <td>{GROUPS[group] ?? group}</td>
+      <td>{`${group === "scm" ? "places" : "names"} (${group})`}</td>
       <td>
         <Name of={member.node || "this server"} />
       </td>

@@ -9,6 +9,7 @@ import { Charts, charts, useHistory } from "./charts";
 import { Conversion, codeOf } from "./coding";
 import { ago, count, size } from "./format";
 import { Command, Copy, Name, Problem, Size, Time } from "./components";
+import { silentGroups } from "./om-groups";
 import { Problems } from "./problems";
 import { LargestBuckets } from "./space";
 import { failures, isWorking, stateOf, useStatus } from "./status";
@@ -43,7 +44,7 @@ export function Overview({ user }: { user: Account }) {
               {worst === "critical" ? <CircleAlert /> : worst ? <TriangleAlert /> : <CircleCheck />}
               {verdict(status)}
             </span>{" "}
-            {failures(disks)}{" "}
+            {silentGroups(status.om_groups)} {failures(disks)}{" "}
             {tolerance && `${tolerance.sentence}; ${size(tolerance.usable_free_bytes)} usable.`}
           </>
         )}

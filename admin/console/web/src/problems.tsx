@@ -24,6 +24,9 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   state_check_failed: ["metadata", "operations#a-damaged-state-file"],
   snapshot_failing: ["metadata", "sizing#snapshots-and-backups"],
   metadata_needs_ssd: ["metadata", "sizing#memory-and-metadata-disks"],
+  om_group_nearly_full: ["metadata", "sizing#billions-of-objects"],
+  om_group_not_founded: ["metadata", "om-groups#add-a-group"],
+  om_group_unlisted: ["metadata", "om-groups#backups-and-recovery"],
   clock_jumped: ["metadata", "operations#a-clock-that-jumped"],
   clock_behind: ["metadata", "operations#a-clock-that-jumped"],
   datanode_silent: ["datanodes", "operations#restart-a-node"],
@@ -76,7 +79,7 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
 const LACK_OF_SPACE: ProblemCode[] = ["voter_full", "disk_nearly_full", "store_full"];
 
 /** Splits advice into words and commands, which alternate. */
-const COMMAND = /(ferrozone [a-z][^,;]*?)(?=[,;]|\. |\.?$)/;
+const COMMAND = /(ferrozone [a-z][^;]*?)(?=;|[,.] | \(|\.?$)/;
 
 export function Advice({ text }: { text: string }) {
   return (

@@ -19,6 +19,8 @@ outside, because compiling takes too long.
 3. Every prefix is downloaded through the gateway that did not write it, and compared byte by byte.
 4. All containers are killed at once and started again. One prefix is read back.
 5. The first node loses its volume. It must join again, and serve that prefix.
+6. A new cluster is started with `docker-compose.om-groups.yml` too. Steps 2 to 4 are repeated with
+   a bucket of its second OM group and that group's containers. Another `up` must add no group.
 
 Prints `compose test: ok` at the end. It fails if it takes longer than `--deadline`.
 """
@@ -56,6 +58,7 @@ GATEWAYS = {
 # The containers that are killed while the tree is synced through a gateway.
 KILLED = {"node1": ["node2", "node3", "node4"], "node2": ["node1"]}
 OTHER = {"node1": "node2", "node2": "node1"}
+SECOND_GROUP = ["node5", "node6", "node7"]
 UP_DEADLINE_S = 120
 HEALTHY_DEADLINE_S = 60
 # How long a killed container stays down: longer than a request may take, but too short for a
@@ -87,13 +90,16 @@ def wait_until(what, deadline_s, lacks, pause_s=0.25):
 class Cluster:
     """The compose file's services."""
 
+    FILES = "docker-compose.yml"
+    NODES = 4
+
     def __init__(self, directory):
         self.directory = directory
         self.project = f"ferrozone-test-{os.getpid()}"
         self.command = docker.compose_command()
 
     def compose(self, *words, check=True):
-        environment = {**os.environ, "FERROZONE_BIND": BIND}
+        environment = {**os.environ, "FERROZONE_BIND": BIND, "COMPOSE_FILE": self.FILES}
         words = [*self.command, "-p", self.project, *words]
         return run(*words, check=check, cwd=ROOT, env=environment)
 
@@ -127,7 +133,7 @@ class Cluster:
             status = json.loads(told.stdout)
             if is_new and not (status.get("tolerance") or {}).get("nodes"):
                 return f"no node may fail yet: {status.get('summary')}"
-            return unhealthy_reason(status)
+            return unhealthy_reason(status, self.NODES)
 
         wait_until("a whole cluster", HEALTHY_DEADLINE_S, lacks)
 
@@ -168,12 +174,33 @@ class Cluster:
         return self.compose("logs", "--no-color", "--tail", "60", check=False).stdout
 
 
-def unhealthy_reason(status):
+class TwoGroups(Cluster):
+    """The services of both compose files."""
+
+    FILES = "docker-compose.yml:docker-compose.om-groups.yml"
+    NODES = 7
+
+    def om_group(self, *words):
+        return self.compose("exec", "-T", "node1", "ferrozone", "admin", "om-group", *words).stdout
+
+    def up(self):
+        """Starts what does not run, and returns the groups once all is well."""
+        self.compose("up", "-d", "--no-build")
+        adding = self.compose("ps", "-a", "-q", "add-group").stdout.strip()
+        words = ["docker", "inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", adding]
+        lacks = lambda: {run(*words).stdout.strip()} - {"exited 0"}
+        wait_until("the end of add-group", UP_DEADLINE_S, lacks)
+        self.wait_healthy(is_new=True)
+        return json.loads(self.om_group("list", "--json"))
+
+
+def unhealthy_reason(status, nodes):
     """Returns what is missing according to the cluster's status, or nothing if the cluster is
     whole.
     """
-    for name in ("om_group", "scm_group"):
-        group = status[name]
+    groups = {name: status[name] for name in ("om_group", "scm_group")}
+    groups |= {f"om{it['id']}": it["raft"] for it in status.get("om_groups", [])}
+    for name, group in groups.items():
         if not group or not group["leader"]:
             return f"{name} has no leader"
         if len(group["members"]) != 3:
@@ -185,7 +212,7 @@ def unhealthy_reason(status):
             )
             if not (is_leader or is_caught_up):
                 return f"{name}: {info['member']['node']} is away or behind"
-    if len(status["datanodes"]) != 4:
+    if len(status["datanodes"]) != nodes:
         return f"there are {len(status['datanodes'])} datanodes"
     silent = [one["node"] for one in status["datanodes"] if one["liveness"] != "live"]
     return silent and f"{silent} are not live"
@@ -341,6 +368,25 @@ def check_files():
                 )
 
 
+def test_two_groups(cluster, tree):
+    assert [sorted(group["members"]) for group in cluster.up()[1:]] == [SECOND_GROUP]
+    writer, reader = (
+        Aws(cluster.directory, s3, cluster.credentials()) for s3, _ in GATEWAYS.values()
+    )
+    cluster.om_group("close", "0")
+    writer.do("mb", f"s3://{BUCKET}")
+
+    syncs = Syncs(writer, tree, "groups")
+    kill_in_turn(cluster, SECOND_GROUP, syncs)
+    prefixes = syncs.finish()
+
+    cluster.compose("kill")
+    assert [group["buckets"] for group in cluster.up()] == [0, 1]
+    for prefix in prefixes:
+        told = reader.read_back(prefix, tree)
+    say(f"from the second OM group: {told} in each of {len(prefixes)} prefixes")
+
+
 def test(arguments, directory):
     check_files()
     assert shutil.which("aws"), "the aws command is needed"
@@ -393,6 +439,10 @@ def test(arguments, directory):
 
             cluster.replace_volume("node1")
             say(f"after node1 lost its volume: {aws['node1'].read_back(prefixes[0], tree)}")
+
+            cluster.compose("down", "-v", "--timeout", "3")
+            cluster = TwoGroups(directory)
+            test_two_groups(cluster, tree)
         except BaseException:
             say(cluster.logs())
             raise

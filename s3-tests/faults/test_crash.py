@@ -22,10 +22,15 @@ SOURCE = pathlib.Path(__file__).parents[2] / "lib/wire/src/failpoint.rs"
 IN_CLUSTERS_ONLY = ("datanode_copy_", "datanode_repair_", "consensus_snapshot_")
 # Steps that need a file system without hole punching. test_rewrite.py crashes at them.
 WITHOUT_HOLES_ONLY = ("datanode_rewrite_",)
+# The steps of adding an OM group. test_om_group_voters.py crashes at them.
+OF_ADDING_A_GROUP = ("om_group_",)
+# Steps that need a second OM group. test_om_groups.py crashes at them.
+WITH_OM_GROUPS_ONLY = ("_reserve_name", "_correct_directory")
 NAMES = [
     name
     for name in re.findall(r'^    "([a-z_]+)",$', SOURCE.read_text(), re.MULTILINE)
-    if not name.startswith(IN_CLUSTERS_ONLY + WITHOUT_HOLES_ONLY)
+    if not name.startswith(IN_CLUSTERS_ONLY + WITHOUT_HOLES_ONLY + OF_ADDING_A_GROUP)
+    and not name.endswith(WITH_OM_GROUPS_ONLY)
 ]
 
 # Frequent steps are also tried at a later occurrence, when there is more data to lose.

@@ -43,7 +43,11 @@ EXPECTED_WARNINGS = [
 
 def is_cluster():
     """Returns whether the tests run against a cluster of processes."""
-    return os.environ.get("FERROZONE_TRANSPORT") == "cluster"
+    return os.environ.get("FERROZONE_TRANSPORT") == "cluster" or has_om_groups()
+
+
+def has_om_groups():
+    return os.environ.get("FERROZONE_TRANSPORT") == "om-groups"
 
 
 def is_coded():
@@ -59,6 +63,10 @@ def make(directory, config=None, environment=None):
     """Makes the server under test: one process, or a cluster that is started, stopped and killed in
     the same way.
     """
+    if has_om_groups():
+        from harness.om_groups import GroupedStore
+
+        return GroupedStore(directory, config=config, environment=environment)
     if is_cluster():
         from harness.cluster import Cluster
 

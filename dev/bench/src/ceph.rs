@@ -39,6 +39,9 @@ const CORE: &str = "C-";
 /// Time limit of a test. The slowest one that we offer the features for takes 60 s.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The metric that counts the buckets which a node's OM has created.
+const BUCKETS_CREATED: &str = "ferrozone_meta_buckets_created_total";
+
 /// Test names by group, as `groups.json` lists them.
 type Groups = BTreeMap<String, Vec<String>>;
 
@@ -65,6 +68,9 @@ pub(crate) struct Arguments {
     /// gateways.
     #[arg(long)]
     cluster: bool,
+    /// Use such a cluster with this many OM groups. Each further one runs on a datanode.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=4))]
+    om_groups: Option<u8>,
 }
 
 /// Runs the suite. Returns true if it ran; what fails in it is reported for the reader to judge.
@@ -95,9 +101,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let template = std::fs::read_to_string(workspace.path("s3-tests/s3/ceph/s3tests.conf"))
         .context("read s3-tests/s3/ceph/s3tests.conf")?;
     let day = lifecycle_day(&template)?;
-    let target = match arguments.cluster {
-        true => Target::start_cluster(&binary, &directory, &template, &day)?,
-        false => Target::start_one(&binary, &directory, &template, &day)?,
+    let om_groups = arguments.om_groups.or(arguments.cluster.then_some(1));
+    let target = match om_groups {
+        Some(count) => Target::start_cluster(&binary, &directory, &template, &day, count)?,
+        None => Target::start_one(&binary, &directory, &template, &day)?,
     };
     let suite_config = directory.join("s3tests.conf");
     std::fs::write(&suite_config, suite_config_for(&template, &target.s3)?)
@@ -117,11 +124,15 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     if let Some(kept) = &arguments.keep_log {
         std::fs::copy(&target.log, kept).context("keep the server's log")?;
     }
+    let created = arguments.om_groups.map(|count| target.created_buckets(count));
     drop(target);
-    let data = directory.join(if arguments.cluster { "cluster" } else { "data" });
+    let data = directory.join(if om_groups.is_some() { "cluster" } else { "data" });
     std::fs::remove_dir_all(data).context("remove the server's data")?;
 
     report(&groups, &cases, arguments.failed);
+    for (group, count) in created.transpose()?.iter().flatten().enumerate() {
+        println!("OM group {group} got {count} buckets");
+    }
     eprintln!("took {:.0} s", watch.elapsed().as_secs_f64());
     print_core(&groups, &cases);
     Ok(true)
@@ -132,7 +143,7 @@ struct Target {
     s3: String,
     /// The log of the process behind `s3`.
     log: PathBuf,
-    _running: ServerProcesses,
+    running: ServerProcesses,
 }
 
 #[expect(dead_code, reason = "held so that its processes end when it is dropped")]
@@ -161,11 +172,17 @@ impl Target {
         Ok(Self {
             s3: server.s3().to_owned(),
             log,
-            _running: ServerProcesses::One(Box::new(server)),
+            running: ServerProcesses::One(Box::new(server)),
         })
     }
 
-    fn start_cluster(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
+    fn start_cluster(
+        binary: &Path,
+        directory: &Path,
+        template: &str,
+        day: &str,
+        om_groups: u8,
+    ) -> Result<Self> {
         let topology = Topology { metas: 3, datanodes: 3, gateways: 2 };
         let settings =
             [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
@@ -173,6 +190,11 @@ impl Target {
         cluster.start_all()?;
 
         let gateway = &cluster.names(Role::Gateway)[0];
+        for group in 1..om_groups {
+            let nodes = nodes_of(&cluster, group).join(",");
+            cluster.run(gateway, &format!("admin om-group add --nodes {nodes}")).good();
+        }
+
         let accounts = declare_accounts(template, directory)?;
         let mut provision = Command::new(binary);
         provision.args(["provision", "--config"]).arg(cluster.file(gateway, "node.toml"));
@@ -186,8 +208,29 @@ impl Target {
         Ok(Self {
             s3: cluster.s3(gateway)?,
             log: cluster.log(gateway),
-            _running: ServerProcesses::Cluster(cluster),
+            running: ServerProcesses::Cluster(cluster),
         })
+    }
+
+    /// Returns how many buckets each OM group of a cluster has created.
+    fn created_buckets(&self, om_groups: u8) -> Result<Vec<u64>> {
+        let ServerProcesses::Cluster(cluster) = &self.running else { return Ok(Vec::new()) };
+        // A node counts only while it leads.
+        let of_node = |name: &String| -> Result<u64> {
+            let metrics = cluster.node(name)?.metrics().context("read a node's metrics")?;
+            let line = metrics.lines().find(|line| line.starts_with(BUCKETS_CREATED));
+            let value = line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0");
+            value.parse().with_context(|| format!("read {BUCKETS_CREATED}"))
+        };
+        (0..om_groups).map(|group| nodes_of(cluster, group).iter().map(of_node).sum()).collect()
+    }
+}
+
+/// Returns the names of the nodes on which an OM group runs.
+fn nodes_of(cluster: &Cluster, om_group: u8) -> Vec<String> {
+    match usize::from(om_group).checked_sub(1) {
+        None => cluster.names(Role::Meta),
+        Some(datanode) => vec![cluster.names(Role::Datanode).swap_remove(datanode)],
     }
 }
 

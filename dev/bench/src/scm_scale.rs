@@ -25,7 +25,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use wire::block::{DatanodeAddress, Replication};
 use wire::erasure::{CodeChoice, GetCoding, SetCoding};
-use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::message_pack::{decode, encode};
 use wire::operator::{
     DatanodeChange, GetRepair, GetScmOverview, ListDatanodes, OperationalInfo, SetDatanode,
@@ -345,7 +345,7 @@ impl PlayedCluster {
     async fn play_om(self: Arc<Self>) {
         let mut ended = Vec::new();
         while !self.is_stopped.load(Relaxed) {
-            let synced = call_scm(&*self.scm, SyncLeases { held: Vec::new(), ended })
+            let synced = call_scm(&*self.scm, SyncLeases { ended, ..SyncLeases::default() })
                 .await
                 .expect("SCM answers");
             ended = synced.unknown_to_om;
@@ -353,9 +353,12 @@ impl PlayedCluster {
                 let (last, live) = (LocalId(u64::MAX), vec![(LocalId(2), 999)]);
                 let blocks =
                     CheckBlocks { container: wanted.container, first: wanted.first, last, live };
-                call_scm(&*self.scm, LiveBlockList { ticket: wanted.ticket, blocks })
-                    .await
-                    .expect("SCM answers");
+                call_scm(
+                    &*self.scm,
+                    LiveBlockList { ticket: wanted.ticket, blocks, group: OmGroupId::FIRST },
+                )
+                .await
+                .expect("SCM answers");
             }
             sleep(SECOND).await;
         }
@@ -425,6 +428,7 @@ impl PlayedCluster {
                     full_datanodes,
                     held,
                     keeps_width: false,
+                    group: OmGroupId::FIRST,
                 },
             )
             .await?;
@@ -440,7 +444,7 @@ impl PlayedCluster {
         for (batch, first) in (1..).zip((1..=containers).step_by(1000)) {
             let block = |id| BlockId { container: ContainerId(id), local: LocalId(1) };
             let blocks = (first..=containers.min(first + 999)).map(block).collect();
-            call_scm(&*self.scm, LogDeletions { batch, blocks }).await?;
+            call_scm(&*self.scm, LogDeletions { batch, blocks, group: OmGroupId::FIRST }).await?;
         }
         let pending = call_scm(&*self.scm, GetScmOverview {}).await?.deletions_pending;
         ensure!(pending == containers, "{pending} of {containers} deletions are pending");

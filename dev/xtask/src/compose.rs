@@ -15,7 +15,7 @@ use crate::ComposeArguments;
 /// base image, if none can be pulled.
 const SMALL_FILES: u64 = 200;
 const SMALL_MEGABYTES: u64 = 20;
-const SMALL_DEADLINE_S: u64 = 480;
+const SMALL_DEADLINE_S: u64 = 600;
 
 /// Runs the test. Returns true if it passed.
 pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result<bool> {

@@ -150,6 +150,8 @@ pub(crate) enum ServerKind {
     Cluster,
     /// One server with six disks, which codes all that it can at once.
     Coded,
+    /// Three processes with one OM group each, for the tests in s3/.
+    OmGroups,
 }
 
 impl ServerKind {
@@ -159,6 +161,7 @@ impl ServerKind {
             Self::Inprocess => "inprocess",
             Self::Cluster => "cluster",
             Self::Coded => "coded",
+            Self::OmGroups => "om-groups",
         }
     }
 }

@@ -77,6 +77,7 @@ const QUICK_SEEDS: &[&str] = &["--seeds 1..9 --seconds 30"];
 const FULL_SEEDS: &[&str] = &[
     "--seeds 1..41",
     "--seeds 1..11 --coding",
+    "--seeds 101..111 --om-groups",
     // Two runs of a seed must give the same result.
     "--seeds 201..211 --twice",
     // These differ in every run. The simulator prints them.

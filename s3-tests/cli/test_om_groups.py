@@ -1,0 +1,154 @@
+"""`ferrozone admin om-group`, and what the other commands and the metrics say of several groups."""
+
+import json
+import time
+
+import pytest
+
+from harness.admin import admin, is_healthy, problems, run
+from harness.disk_set import DEADLINE_S, ferrozone
+from harness.metrics import scrape, values
+from harness.om_groups import GATEWAY, GroupedStore
+from harness.server import Server
+from harness.waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    """Two groups of one node. Each has a bucket with one object."""
+    with GroupedStore(tmp_path_factory.mktemp("groups"), (1, 1)) as store:
+        for group, name in enumerate(["near", "far"]):
+            store.s3.put_object(Bucket=store.bucket_in(group, name), Key="a", Body=b"a")
+        yield store
+
+
+def refusal(store, command):
+    done = run(store, *command.split())
+    assert done.returncode != 0, done.stdout
+    return done.stderr
+
+
+def metrics_with_group_1(store, is_up):
+    def fresh():
+        text = scrape(store.admin)
+        return values(text, "ferrozone_leader_up", group="om1") == [is_up] and text
+
+    return wait_until("fresh metrics", fresh, DEADLINE_S, 0.5)
+
+
+def test_a_single_server_says_nothing_of_groups(tmp_path):
+    server = Server(tmp_path / "server").start()
+    try:
+        assert "a single server" in refusal(server, "om-group add --nodes a,b,c")
+        assert "open" in refusal(server, "om-group close 0")
+        assert "om_groups" not in admin(server, "status", "--json")
+        assert "OM group" not in admin(server, "status")
+        assert "om_group" not in scrape(server.admin)
+    finally:
+        server.end()
+
+
+def test_bad_input_changes_nothing(store):
+    for command, reason in {
+        "om-group add --nodes node0": "node0 already holds OM group 0. No node is free",
+        "om-group add --nodes node2": "node2 already holds OM group 1",
+        "om-group add --nodes node9": "node9 is unknown",
+        "om-group add --nodes a,b,a": "a is named twice",
+        "om-group add --nodes a,b,c,d,e,f": "1 to 5 nodes",
+        "om-group move 1 --nodes node0": "node0 already holds OM group 0",
+        "om-group move 7 --nodes node2": "no OM group 7",
+        "om-group close 7": "no OM group 7",
+        "om-group open 32": "from 0 to 31",
+        "om-group volume s3v 7": "no OM group 7",
+        "om-group volume absent 1": "no such volume",
+        "om members --group 7": "no OM group 7",
+        "om confirm-time --group 1": "for all OM groups",
+    }.items():
+        assert reason in refusal(store, command), command
+    assert [group["members"] for group in store.listed()] == [["node0"], ["node2"]]
+
+
+def test_the_last_open_group_stays_open(store):
+    admin(store, "om-group", "close", "0")
+    assert "open" in refusal(store, "om-group close 1")
+    assert [group["is_open"] for group in store.listed()] == [False, True]
+    admin(store, "om-group", "open", "0")
+
+
+def test_reports_cover_every_group(store):
+    with store.creating_in(1):
+        _, group = store.listed()
+    assert [group[it] for it in ("leader", "buckets", "keys")] == ["node2", 1, 1]
+    assert group["volumes"] == ["s3v"] and group["commands_per_second"] is not None
+
+    wait_until("a healthy store", lambda: is_healthy(store), DEADLINE_S, 0.5)
+    status = admin(store, "status")
+    assert "\nom1 " in status and "2 objects in 2 buckets" in status
+    shown = json.loads(admin(store, "om", "show", "--group", "1", "--json"))
+    assert (shown["group"]["group"], shown["overview"]["keys"]) == ("om1", 1)
+    assert "om-group-report" in admin(store, "workers", "list")
+    assert "the newest" in admin(store, "upgrade", "finalize")
+    admin(store, "om", "confirm-time")
+    for number, name in enumerate(["near", "far"]):
+        info = ferrozone("sh", *store.operated_by(), "bucket", "info", f"s3://{name}")
+        assert info.stdout.split()[-3:] == ["om", "group", str(number)]
+
+    metrics = metrics_with_group_1(store, 1)
+    assert values(metrics, "ferrozone_om_group_objects") == [1, 1]
+    assert values(metrics, "ferrozone_objects") == [2]
+
+
+@pytest.mark.parametrize("outage", ["killed", "frozen"])
+def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
+    with getattr(store, outage)(1):
+        began = time.monotonic()
+        critical = [it for it in problems(store) if it["severity"] == "critical"]
+        assert [(it["code"], it["subject"]) for it in critical] == [("service_silent", "om1")]
+        assert "node2" in critical[0]["action"] and time.monotonic() - began < 10
+
+        assert [group["keys"] for group in store.listed()] == [1, None]
+        assert "unknown until every OM group answers" in admin(store, "status")
+        assert "OM group 1 does not answer" in admin(store, "damage")
+        assert "OM group 1 is down" in admin(store, "bucket", "list")
+        assert "om1 does not answer" in admin(store, "upgrade", "status")
+        assert "om1 does not answer" in refusal(store, "upgrade finalize")
+        for command in "om confirm-time", "om show", "target list":
+            assert "OM group 1" in refusal(store, command)
+        for command in "workers list", "account list", f"user create {outage}", "key list":
+            admin(store, *command.split())
+
+        metrics = metrics_with_group_1(store, 0)
+        assert values(metrics, "ferrozone_leader_up", group="om") == [1]
+        assert values(metrics, "ferrozone_status") == [2]
+        assert values(metrics, "ferrozone_objects") == []
+        assert values(metrics, "ferrozone_bucket_objects", bucket="far") == []
+
+
+def test_a_node_provisions_what_it_can_while_a_group_is_down(store, tmp_path):
+    file = tmp_path / "store.toml"
+    file.write_text("[buckets.far]\n[users.ann]\n")
+    with store.killed(1):
+        store.first.stop()
+        store.first.start({"FERROZONE_PROVISION": str(file)})
+        assert "OM group 1 is down, so the bucket far stays" in store.first.log()
+        assert "ann" in admin(store, "user", "list")
+
+
+def test_a_decommissioned_node_must_run_until_its_group_has_left(tmp_path):
+    with GroupedStore(tmp_path, (1,)) as store:
+        store.join(1, ("datanode", *GATEWAY))
+        added = run(store, "om-group", "add", "--nodes", "node2")
+        assert "has only 1 node" in added.stderr and added.stdout == "OM group 1 runs on node2.\n"
+
+        command = ["datanode", "decommission", "node2", "--force", "--wait-seconds"]
+        is_told = lambda: "leave node2 running" in refusal(store, " ".join([*command, "2"]))
+        wait_until("an empty datanode", is_told, DEADLINE_S)
+
+        [spare] = store.join()
+        spare.kill()
+        assert "not running" in refusal(store, "om-group add --nodes node3 --timeout 1s")
+        spare.start()
+        assert "needs the role om" in refusal(store, "om-group move 0 --nodes node3")
+        admin(store, "om-group", "move", "1", "--nodes", "node3")
+        assert "switch it off" in admin(store, *command, "10")
+        assert "node2 is decommissioned" in refusal(store, "om-group add --nodes node2")

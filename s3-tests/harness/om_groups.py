@@ -1,0 +1,197 @@
+"""A joined cluster on loopback with several OM groups, used like a single server.
+
+The nodes of group 0 have all roles. The others are only gateways unless a test says otherwise, so
+stopping one of their groups takes no data away.
+"""
+
+import contextlib
+import json
+import pathlib
+import signal
+
+from harness import cluster
+from harness.admin import admin, run
+from harness.clients import client_of, fresh_name
+from harness.disk_set import DEADLINE_S, ferrozone
+from harness.ports import free_ports
+from harness.server import Server, merged
+from harness.waiting import wait_until
+
+GATEWAY = ("gateway", "admin")
+ALL_ROLES = ("om", "scm", "datanode", *GATEWAY)
+
+EXPECTED_WARNINGS = [
+    *cluster.EXPECTED_WARNINGS,
+    (
+        r"an OM group stopped answering|session could not be ended|not there to end the session",
+        "a group stops before the gateways of other nodes",
+    ),
+]
+
+
+class Node(Server):
+    """A node of a joined cluster. It keeps its ports when it starts again."""
+
+    def __init__(self, directory, roles, config, environment):
+        self.name = directory.name
+        config = merged(config or {}, {"node": {"name": self.name, "roles": list(roles)}})
+        super().__init__(directory, config, environment)
+        [self.s3_port] = free_ports(1)
+        self.admin_port = self.s3_port + 1
+        self.environment["FERROZONE_ADVERTISE"] = f"127.0.0.1:{self.s3_port + 2}"
+
+    def wait_until_ready(self):
+        wait_until(f"the readiness of {self.name}", self._ready_or_dead, DEADLINE_S)
+        assert self.is_alive(), f"{self.name} ended at its start:\n{self.log()[-3000:]}"
+
+    def expected_warnings(self):
+        return [*super().expected_warnings(), *EXPECTED_WARNINGS]
+
+
+def start_together(nodes, environment=None):
+    for node in [node.launch(environment) for node in nodes]:
+        node.wait_until_ready()
+
+
+class GroupedStore:
+    """A store whose group N has `sizes[N]` nodes. It runs during a `with` block.
+
+    `groups[N]` lists the nodes on which group N was founded. Clients and commands use the first
+    node, which also answers for the attributes of a `Server` that are not defined here.
+    """
+
+    def __init__(self, directory, sizes=(1, 1, 1), config=None, environment=None, roles=GATEWAY):
+        self.directory = pathlib.Path(directory)
+        self.sizes, self.roles, self.settings = sizes, roles, (config, environment)
+        self.nodes, self.groups = [], []
+        self.first = self._new_node(ALL_ROLES)
+
+    def __getattr__(self, name):
+        return getattr(self.first, name)
+
+    def __enter__(self):
+        return self.start()
+
+    def __exit__(self, *_):
+        self.end()
+
+    def _new_node(self, roles):
+        # node1 is the default name, which a joined node replaces with its address.
+        directory = self.directory / f"node{len(self.nodes) + 1 if self.nodes else 0}"
+        self.nodes.append(Node(directory, roles, *self.settings))
+        return self.nodes[-1]
+
+    def start(self, environment=None):
+        """Starts all nodes and waits until all groups serve. The first start founds them."""
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.end)
+            start_together(self.nodes, environment)
+            if not self.groups:
+                self._found()
+            self.wait_for_groups()
+            on_failure.pop_all()
+        return self
+
+    def _found(self):
+        self.s3 = client_of(self)
+        self.groups.append([self.first, *self.join(self.sizes[0] - 1, ALL_ROLES)])
+        has_voters = lambda: [len(it["members"]) for it in self.listed()] == [self.sizes[0]]
+        wait_until("the voters of group 0", has_voters, DEADLINE_S, 0.2)
+        if "om" in self.roles:
+            admin(self, "om-group", "move", "0", "--nodes", names_of(self.groups[0]))
+        for size in self.sizes[1:]:
+            self.add_group(self.join(size))
+
+    def join(self, count=1, roles=None):
+        """Starts further nodes, which have no group yet, and returns them."""
+        made = ferrozone("cluster", "token", "--json", *self.operated_by())
+        assert made.returncode == 0, made.stderr
+        nodes = [self._new_node(roles or self.roles) for _ in range(count)]
+        start_together(nodes, {"FERROZONE_JOIN": json.loads(made.stdout)["token"]})
+        return nodes
+
+    def add_group(self, nodes):
+        admin(self, "om-group", "add", "--nodes", names_of(nodes))
+        self.groups.append(nodes)
+
+    def listed(self):
+        """Returns the rows of `om-group list`, or none while it fails."""
+        done = run(self, "om-group", "list", "--json")
+        return json.loads(done.stdout) if done.returncode == 0 else []
+
+    def wait_for_groups(self):
+        serve = lambda: {group["buckets"] is not None for group in self.listed()} == {True}
+        wait_until("an answer of every group", serve, DEADLINE_S, 0.2)
+
+    def leader_of(self, group):
+        leaders = lambda: [it["leader"] for it in self.listed() if it["id"] == group]
+        named = lambda: [node for name in leaders() for node in self.nodes if node.name == name]
+        return wait_until(f"a leader of group {group}", named, DEADLINE_S, 0.2)[0]
+
+    @contextlib.contextmanager
+    def creating_in(self, group):
+        """Gives the new buckets of S3 to this group."""
+        admin(self, "om-group", "volume", "s3v", str(group))
+        try:
+            yield
+        finally:
+            admin(self, "om-group", "volume", "s3v", "any")
+
+    def bucket_in(self, group, name=None, s3=None, **arguments):
+        """Creates a bucket in this group, and returns its name."""
+        name = name or fresh_name()
+        with self.creating_in(group):
+            (s3 or self.s3).create_bucket(Bucket=name, **arguments)
+        assert self.group_of(name) == group
+        return name
+
+    def group_of(self, bucket, volume="s3v"):
+        found = json.loads(admin(self, "get", f"/api/v1/volumes/{volume}/buckets/{bucket}"))
+        return (found.get("om_group") or {"id": 0})["id"]
+
+    @contextlib.contextmanager
+    def killed(self, group):
+        """Kills the nodes of a group, and starts them again after the block."""
+        for node in self.groups[group]:
+            node.kill()
+        try:
+            yield
+        finally:
+            start_together(self.groups[group])
+            self.wait_for_groups()
+
+    @contextlib.contextmanager
+    def frozen(self, group):
+        """Suspends the nodes of a group, so that calls to them neither fail nor end."""
+        for node in self.groups[group]:
+            node.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for node in self.groups[group]:
+                node.process.send_signal(signal.SIGCONT)
+            self.wait_for_groups()
+
+    def stop(self):
+        for node in reversed(self.nodes):
+            node.stop()
+
+    def end(self):
+        for node in self.nodes:
+            node.end()
+
+    kill = end
+
+    def is_alive(self):
+        return all(node.is_alive() for node in self.nodes)
+
+    def log(self):
+        return "".join(node.log() for node in self.nodes)
+
+    def check_log(self, expected=()):
+        for node in self.nodes:
+            node.check_log(expected)
+
+
+def names_of(nodes):
+    return ",".join(node.name for node in nodes)

@@ -1,7 +1,7 @@
 //! Calls to an OM group other than group 0, with a circuit breaker.
 //!
-//! Requests that wait hold connections and memory that the buckets of other groups need. So calls
-//! fail at once while their group has no leader. A group that is only slow still has one.
+//! Requests that wait hold connections and memory that the buckets of other groups need. So while a
+//! group has no leader, only a few calls wait for it. A group that is only slow still has one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use platform::{task, watch};
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::{ListOmGroups, OmReply, OmRequest, Route};
@@ -29,6 +29,20 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// and their clients would have to send the bodies again.
 const WAITING_COMMITS_MAX: usize = 64;
 
+/// Maximum number of the other calls of requests that wait for it.
+const WAITING_CALLS_MAX: usize = 64;
+/// How long after the failed probe these wait. So a long election or a pause of the network fails no
+/// request of a moderate load.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// Whether a call may wait for a group that is down.
+#[derive(Clone, Copy)]
+enum Waiting {
+    Never,
+    DuringGrace,
+    Always,
+}
+
 /// The client of one group.
 pub(super) struct GroupLink {
     this: Weak<Self>,
@@ -37,7 +51,10 @@ pub(super) struct GroupLink {
     first_group: Arc<dyn OmService>,
     has_peers: AtomicBool,
     is_probing: AtomicBool,
-    is_down: watch::Sender<bool>,
+    /// Whether a leader has answered since the last probe began.
+    has_answered: AtomicBool,
+    down_since: watch::Sender<Option<Instant>>,
+    waiting_calls: Semaphore,
     waiting_commits: Semaphore,
 }
 
@@ -54,7 +71,9 @@ impl GroupLink {
             first_group,
             has_peers: AtomicBool::new(false),
             is_probing: AtomicBool::new(false),
-            is_down: watch::Sender::new(false),
+            has_answered: AtomicBool::new(false),
+            down_since: watch::Sender::new(None),
+            waiting_calls: Semaphore::new(WAITING_CALLS_MAX),
             waiting_commits: Semaphore::new(WAITING_COMMITS_MAX),
         })
     }
@@ -84,11 +103,15 @@ impl GroupLink {
     async fn probe(link: Weak<Self>) {
         while let Some(link) = link.upgrade() {
             let pause = sleep(PROBE_DELAY);
-            let is_down = timeout(PROBE_TIMEOUT, link.has_leader()).await != Ok(true);
-            match (link.is_down.send_replace(is_down), is_down) {
-                (false, true) => tracing::warn!(group = %link.id, "an OM group stopped answering"),
-                (true, false) => tracing::info!(group = %link.id, "an OM group answered again"),
-                _ => {}
+            link.has_answered.store(false, Ordering::Relaxed);
+            let is_down = timeout(PROBE_TIMEOUT, link.has_leader()).await != Ok(true)
+                && !link.has_answered.load(Ordering::Relaxed);
+            if is_down != link.down_since.borrow().is_some() {
+                link.down_since.send_replace(is_down.then(Instant::now));
+                match is_down {
+                    true => tracing::warn!(group = %link.id, "an OM group stopped answering"),
+                    false => tracing::info!(group = %link.id, "an OM group answered again"),
+                }
             }
 
             pause.await;
@@ -98,21 +121,33 @@ impl GroupLink {
         }
     }
 
+    /// Returns the places of such calls while the group is down, unless they may not wait any more.
+    fn places(&self, waiting: Waiting) -> Option<&Semaphore> {
+        match waiting {
+            Waiting::Never => None,
+            Waiting::Always => Some(&self.waiting_commits),
+            Waiting::DuringGrace => {
+                let is_recent = self.down_since.borrow().is_none_or(|at| at.elapsed() < GRACE);
+                is_recent.then_some(&self.waiting_calls)
+            }
+        }
+    }
+
     /// Resolves when a waiting call should be given up.
-    async fn given_up(&self, is_commit: bool) {
+    async fn given_up<'a>(&'a self, waiting: Waiting, mut place: Option<SemaphorePermit<'a>>) {
         sleep(PROBE_DELAY).await;
-        let mut is_down = self.is_down.subscribe();
+        let mut down_since = self.down_since.subscribe();
         loop {
             if !self.is_probing.swap(true, Ordering::AcqRel) {
                 task::spawn(Self::probe(self.this.clone()));
             }
-            if timeout(PROBE_DELAY, is_down.wait_for(|is_down| *is_down)).await.is_ok() {
-                break;
+            if timeout(PROBE_DELAY, down_since.wait_for(Option::is_some)).await.is_ok() {
+                place = self.places(waiting).and_then(|it| place.or_else(|| it.try_acquire().ok()));
+                if place.is_none() {
+                    return;
+                }
+                sleep(PROBE_DELAY).await;
             }
-        }
-
-        if is_commit && let Ok(_place) = self.waiting_commits.try_acquire() {
-            std::future::pending().await
         }
     }
 
@@ -124,10 +159,23 @@ impl GroupLink {
 #[async_trait]
 impl OmService for GroupLink {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        use OmRequest::{CommitKey, CommitPart, StageBlocks};
-        let is_commit = matches!(request, CommitKey(_) | CommitPart(_) | StageBlocks(_));
+        use OmRequest::{
+            CommitKey, CommitPart, CreateBucket, EndSession, GetBucket, RenewSession, StageBlocks,
+        };
+        let waiting = match (&request, request.route()) {
+            (CommitKey(_) | CommitPart(_) | StageBlocks(_), _) => Waiting::Always,
+            (RenewSession(_) | EndSession(_), _) => Waiting::Never,
+            (GetBucket(_) | CreateBucket(_), _) | (_, Route::Bucket(_) | Route::Group(_)) => {
+                Waiting::DuringGrace
+            }
+            _ => Waiting::Never,
+        };
         // Replicas answer some calls about Raft without a leader.
-        if *self.is_down.borrow() && !is_commit && request.route() != Route::Raft {
+        let needs_leader = request.route() != Route::Raft;
+
+        let is_down = self.down_since.borrow().is_some();
+        let place = is_down.then(|| self.places(waiting)?.try_acquire().ok()).flatten();
+        if is_down && needs_leader && place.is_none() {
             let is_loan = matches!(request, OmRequest::TakeLoan(_));
             // A writer would repeat the call, and keep its blocks in memory meanwhile.
             let status = if is_loan { Status::Refused } else { Status::Retry };
@@ -139,11 +187,16 @@ impl OmService for GroupLink {
 
         tokio::select! {
             biased;
-            outcome = self.client.handle(request) => outcome.map_err(|error| match error {
-                CallError::Failed(failure) => self.failure(failure.status, &failure.message),
-                rejected @ CallError::Rejected(_) => rejected,
-            }),
-            () = self.given_up(is_commit) => Err(self.failure(Status::Unknown, "no leader answers")),
+            outcome = self.client.handle(request) => match outcome {
+                Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
+                answer => {
+                    self.has_answered.fetch_or(needs_leader, Ordering::Relaxed);
+                    answer
+                }
+            },
+            () = self.given_up(waiting, place) => {
+                Err(self.failure(Status::Unknown, "no leader answers"))
+            }
         }
     }
 }

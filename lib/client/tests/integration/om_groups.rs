@@ -16,7 +16,7 @@ use wire::ids::{BucketId, OmGroupId, SessionId};
 use wire::names::KeyName;
 use wire::om::{
     AccessCheck, Authority, BATCH_CALLS_MAX, BatchedCall, BatchedReply, OmReply, OmRequest,
-    Rejection, RenewSession, StageBlocks, StoreState, WriteContext,
+    OpenGroupSession, Rejection, RenewSession, StageBlocks, StoreState, WriteContext,
 };
 use wire::status::{Failure, Status};
 
@@ -49,6 +49,7 @@ impl OmService for FakeGroup {
                 OmReply::BatchCalls(batch.0.into_iter().map(answer).collect())
             }
             OmRequest::RenewSession(_) => OmReply::RenewSession(()),
+            OmRequest::OpenGroupSession(_) => OmReply::OpenGroupSession(SessionId(1)),
             OmRequest::StageBlocks(_) => OmReply::StageBlocks(()),
             OmRequest::GetFeatureLevel(_) => {
                 return Ok(OmReply::GetFeatureLevel(Default::default()));
@@ -155,4 +156,25 @@ async fn a_limited_number_of_commits_wait_for_a_group_that_is_down() {
         group.is_frozen.store(false, Ordering::SeqCst);
     });
     assert_eq!(outcomes.iter().flatten().count(), 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limited_number_of_other_calls_wait_out_a_pause_but_not_an_outage() {
+    let (group, router) = router(Duration::ZERO);
+    let open = |_| router.handle(OpenGroupSession { nonce: [0; 16], group: OmGroupId(1) }.into());
+
+    group.is_frozen.store(true, Ordering::SeqCst);
+    let (outcomes, ()) = tokio::join!(join_all((1..100).map(open)), async {
+        sleep(9 * SECOND).await;
+        group.is_frozen.store(false, Ordering::SeqCst);
+    });
+    assert_eq!(outcomes.iter().flatten().count(), 64);
+
+    sleep(5 * SECOND).await;
+    group.is_frozen.store(true, Ordering::SeqCst);
+    for seconds in [14, 0] {
+        let begun = Instant::now();
+        assert!(open(0).await.is_err());
+        assert_eq!(begun.elapsed().as_secs(), seconds);
+    }
 }

@@ -631,8 +631,11 @@ fn is_damaged(replica: &Replica) -> bool {
 /// Returns whether a replica that is no member may be from before the last recovery. If it is damaged,
 /// only its raft id shows that.
 fn is_of_earlier_era(replica: &Replica, group: &GroupInfo) -> bool {
+    // One that runs may not have been retired yet. A learner has no era before its first snapshot.
+    let floor = group.recovery.era_floor;
     replica.is_retired()
-        || (replica.bulkhead.is_stopped() && replica.member.raft_id < group.recovery.era_floor)
+        || replica.info().is_some_and(|it| it.applied_index > 0 && it.recovery.era_floor < floor)
+        || (replica.bulkhead.is_stopped() && replica.member.raft_id < floor)
 }
 
 /// Returns whether a node without a member adds one, because a recovery has left the group with voters

@@ -251,7 +251,9 @@ impl DiskSet {
             let note =
                 note.stamp.groups.remove(group.name()).map(|_| note.path.display().to_string());
             verdict.late.iter().chain(&note).for_each(|name| known.remove(name));
-            known.set_remote(Vec::new());
+            if !self.may_have_old_voter(group, &verdict) {
+                known.set_remote(Vec::new());
+            }
             if group == Group::Scm {
                 accepted.parity = Some(verdict.parity);
             }
@@ -259,6 +261,13 @@ impl DiskSet {
             accepted.by_group.entry(group).or_insert(Acceptance { begun, time_ms, verdict });
         }
         Ok(())
+    }
+
+    /// Returns whether an added group may have a replica here from before its leader's era. That is
+    /// retired only in the next round, and the stamps of other nodes must keep it from campaigning.
+    fn may_have_old_voter(&self, group: Group, verdict: &StampVerdict) -> bool {
+        let is_old = |id: &u64| verdict.position.is_none() || *id < verdict.position.era.floor;
+        group.added().is_some() && self.voters(group).all().keys().any(is_old)
     }
 
     /// Returns the verdicts of the groups of one era, if all of them accept the stamps.

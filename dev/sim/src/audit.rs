@@ -7,6 +7,7 @@
 //!   converged   all voters are there, each on a disk of its own and at the newest feature level,
 //!               with equal state hashes at equal applied indexes (R1)
 //!   events      every acknowledged write has reached the target; lifecycle rules have acted
+//!   buckets     the directory names exactly the buckets of the other OM groups; no name is stuck
 //!   redundancy  every container has all its replicas, whole (G2)
 //!   space       a key or upload owns every block in the block table; datanodes hold exactly these
 //!               blocks, and no files of containers that SCM does not count there (G1)
@@ -14,7 +15,6 @@
 //!               are repaired (G2)
 //!   snapshots   they are unchanged after space was reclaimed; deleting them and the keys of their
 //!               bucket frees all its blocks
-//!   buckets     the directory names exactly the buckets of the other OM groups; no name is stuck
 //! ```
 //!
 //! A shard counts as a replica that holds its piece of each block.
@@ -85,6 +85,7 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     if run.plan.has_lifecycle {
         within(run, "keys have not expired", REPAIR_TIMEOUT, lifecycle::expired).await;
     }
+    audit_buckets(run).await;
 
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
     within(run, "sessions do not end", CONVERGENCE_TIMEOUT, end_sessions).await;
@@ -106,7 +107,6 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     }
     reads(run).await;
     audit_snapshots(run).await;
-    audit_buckets(run).await;
     run.trace.line("audited".to_owned());
 }
 

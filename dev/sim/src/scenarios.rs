@@ -55,7 +55,7 @@ pub(crate) enum Scenario {
     BadSectors,
     /// The disk of a datanode is put back to an earlier image.
     EarlierImage,
-    /// A store whose metadata disks are its limit grows from one OM group to three.
+    /// A store whose metadata disks are its limit grows from one OM group to several.
     GroupsScale,
     /// Many clients write to OM group 1, and the calls to group 0 are counted.
     SharedChecks,
@@ -120,7 +120,7 @@ impl Scenario {
     /// Returns the number of its OM groups.
     fn om_groups(self) -> u64 {
         match self {
-            Self::GroupsScale => 3,
+            Self::GroupsScale => 4,
             Self::SharedChecks
             | Self::LateChecks
             | Self::LateReservation
@@ -179,7 +179,7 @@ impl Scenario {
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
             // Small logs would force a checkpoint after every few keys.
             Self::GroupsScale | Self::SharedChecks => {
-                (settings.log_segment_bytes, settings.log_keep_bytes) = (1 << 20, 256 << 20);
+                (settings.log_segment_bytes, settings.log_keep_bytes) = (256 << 10, 256 << 20);
             }
             Self::BadSectors | Self::CodedPause => settings.coded_body_bytes_min = 100_000,
             _ => {}

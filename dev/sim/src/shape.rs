@@ -324,7 +324,11 @@ impl Shape {
             (StoreKind::Disks, NodeShape { disks: 5.., metadata_dirs: 0, .. }) => 5,
             (StoreKind::Disks, _) => 3,
             _ => match group {
-                Service::Om(id) => self.om_nodes(id).len(),
+                Service::Om(id) => match &self.om_nodes(id)[..] {
+                    // Like a single server, it uses all its disks, which are at most three.
+                    [only] => self.nodes[only].disks as usize,
+                    nodes => nodes.len(),
+                },
                 Service::Scm => self.with_role(Role::Scm).len(),
             },
         }

@@ -435,6 +435,11 @@ impl Om {
         self.group.read().await.map_err(|error| self.read_error(error))
     }
 
+    /// Returns a linearizable view for other groups, which must not wait for this one's disks.
+    pub(crate) async fn view_beside_syncs(&self) -> Result<Arc<ReadView>, CallError> {
+        self.group.read_beside_syncs().await.map_err(|error| self.read_error(error))
+    }
+
     /// Returns a view of what this replica has applied. It is good enough for workers, because
     /// apply checks their commands again.
     pub(crate) fn applied_view(&self) -> Result<ReadView, Failure> {

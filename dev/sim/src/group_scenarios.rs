@@ -76,10 +76,8 @@ async fn keys_per_second(run: &Run, buckets: &[&str]) -> u64 {
     count / MEASURING_TIME.as_secs()
 }
 
-/// A store with one group gets three more. They must commit at least 2.4 times as many keys.
-///
-/// Three groups that include group 0 do not reach that, so their figure is only printed. Group 0 needs
-/// a quorum for each check, and its voters answer only between their syncs.
+/// A store with one group gets three more. Any three must commit at least 2.4 times as many keys,
+/// also if group 0 is among them and must check the calls of the others while its disks are busy.
 pub(crate) async fn scaling(run: &Rc<Run>) {
     let groups = run.cluster.shape.om_groups();
     let buckets = ["load-0", "load-1", "load-2", "load-3"];
@@ -92,14 +90,13 @@ pub(crate) async fn scaling(run: &Rc<Run>) {
         create_bucket_in(run, *group, bucket).await;
     }
 
-    let mut factor = 0.0;
     for (first, buckets) in buckets.windows(3).enumerate() {
         let (last, three) = (first + 2, keys_per_second(run, buckets).await);
-        factor = three as f64 / one as f64;
+        let factor = three as f64 / one as f64;
         println!("measured: groups {first} to {last} commit {three} ({factor:.2} times)");
-    }
-    if one == 0 || factor < 2.4 {
-        run.violation("three groups are too slow".to_owned());
+        if one == 0 || factor < 2.4 {
+            run.violation("three groups are too slow".to_owned());
+        }
     }
 }
 

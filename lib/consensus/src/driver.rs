@@ -570,6 +570,7 @@ impl<R: Send + 'static> Driver<R> {
             stamps: None,
             accepted_run_id: self.stamps.accepted.get(&member.raft_id).copied().unwrap_or(0),
             sync_us: self.syncs.own.as_micros() as u64,
+            term_check: None,
         }
     }
 

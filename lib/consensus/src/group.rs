@@ -13,6 +13,7 @@ mod serve;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -49,6 +50,9 @@ const UNVERIFIED_SENDER: &str =
 const DUPLICATE_SENDER: &str = "another process runs under its sender's raft id, at the address \
                                 where that replica is known: stop one of the two, and wipe the \
                                 directory of the one that was copied";
+
+/// How long a check of the term waits. Its packets may be lost, and an ordinary read repeats its own.
+const TERM_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Whether a full disk refuses a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -296,6 +300,24 @@ impl<M: StateMachine> Group<M> {
     /// of entries that the group lacks.
     pub async fn read(&self) -> Result<Arc<ReadView>, ReadError> {
         self.confirm_leadership().await?;
+        self.confirmed_view()
+    }
+
+    /// Like [`Self::read`], but does not wait for the syncs of the log. Each call sends packets of its
+    /// own, so it is for callers that batch their reads themselves.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_beside_syncs(&self) -> Result<Arc<ReadView>, ReadError> {
+        let Leadership { term, is_leading, .. } = *self.leadership().borrow();
+        let check = self.handle.shared.term_checks.confirm(self.handle.raft_id, term);
+        if is_leading && tokio::time::timeout(TERM_CHECK_TIMEOUT, check).await == Ok(true) {
+            return self.confirmed_view();
+        }
+        self.read().await
+    }
+
+    fn confirmed_view(&self) -> Result<Arc<ReadView>, ReadError> {
         let shared = &self.handle.shared;
         if shared.conflicts().is_empty() { shared.newest_view() } else { Err(ReadError::Conflict) }
     }
@@ -517,6 +539,10 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
             }
         };
 
+        if let Some(check) = packet.head.term_check {
+            handle.shared.term_checks.receive(packet.head.from.raft_id, check);
+            return Ok(());
+        }
         match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
             Ok(()) => Ok(()),
             // Raft sends again what still matters.

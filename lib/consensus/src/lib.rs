@@ -20,6 +20,7 @@
 //! | `history`, `stamps` | which leader logged an entry; the entries that a node knows to be committed |
 //! | `recovery` | continues from what is left of a group, as one voter |
 //! | `reads` | reads that wait for a quorum |
+//! | `term_check` | confirms the leader while the raft threads wait for their disks |
 //! | `terms` | what a daemon does only while its replica leads |
 //! | `members` | who belongs to the group |
 //! | `fencing` | which process is accepted as a peer, if two run under one raft id |
@@ -80,6 +81,7 @@ mod stamps;
 mod state;
 mod storage;
 mod store;
+mod term_check;
 mod terms;
 
 pub use backup::{

@@ -87,6 +87,18 @@ pub(crate) struct PacketHead {
     /// About the longest recent sync of the sender's log in microseconds, 0 if it is not known.
     #[serde(default)]
     pub(crate) sync_us: u64,
+    /// If set, the packet says nothing else, and the raft thread does not get it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) term_check: Option<TermCheck>,
+}
+
+/// See `term_check`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TermCheck {
+    /// Asks whether the receiver follows the sender in this term.
+    Question { term: u64, number: u64 },
+    /// Says that it does.
+    Answer { number: u64 },
 }
 
 /// A packet whose head was checked.
@@ -274,6 +286,7 @@ mod tests {
             accepted_run_id: 0,
             stamps: None,
             sync_us: 0,
+            term_check: None,
         }
     }
 

@@ -30,6 +30,7 @@ use crate::reads::ReadReply;
 use crate::state::snapshot::SnapshotSource;
 use crate::state::{PinnedCheckpoint, StateDb, view_of};
 use crate::store::{ReadView, Rows, Table};
+use crate::term_check::TermChecks;
 
 /// The phase of a group's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,6 +126,7 @@ pub(crate) struct GroupShared {
     pub(crate) run_id: u64,
     /// The processes that speak for peers.
     pub(crate) fencing: Mutex<PeerFencing>,
+    pub(crate) term_checks: TermChecks,
     /// This replica's state hashes at the indices where all replicas note theirs.
     marks: Mutex<Vec<StateHashMark>>,
     /// This replica has no peers, so no other one could lead.
@@ -181,6 +183,7 @@ impl GroupShared {
             member_infos: Mutex::default(),
             run_id: fencing::random_id(),
             fencing: Mutex::default(),
+            term_checks: TermChecks::default(),
             marks: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),

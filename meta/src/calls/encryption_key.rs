@@ -37,29 +37,46 @@ impl Handle for SealDataKey {
             }
             row => row?,
         };
-
-        let index = row.versions.len() - 1;
-        let sealed =
-            om.sealer().seal_data_key(&key, &row.versions[index], &data_key, wire::random::array());
-
-        // The sealed key begins with the index of the version that sealed it.
-        let mut response = (index as u32).to_be_bytes().to_vec();
-        response.extend(sealed.ok_or_else(wrong_cluster_key)?);
-        Ok(ByteBuf::from(response))
+        seal(om, &key, &row, &data_key)
     }
+}
+
+/// Seals a data key by the current version of an encryption key.
+pub(super) fn seal(
+    om: &Om,
+    key: &str,
+    row: &EncryptionKeyRow,
+    data_key: &DataKey,
+) -> Result<ByteBuf, CallError> {
+    let index = row.versions.len() - 1;
+    let sealed =
+        om.sealer().seal_data_key(key, &row.versions[index], data_key, wire::random::array());
+
+    // The sealed key begins with the index of the version that sealed it.
+    let mut response = (index as u32).to_be_bytes().to_vec();
+    response.extend(sealed.ok_or_else(wrong_cluster_key)?);
+    Ok(ByteBuf::from(response))
 }
 
 impl Handle for OpenDataKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<DataKey, CallError> {
-        let row = om.encryption_key(&self.key).await?;
-        let version = self.sealed.split_first_chunk().and_then(|(index, sealed)| {
-            Some((row.versions.get(u32::from_be_bytes(*index) as usize)?, sealed))
-        });
-        let unknown =
-            || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
-        let (version, sealed) = version.ok_or_else(unknown)?;
-        Ok(om.sealer().open_data_key(&self.key, version, sealed).ok_or_else(wrong_cluster_key)?)
+        open(om, &self, &om.encryption_key(&self.key).await?)
     }
+}
+
+/// Opens a data key by the version that has sealed it.
+pub(super) fn open(
+    om: &Om,
+    call: &OpenDataKey,
+    row: &EncryptionKeyRow,
+) -> Result<DataKey, CallError> {
+    let version = call.sealed.split_first_chunk().and_then(|(index, sealed)| {
+        Some((row.versions.get(u32::from_be_bytes(*index) as usize)?, sealed))
+    });
+    let unknown =
+        || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
+    let (version, sealed) = version.ok_or_else(unknown)?;
+    Ok(om.sealer().open_data_key(&call.key, version, sealed).ok_or_else(wrong_cluster_key)?)
 }
 
 impl Handle for ChangeEncryptionKey {

@@ -17,12 +17,13 @@ use wire::om::{
 use wire::status::{Failure, Status};
 
 use super::Handle;
+use super::encryption_key::{open, seal};
 use crate::directory::note_freed;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::NoteOmGroup;
 use crate::state::schema::{META, META_SETTINGS_VERSION};
-use crate::state::{RowsExt, StateError, directory, groups, shared};
+use crate::state::{RowsExt, StateError, directory, encryption_key, groups, shared};
 
 impl Handle for ListOmGroups {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<OmGroupInfo>, CallError> {
@@ -116,26 +117,36 @@ impl Handle for CorrectDirectory {
 }
 
 /// Only the reported era of a group passes, so no two eras serve at once.
-async fn check_access(om: &Om, check: &AccessCheck) -> Result<StoreState, CallError> {
+fn check_access(om: &Om, view: &ReadView, check: &AccessCheck) -> Result<StoreState, CallError> {
     let era = check.era;
-    let read = |view: &ReadView| match era.floor.cmp(&groups::era_floor(view, era.group)?) {
+    let read = || match era.floor.cmp(&groups::era_floor(view, era.group)?) {
         Ordering::Less => Ok(Err(era.ended())),
         Ordering::Equal => {
             directory::check(view, check).and_then(|()| store_state(om, view)).map(Ok)
         }
         Ordering::Greater => Ok(Err(Failure::new(Status::Retry, "the group's report is awaited"))),
     };
-    Ok(om.read(read).await??)
+    Ok(read().map_err(|error| om.state_error(error))??)
 }
 
 impl Handle for BatchCalls {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<BatchedReply>, CallError> {
+        let view = &*om.view_beside_syncs().await?;
+        let key =
+            |name: &str| encryption_key::get(view, name).map_err(|error| om.state_error(error));
         let answer = |call| async move {
             let outcome = match call {
-                BatchedCall::Seal(call) => call.handle(om, memory).await.map(BatchedReply::Sealed),
-                BatchedCall::Open(call) => call.handle(om, memory).await.map(BatchedReply::Opened),
+                BatchedCall::Seal(call) => match key(&call.key) {
+                    Ok(row) => seal(om, &call.key, &row, &call.data_key),
+                    // The cluster's key is made at its first use.
+                    Err(_) => call.handle(om, memory).await,
+                }
+                .map(BatchedReply::Sealed),
+                BatchedCall::Open(call) => {
+                    key(&call.key).and_then(|row| open(om, &call, &row)).map(BatchedReply::Opened)
+                }
                 BatchedCall::Check(check) => {
-                    check_access(om, &check).await.map(BatchedReply::Checked)
+                    check_access(om, view, &check).map(BatchedReply::Checked)
                 }
             };
             match outcome {

@@ -26,8 +26,10 @@ use wire::group::{Member, MemberInfo, MemberRole, MembershipChange};
 use super::Driver;
 use crate::error::ChangeError;
 use crate::members::{Membership, single};
+use crate::packet::PacketHead;
 use crate::shared::ChangeReply;
 use crate::storage::LogStore;
+use crate::term_check::TermView;
 
 /// The maximum number of entries that a learner may be behind when it is promoted.
 const PROMOTE_LAG_MAX: u64 = 1000;
@@ -383,7 +385,20 @@ impl<R: Send + 'static> Driver<R> {
                 snapshot_failure: self.snapshots.failure(raft_id),
             }
         };
-        *self.shared.member_infos.lock() = self.membership.members.values().map(info).collect();
+        let infos: Vec<_> = self.membership.members.values().map(info).collect();
+
+        let (raft, roles) = (&self.node.raft, &self.membership.conf_state);
+        let peers =
+            infos.iter().filter(|it| it.role == MemberRole::Voter && it.member.raft_id != raft.id);
+        let head = |member| PacketHead { marks: Vec::new(), ..self.head_to(member) };
+        self.shared.term_checks.publish(TermView {
+            term: raft.term,
+            leader: raft.leader_id,
+            voters: [roles.voters.clone(), roles.voters_outgoing.clone()],
+            peers: peers.map(|it| (it.member.clone(), head(&it.member))).collect(),
+            transport: self.config.transport.as_ref().map(Arc::downgrade),
+        });
+        *self.shared.member_infos.lock() = infos;
     }
 }
 

@@ -118,6 +118,31 @@ async fn an_isolated_leader_serves_no_read_and_acknowledges_nothing() {
 }
 
 #[tokio::test]
+async fn a_read_beside_syncs_needs_fresh_answers_of_a_quorum() {
+    let net = TestCluster::new(5);
+    let leader = net.leader().await;
+    set(&net, &leader, "a", "1").await.unwrap();
+    let rest = others(&[1, 2, 3, 4, 5], id(&leader));
+
+    rest[..2].iter().for_each(|other| net.isolate(*other));
+    let view = net.during(leader.read_beside_syncs()).await.unwrap();
+    assert_eq!(view.get(REGISTER, b"a").unwrap().unwrap(), b"1");
+    assert!(net.during(net.group(rest[3]).read_beside_syncs()).await.is_err());
+
+    // The last follower's answers come twice, and all earlier answers come again.
+    net.isolate(rest[2]);
+    net.duplicate_and_reorder();
+    assert!(leader.status().is_leader);
+    let (read, ()) = tokio::join!(leader.read_beside_syncs(), async {
+        for (_, _, packet) in net.history().into_iter().filter(|it| it.1 == id(&leader)) {
+            let _ = leader.receive(packet).await;
+        }
+        net.until("the leader's end", || (!leader.status().is_leader).then_some(())).await;
+    });
+    assert!(matches!(read, Err(ReadError::NotLeader { .. } | ReadError::TimedOut)));
+}
+
+#[tokio::test]
 async fn an_overwritten_command_is_refused_for_certain() {
     let net = TestCluster::new(3);
     let old = net.leader().await;

@@ -408,6 +408,7 @@ def admin_requests(root):
         "is_active": False,
         "key": "k",
         "name": fresh_name(),
+        "nodes": ["node2"],
         "user": user.name,
         "volume": "s3v",
         "AddMember": {"raft_id": 0},

@@ -2,7 +2,7 @@
 //!
 //! That thread answers no heartbeat while it syncs the log, so an ordinary read waits for busy disks.
 //! Here the leader asks each voter whether it still follows, and the network's task answers from what
-//! the raft thread has published. This is Raft's argument for a read index, and needs no clock.
+//! the raft thread has published. This is Raft's argument for a read index, and no lease.
 //!
 //! Invariants:
 //! * The raft thread publishes a new term before its vote in that term leaves. So if a quorum
@@ -14,14 +14,21 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use wire::clock::steady_ns;
 use wire::group::Member;
 
 use crate::packet::{PacketHead, TermCheck, encode};
 use crate::peer::{Lane, PeerTransport};
 
+/// Nanoseconds after which a view is no longer used. Voters whose disks hang look dead to an operator,
+/// who may recover the group without them.
+const VIEW_TTL_NS: u64 = 10_000_000_000;
+
 /// What the raft thread has published.
 #[derive(Default)]
 pub(crate) struct TermView {
+    /// When, by the steady clock.
+    pub(crate) published_ns: u64,
     pub(crate) term: u64,
     /// The leader's raft id, 0 if unknown.
     pub(crate) leader: u64,
@@ -41,6 +48,10 @@ pub(crate) struct TermChecks {
 }
 
 impl TermView {
+    fn has_leader(&self, raft_id: u64, term: u64) -> bool {
+        (self.leader, self.term) == (raft_id, term) && steady_ns() < self.published_ns + VIEW_TTL_NS
+    }
+
     fn send(&self, (member, head): &(Member, PacketHead), check: TermCheck) {
         let Some(transport) = self.transport.as_ref().and_then(Weak::upgrade) else { return };
         for packet in encode(&PacketHead { term_check: Some(check), ..head.clone() }, &[]) {
@@ -64,7 +75,7 @@ impl TermChecks {
     /// Returns true once a quorum follows this replica in this term. It may never return.
     pub(crate) async fn confirm(&self, raft_id: u64, term: u64) -> bool {
         let view = self.view.lock().clone();
-        if (view.leader, view.term) != (raft_id, term) {
+        if !view.has_leader(raft_id, term) {
             return false;
         }
 
@@ -88,7 +99,7 @@ impl TermChecks {
             TermCheck::Question { term, number } => {
                 let view = self.view.lock().clone();
                 let leader = view.peers.iter().find(|(member, _)| member.raft_id == from);
-                if let Some(leader) = leader.filter(|_| (view.leader, view.term) == (from, term)) {
+                if let Some(leader) = leader.filter(|_| view.has_leader(from, term)) {
                     view.send(leader, TermCheck::Answer { number });
                 }
             }

@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use wire::ids::OmGroupId;
 use wire::om::{
-    AccessCheck, BatchCalls, BatchedCall, BatchedReply, BucketInfo, ChangeOmGroups,
-    CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ReadSharedRows, Rejection,
-    ReportOmGroup, ReserveName, SharedRowPage, StoreState,
+    AccessCheck, BatchCalls, BatchedCall, BatchedReply, BucketInfo, CLUSTER_ENCRYPTION_KEY,
+    ChangeOmGroups, CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ReadSharedRows,
+    Rejection, ReportOmGroup, ReserveName, SharedRowPage, StoreState,
 };
 use wire::status::{Failure, Status};
 
@@ -139,7 +139,8 @@ impl Handle for BatchCalls {
                 BatchedCall::Seal(call) => match key(&call.key) {
                     Ok(row) => seal(om, &call.key, &row, &call.data_key),
                     // The cluster's key is made at its first use.
-                    Err(_) => call.handle(om, memory).await,
+                    Err(_) if call.key == CLUSTER_ENCRYPTION_KEY => call.handle(om, memory).await,
+                    Err(error) => Err(error),
                 }
                 .map(BatchedReply::Sealed),
                 BatchedCall::Open(call) => {

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::{ListOmGroups, OmReply, OmRequest, Route};
-use wire::operator::GetGroup;
 use wire::status::{Failure, Status};
 use wire::upgrade::GetFeatureLevel;
 
@@ -91,12 +90,10 @@ impl GroupLink {
         }
     }
 
-    /// A replica answers the first call however busy its disk is. The second one finds the leader.
+    /// A leader with a quorum answers this also while its disks are busy.
     async fn has_leader(&self) -> bool {
         let _ = timeout(HEDGE_DELAY, self.find_peers()).await;
-        let info = call_om(&*self.client, GetGroup {}).await;
-        info.is_ok_and(|it| it.leader == Some(it.raft_id) && it.recovery.conflicts.is_empty())
-            || call_om(&*self.client, GetFeatureLevel {}).await.is_ok()
+        call_om(&*self.client, GetFeatureLevel {}).await.is_ok()
     }
 
     /// Probes the group until it has a leader.

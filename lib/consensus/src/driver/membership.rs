@@ -392,6 +392,7 @@ impl<R: Send + 'static> Driver<R> {
             infos.iter().filter(|it| it.role == MemberRole::Voter && it.member.raft_id != raft.id);
         let head = |member| PacketHead { marks: Vec::new(), ..self.head_to(member) };
         self.shared.term_checks.publish(TermView {
+            published_ns: wire::clock::steady_ns(),
             term: raft.term,
             leader: raft.leader_id,
             voters: [roles.voters.clone(), roles.voters_outgoing.clone()],

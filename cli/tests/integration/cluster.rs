@@ -285,12 +285,13 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     cluster.wait_started(&datanode).unwrap();
     let twin = free_hosts(1).remove(0);
     let twin_dir = cluster.directory().join("cluster/twin");
-    let copied = std::process::Command::new("cp")
-        .arg("-r")
-        .arg(cluster.file(&datanode, ""))
-        .arg(&twin_dir)
-        .status();
-    assert!(copied.unwrap().success());
+    // The running node may rename a temporary file while it is being copied.
+    wait_until("a whole copy", || {
+        let _ = std::fs::remove_dir_all(&twin_dir);
+        let mut copy = std::process::Command::new("cp");
+        copy.arg("-r").arg(cluster.file(&datanode, "")).arg(&twin_dir);
+        copy.status().unwrap().success().then_some(())
+    });
     edit(&twin_dir.join("node.toml"), &datanode, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
 

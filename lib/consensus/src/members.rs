@@ -11,8 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use protobuf::Message as _;
 use raft::RawNode;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
@@ -137,6 +138,18 @@ impl Membership {
         let surplus = self.former.len().saturating_sub(FORMER_MAX);
         self.former.drain(..surplus);
     }
+}
+
+/// Returns the voters after an entry, if it begins a change of membership.
+pub(crate) fn voters_after(entry: &Entry) -> Option<Vec<Member>> {
+    let entry = Some(entry).filter(|it| it.get_entry_type() == EntryType::EntryConfChangeV2)?;
+    let ChangeContext { mut voters, members, added, .. } =
+        message_pack::decode(&entry.context).ok()?;
+    for step in ConfChangeV2::parse_from_bytes(&entry.data).ok()?.get_changes() {
+        voters.retain(|id| *id != step.node_id);
+        voters.extend((step.get_change_type() == ConfChangeType::AddNode).then_some(step.node_id));
+    }
+    Some(members.into_iter().chain(added).filter(|it| voters.contains(&it.raft_id)).collect())
 }
 
 /// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint

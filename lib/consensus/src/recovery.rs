@@ -222,9 +222,11 @@ impl RecoveryPlan {
         matches!(self.judge(position), Judgement::Superseded | Judgement::Late)
     }
 
-    /// Returns the voters at its base.
+    /// Returns the voters after the last committed change that its base and its logs show.
     pub fn voters(&self) -> &[Member] {
-        &self.base.voters
+        let changes = self.steps.iter().flat_map(|(range, last)| range.voters.range(..=last));
+        let changes = changes.filter(|(index, _)| **index > self.base.cursor.index);
+        changes.max_by_key(|(index, _)| **index).map_or(&self.base.voters, |(_, voters)| voters)
     }
 
     /// Returns whether all rows of its base are known to be right.

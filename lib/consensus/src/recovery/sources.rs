@@ -20,7 +20,7 @@ use crate::error::{OpenError, RestoreError, SnapshotError};
 use crate::history;
 use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
 use crate::machine::{CommandSummary, StateMachine};
-use crate::members::Membership;
+use crate::members::{Membership, voters_after};
 use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::quarantine::QUARANTINE_FILE;
 use crate::replica::IDENTITY;
@@ -198,6 +198,8 @@ pub(crate) struct LogRange {
     anchor: Position,
     /// By index. The last entry is among them.
     pub(super) marks: Vec<LogMark>,
+    /// The voters after each committed change of membership, by its index.
+    pub(super) voters: BTreeMap<u64, Vec<Member>>,
     /// The last entry that is known to be committed.
     pub(super) committed: u64,
     /// When the last command was logged.
@@ -215,6 +217,7 @@ impl LogRange {
         (term_before, anchor): (Option<u64>, Position),
         commit: u64,
     ) -> Self {
+        let committed = entries.iter().filter(|entry| entry.index <= commit);
         let mut range = Self {
             name: disk.name(),
             disk: Arc::clone(disk),
@@ -222,6 +225,7 @@ impl LogRange {
             after: (entries[0].index - 1, term_before),
             anchor,
             marks: Vec::new(),
+            voters: committed.filter_map(|it| Some((it.index, voters_after(it)?))).collect(),
             committed: commit.min(entries[entries.len() - 1].index),
             time_ms: None,
             notable: BTreeSet::new(),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use protobuf::Message as _;
 use raft::RawNode;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::group::Member;
@@ -140,16 +140,35 @@ impl Membership {
     }
 }
 
-/// Returns the voters after an entry, if it begins a change of membership.
-pub(crate) fn voters_after(entry: &Entry) -> Option<Vec<Member>> {
-    let entry = Some(entry).filter(|it| it.get_entry_type() == EntryType::EntryConfChangeV2)?;
-    let ChangeContext { mut voters, members, added, .. } =
-        message_pack::decode(&entry.context).ok()?;
-    for step in ConfChangeV2::parse_from_bytes(&entry.data).ok()?.get_changes() {
-        voters.retain(|id| *id != step.node_id);
-        voters.extend((step.get_change_type() == ConfChangeType::AddNode).then_some(step.node_id));
+/// The voters, and during a joint change the former ones. A quorum has a majority of each.
+#[derive(Clone)]
+pub(crate) struct VoterSets {
+    pub(crate) incoming: Vec<Member>,
+    pub(crate) outgoing: Vec<Member>,
+}
+
+impl VoterSets {
+    pub(crate) fn new(all: &[Member], incoming: &[u64], outgoing: &[u64]) -> Self {
+        let of = |ids: &[u64]| all.iter().filter(|it| ids.contains(&it.raft_id)).cloned().collect();
+        Self { incoming: of(incoming), outgoing: of(outgoing) }
     }
-    Some(members.into_iter().chain(added).filter(|it| voters.contains(&it.raft_id)).collect())
+
+    /// Returns the voters after an entry that changes the membership, if the entry names them.
+    pub(crate) fn after(entry: &Entry) -> Option<Self> {
+        let ChangeContext { voters, mut members, added, .. } =
+            message_pack::decode(&entry.context).ok()?;
+        let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
+        members.extend(added);
+
+        let mut incoming = voters.clone();
+        for step in change.get_changes() {
+            let is_voter = step.get_change_type() == ConfChangeType::AddNode;
+            incoming.retain(|id| *id != step.node_id);
+            incoming.extend(is_voter.then_some(step.node_id));
+        }
+        let outgoing = if change.enter_joint().is_some() { voters } else { Vec::new() };
+        Some(Self::new(&members, &incoming, &outgoing))
+    }
 }
 
 /// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint

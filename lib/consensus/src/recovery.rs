@@ -32,6 +32,7 @@ use crate::config::GroupConfig;
 use crate::error::{OpenError, RestoreError};
 use crate::history::{self, Judgement};
 use crate::machine::{Restoration, StateMachine};
+use crate::members::VoterSets;
 
 /// Maximum number of entries that a group logs per millisecond, on average. Services name things by
 /// the index of an entry, such as sessions. So a new era continues above all indexes that the last
@@ -62,6 +63,8 @@ pub struct RecoveryPlan {
     /// The last position that is known to be committed.
     committed: Position,
     history: BTreeMap<Vec<u8>, u64>,
+    voters: VoterSets,
+    knows_voters: bool,
     build: Builder,
 }
 
@@ -120,6 +123,8 @@ impl GroupSurvey {
             end: base.cursor,
             committed: base.cursor.position,
             history: base.history.clone(),
+            voters: base.voters.clone(),
+            knows_voters: base.state_dir().is_some(),
             build: self.build,
         };
         let is_used = |range: &LogRange| {
@@ -179,6 +184,13 @@ impl RecoveryPlan {
             }
             (self.end.index, self.end.term) = at;
         }
+        for (_, voters) in range.voters.range(first..=last) {
+            match voters {
+                Some(voters) => self.voters = voters.clone(),
+                None if range.is_backup() => self.knows_voters = false,
+                None => self.voters.outgoing.clear(),
+            }
+        }
         self.steps.push((Arc::clone(range), last));
     }
 
@@ -223,10 +235,22 @@ impl RecoveryPlan {
     }
 
     /// Returns the voters after the last committed change that its base and its logs show.
-    pub fn voters(&self) -> &[Member] {
-        let changes = self.steps.iter().flat_map(|(range, last)| range.voters.range(..=last));
-        let changes = changes.filter(|(index, _)| **index > self.base.cursor.index);
-        changes.max_by_key(|(index, _)| **index).map_or(&self.base.voters, |(_, voters)| voters)
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.voters.incoming.iter().chain(&self.voters.outgoing)
+    }
+
+    /// Returns whether [`Self::voters`] has all changes up to its end. Backups do not keep them.
+    pub fn knows_voters(&self) -> bool {
+        self.knows_voters
+    }
+
+    /// Returns whether the replicas with these raft ids can elect a leader.
+    pub fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
+        let is_majority = |voters: &[Member]| {
+            2 * voters.iter().filter(|it| present.contains(&it.raft_id)).count() > voters.len()
+        };
+        let VoterSets { incoming, outgoing } = &self.voters;
+        is_majority(incoming) && (outgoing.is_empty() || is_majority(outgoing))
     }
 
     /// Returns whether all rows of its base are known to be right.

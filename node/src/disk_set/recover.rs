@@ -192,8 +192,7 @@ impl Recovery {
         let present: BTreeSet<u64> =
             running.map(|(_, info)| info.raft_id).chain(sound.iter().map(|it| it.0)).collect();
         let can_start = sound.iter().any(|(_, own)| {
-            let here = own.voters().iter().filter(|voter| present.contains(&voter.raft_id)).count();
-            2 * here > own.voters().len()
+            own.is_quorum(&present)
                 && evidence.iter().all(|(_, at)| !own.loses(*at) || own.supersedes(*at))
         });
         let can_start =
@@ -240,7 +239,7 @@ impl Recovery {
             let records = remote.om_groups.iter().filter(|it| it.id == id);
             nodes.extend(records.flat_map(|it| it.record.members.keys()).map(String::as_str));
         } else if nodes.is_empty()
-            || self.groups[0].plan.as_ref().is_none_or(|it| it.state_dir().is_none())
+            || self.groups[0].plan.as_ref().is_none_or(|it| !it.knows_voters())
         {
             nodes.extend(self.config.meta.iter().map(|meta| meta.name.as_str()));
             let names = remembered.iter().flatten().map(|(_, name)| name.as_str());

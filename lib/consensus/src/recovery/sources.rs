@@ -20,7 +20,7 @@ use crate::error::{OpenError, RestoreError, SnapshotError};
 use crate::history;
 use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
 use crate::machine::{CommandSummary, StateMachine};
-use crate::members::{Membership, voters_after};
+use crate::members::{Membership, VoterSets};
 use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::quarantine::QUARANTINE_FILE;
 use crate::replica::IDENTITY;
@@ -64,7 +64,7 @@ pub(crate) struct Base {
     pub(super) cursor: LogCursor,
     pub(super) history: BTreeMap<Vec<u8>, u64>,
     pub(super) notable: BTreeSet<String>,
-    pub(super) voters: Vec<Member>,
+    pub(super) voters: VoterSets,
     /// Whether all its rows are known to be right.
     pub(super) is_intact: bool,
     /// The first entry that is known to need one of its damaged rows.
@@ -85,14 +85,13 @@ impl Base {
         all: &[Member],
         roles: &ConfState,
     ) -> Self {
-        let voters = all.iter().filter(|member| roles.voters.contains(&member.raft_id));
         Self {
             name: name.to_owned(),
             file,
             cursor,
             history: BTreeMap::new(),
             notable: BTreeSet::new(),
-            voters: voters.cloned().collect(),
+            voters: VoterSets::new(all, &roles.voters, &roles.voters_outgoing),
             is_intact: true,
             blocked_index: None,
             voter: None,
@@ -198,8 +197,9 @@ pub(crate) struct LogRange {
     anchor: Position,
     /// By index. The last entry is among them.
     pub(super) marks: Vec<LogMark>,
-    /// The voters after each committed change of membership, by its index.
-    pub(super) voters: BTreeMap<u64, Vec<Member>>,
+    /// The voters after each committed change of membership, by its index. They are not named at
+    /// the end of a joint change, nor in a backup.
+    pub(super) voters: BTreeMap<u64, Option<VoterSets>>,
     /// The last entry that is known to be committed.
     pub(super) committed: u64,
     /// When the last command was logged.
@@ -218,6 +218,7 @@ impl LogRange {
         commit: u64,
     ) -> Self {
         let committed = entries.iter().filter(|entry| entry.index <= commit);
+        let changes = committed.filter(|it| it.get_entry_type() == EntryType::EntryConfChangeV2);
         let mut range = Self {
             name: disk.name(),
             disk: Arc::clone(disk),
@@ -225,7 +226,7 @@ impl LogRange {
             after: (entries[0].index - 1, term_before),
             anchor,
             marks: Vec::new(),
-            voters: committed.filter_map(|it| Some((it.index, voters_after(it)?))).collect(),
+            voters: changes.map(|it| (it.index, VoterSets::after(it))).collect(),
             committed: commit.min(entries[entries.len() - 1].index),
             time_ms: None,
             notable: BTreeSet::new(),
@@ -243,6 +244,10 @@ impl LogRange {
             range.bytes += data.len() as u64;
         }
         range
+    }
+
+    pub(super) fn is_backup(&self) -> bool {
+        matches!(self.file, RangeFile::Backup(_))
     }
 
     /// Returns the term and the index of its last entry.

@@ -1,7 +1,7 @@
 //! Groups of several voters: elections, replication, failover, and what proposers and readers get.
 
 use crate::common::net::{TestCluster, member};
-use crate::common::{REGISTER, Registers};
+use crate::common::{REGISTER, Registers, survey};
 use bytes::Bytes;
 use consensus::{
     ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows,
@@ -140,6 +140,61 @@ async fn a_read_beside_syncs_needs_fresh_answers_of_a_quorum() {
         net.until("the leader's end", || (!leader.status().is_leader).then_some(())).await;
     });
     assert!(matches!(read, Err(ReadError::NotLeader { .. } | ReadError::TimedOut)));
+}
+
+#[tokio::test]
+async fn a_voter_in_a_newer_term_does_not_confirm_the_old_leader() {
+    let net = TestCluster::new(3);
+    let old = net.leader().await;
+    let rest = others(&[1, 2, 3], id(&old));
+    net.during(old.read_beside_syncs()).await.unwrap();
+    let has = |packet: &Bytes, word: &str| String::from_utf8_lossy(packet).contains(word);
+    let sent = |word| Vec::from_iter(net.history().into_iter().filter(|it| has(&it.2, word)));
+    let answers_to_repeats = async || {
+        net.round().await;
+        let before = sent("Answer").len();
+        for (_, to, question) in sent("Question") {
+            net.group(to).receive(question).await.unwrap();
+        }
+        net.round().await;
+        sent("Answer").len() - before
+    };
+    assert_eq!(answers_to_repeats().await, 2);
+
+    net.isolate(id(&old));
+    net.leader_among(&rest).await;
+    net.heal();
+    assert_eq!(answers_to_repeats().await, 0);
+}
+
+#[tokio::test]
+async fn a_survey_knows_whether_the_survivor_of_a_removal_can_lead() {
+    let mut outcomes = Vec::new();
+    for commits in 0..3 {
+        let mut net = TestCluster::new(2);
+        let leader = net.leader().await;
+        let (kept, gone) = (id(&leader), 3 - id(&leader));
+        net.agree(&[1, 2]).await;
+
+        // The other voter is lost before, within or after the joint configuration.
+        let before = leader.info().commit_index;
+        let removal = MembershipChange::Remove { raft_id: gone, force: false };
+        let _ = tokio::join!(leader.change_membership(removal), async {
+            while leader.info().commit_index < before + commits {
+                net.round().await;
+            }
+            net.isolate(gone);
+            net.ticks(50).await;
+            net.stop(kept).await;
+        });
+        drop(leader);
+
+        let config = net.config(kept);
+        let mut found = survey(&config);
+        found.add_dir(&config.disk).unwrap();
+        outcomes.push(found.sound_replicas()[0].1.is_quorum(&[kept].into()));
+    }
+    assert_eq!(outcomes, [false, false, true]);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use admin_api::Refusal;
+use admin_api::{ConfirmRestore, Refusal};
 use anyhow::Context;
 use clap::Args;
 use node::config::Config;
@@ -19,8 +19,7 @@ use node::{Endpoints, SetupError};
 use platform::disk::block_file;
 use wire::ids::OmGroupId;
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, OpenStore, OrphanHold, ReconciliationStatus,
-    StartReconciliation,
+    GetReconciliation, OpenStore, OrphanHold, ReconciliationStatus, StartReconciliation,
 };
 
 use crate::admin::CliContext;
@@ -46,8 +45,8 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     only: Vec<PathBuf>,
     /// The OM group to recover [default: that of the backup or of this node, or the one without a
-    /// leader]. Group 0 is recovered together with SCM.
-    #[arg(long, value_name = "N", conflicts_with = "confirm")]
+    /// leader]. Group 0 is recovered together with SCM. With --confirm, the only group to confirm.
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(OmGroupId::COUNT_MAX)))]
     om_group: Option<u8>,
     /// Report, and change nothing.
@@ -76,7 +75,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         Config::load_with_directories(args.config.as_deref(), std::env::vars(), &args.directories)
             .context(SetupError)?;
     if args.confirm {
-        return confirm(&running_store(&args, &config)?).await;
+        return confirm(&running_store(&args, &config)?, args.om_group.map(OmGroupId)).await;
     }
 
     let options = RecoveryOptions {
@@ -184,7 +183,7 @@ async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
+async fn confirm(context: &CliContext, om_group: Option<OmGroupId>) -> anyhow::Result<ExitCode> {
     let status = report_buckets(context).await?;
     if status.hold == Some(OrphanHold::Restore) && status.last_pass.is_none() {
         println!("Comparing the metadata with the datanodes first.");
@@ -204,7 +203,7 @@ async fn confirm(context: &CliContext) -> anyhow::Result<ExitCode> {
 
     println!(
         "{}",
-        match context.api.call(ConfirmRestore {}).await?.was_awaited {
+        match context.api.call(ConfirmRestore { om_group }).await?.was_awaited {
             true =>
                 "Confirmed. The data of lost writes is deleted after om.delete_grace, which is an hour by default.",
             false => "Nothing was waiting for a confirmation.",

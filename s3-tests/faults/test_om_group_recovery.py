@@ -220,7 +220,10 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
             assert not warnings(store, "restore_unconfirmed")
 
         succeeds(store, "--open")
-        succeeds(store, "--confirm")
+        assert "no OM group 7" in fails(store, "--confirm", "--om-group", "7")
+        assert "Nothing was waiting" in succeeds(store, "--confirm", "--om-group", "1")
+        assert "om2" in warnings(store, "restore_unconfirmed")
+        assert "Confirmed" in succeeds(store, "--confirm", "--om-group", "2")
         wait_for_writes(store, far)
         admin(store, "reconcile", "start", "--wait")
         assert all(body_of(store.s3, it, "k") == BODY for it in (name, far, sealed))

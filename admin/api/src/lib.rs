@@ -41,6 +41,7 @@ pub use load::*;
 pub use namespace::*;
 pub use om::*;
 pub use om_group::*;
+pub use reconcile::*;
 pub use scm::*;
 pub use scrub::*;
 pub use status::*;

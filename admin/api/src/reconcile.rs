@@ -1,9 +1,11 @@
 //! Endpoints for reconciliation and for the confirmation of a restore.
 
 use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::ids::OmGroupId;
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, OpenStore, ReconciliationStatus, RestoreConfirmed,
-    StartReconciliation,
+    GetReconciliation, OpenStore, ReconciliationStatus, RestoreConfirmed, StartReconciliation,
 };
 
 use crate::Endpoint;
@@ -16,6 +18,16 @@ impl Endpoint for GetReconciliation {
 impl Endpoint for StartReconciliation {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/reconciliation/start");
     type Response = ();
+}
+
+/// Confirms that the recovered or doubted metadata is the one to keep. Blocks that it does not name
+/// are then deleted, and replicas are moved again.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmRestore {
+    /// The only OM group to confirm. It must be named if groups wait for different reasons.
+    #[serde(default)]
+    pub om_group: Option<OmGroupId>,
 }
 
 impl Endpoint for ConfirmRestore {

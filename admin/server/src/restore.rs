@@ -1,7 +1,7 @@
 //! Routes for reconciliation and for opening and confirming a recovery, and the warnings about
 //! recoveries and backups.
 
-use admin_api::{Problem, ProblemCode, Reason};
+use admin_api::{ConfirmRestore, Problem, ProblemCode, Reason};
 use client::router::Merge;
 use futures_util::join;
 use wire::clock::{self, UnixMs};
@@ -9,8 +9,8 @@ use wire::group::{GroupInfo, ProtectionState};
 use wire::ids::OmGroupId;
 use wire::om::{OmCall, OmGroupInfo};
 use wire::reconcile::{
-    ConfirmRestore, GetReconciliation, GetRestoreUnconfirmed, OpenStore, OrphanHold,
-    ReconciliationStatus, RestoreConfirmed, StartReconciliation,
+    self, GetReconciliation, GetRestoreUnconfirmed, OpenStore, OrphanHold, ReconciliationStatus,
+    RestoreConfirmed, StartReconciliation,
 };
 use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 
@@ -67,13 +67,24 @@ async fn open(context: &AdminContext, request: OpenStore) -> ApiResult<RestoreCo
 /// the status keeps warning, and a repeat completes the confirmation.
 async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<RestoreConfirmed> {
     let (groups, mut missed) = ask_each(context, GetReconciliation {}).await?;
+    context.check_om_group(request.om_group.unwrap_or_default()).await?;
+    let is_meant = |id: &OmGroupId| request.om_group.is_none_or(|only| only == *id);
+    let (groups, others): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(id, _)| is_meant(id));
+    missed.retain(is_meant);
+    if groups.is_empty() {
+        return unless_missed(false, &missed, "unchanged");
+    }
+    check_one_reason(&groups)?;
     if groups.iter().any(|(_, it)| it.hold == Some(OrphanHold::Restore) && it.last_pass.is_none()) {
         let message = "the metadata was not compared with the datanodes yet: ferrozone admin \
                        reconcile start --wait";
         return Err(ApiError::Conflict(Reason::Refused, message.to_owned()));
     }
 
-    let mut was_awaited = context.scm(request.clone()).await?;
+    // SCM has one hold for all recoveries, so it waits for the last of them.
+    let request = reconcile::ConfirmRestore {};
+    let is_last = others.iter().all(|(_, it)| it.hold != Some(OrphanHold::Restore));
+    let mut was_awaited = is_last && context.scm(request.clone()).await?;
     for (id, _) in groups {
         match context.om_of(id, request.clone()).await {
             Ok(by_om) => was_awaited |= by_om,
@@ -82,6 +93,31 @@ async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<R
         }
     }
     unless_missed(was_awaited, &missed, "confirmed")
+}
+
+/// Refuses if groups wait for different reasons. The operator may know of only one, and another
+/// group may keep its blocks for better metadata.
+fn check_one_reason(groups: &[(OmGroupId, ReconciliationStatus)]) -> ApiResult<()> {
+    let waiting = Vec::from_iter(groups.iter().filter_map(|(id, it)| {
+        let recovered = (it.hold == Some(OrphanHold::Restore)).then_some("it was recovered");
+        Some((id, doubt_of(it).or(recovered)?))
+    }));
+    if waiting.iter().all(|(_, reason)| *reason == waiting[0].1) {
+        return Ok(());
+    }
+    let reasons = waiting.iter().map(|(id, reason)| format!("OM group {id}: {reason}. "));
+    let message = format!(
+        "nothing was confirmed, because the groups wait for different reasons. {}Confirm each \
+         by itself: ferrozone recover DIR... --confirm --om-group N",
+        String::from_iter(reasons)
+    );
+    Err(ApiError::Conflict(Reason::Refused, message))
+}
+
+/// Returns why a group's metadata may lack something, apart from a recovery.
+fn doubt_of(om: &ReconciliationStatus) -> Option<&str> {
+    let began_anew = om.hold == Some(OrphanHold::Salvage);
+    om.doubt.as_deref().or(began_anew.then_some("the metadata began anew beside older data"))
 }
 
 /// Fails if some groups were not reached. `state` is what the others are now.
@@ -137,8 +173,7 @@ pub(crate) fn era_problems(
              clients: ferrozone recover DIR... --open",
         ));
     }
-    let began_anew = "the metadata began anew beside older data".to_owned();
-    if let Some(doubt) = om.doubt.or((om.hold == Some(OrphanHold::Salvage)).then_some(began_anew)) {
+    if let Some(doubt) = doubt_of(&om) {
         problems.push(warning(
             ProblemCode::MetadataLost,
             format!("{doubt}. Until the present metadata is confirmed, data that it does not know is kept"),
@@ -210,6 +245,7 @@ fn groups_without_backups(nodes: &[NodeWorkers], groups: &[OmGroupInfo]) -> Vec<
             format!("no scheduled backups of OM group {} are made", group.id),
             "set backup.dir on all nodes, because each saves only the group that it holds",
         )
+        .about(group.id.name())
     };
     left_out.filter(|_| !saved.is_empty()).map(problem).collect()
 }
@@ -271,6 +307,23 @@ fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<P
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_are_confirmed_together_only_for_the_same_reason() {
+        let check = |holds: [Option<OrphanHold>; 2]| {
+            let status = |hold| {
+                let doubt = (hold == Some(OrphanHold::Doubt)).then(|| "a voter differed".into());
+                ReconciliationStatus { hold, doubt, ..Default::default() }
+            };
+            check_one_reason(&Vec::from_iter((0..).map(OmGroupId).zip(holds.map(status))))
+        };
+        for hold in [OrphanHold::Restore, OrphanHold::Salvage, OrphanHold::Doubt].map(Some) {
+            assert_eq!((check([hold, hold]), check([None, hold])), (Ok(()), Ok(())));
+        }
+        assert!(check([OrphanHold::Restore, OrphanHold::Salvage].map(Some)).is_err());
+        let error = check([OrphanHold::Restore, OrphanHold::Doubt].map(Some)).unwrap_err();
+        assert!(error.to_string().contains("OM group 1: a voter differed"), "{error}");
+    }
 
     #[test]
     fn a_backup_is_overdue_if_it_is_held_back_or_its_worker_hangs() {

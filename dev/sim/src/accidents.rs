@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use admin_api::Service;
+use admin_api::{ConfirmRestore, Service};
 use checker::BUCKETS;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
@@ -19,7 +19,7 @@ use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
 use tokio::time::{Instant, sleep, timeout};
 use wire::ids::OmGroupId;
-use wire::reconcile::{ConfirmRestore, StartReconciliation};
+use wire::reconcile::StartReconciliation;
 
 use crate::audit::{self, within};
 use crate::cluster::CrashKind;
@@ -169,7 +169,12 @@ async fn start(run: &Rc<Run>, node: NodeIndex) {
 /// Confirms the metadata, and waits until all groups have their voters again.
 async fn confirm(run: &Rc<Run>) {
     let confirms = async |run: Rc<Run>| {
-        let Err(why) = run.cluster.admin(ConfirmRestore {}).await else { return Ok(()) };
+        let Err(why) = run.cluster.admin(ConfirmRestore::default()).await else { return Ok(()) };
+        if why.to_string().contains("--confirm --om-group") {
+            for id in run.cluster.shape.om_groups() {
+                drop(run.cluster.admin(ConfirmRestore { om_group: Some(id) }).await);
+            }
+        }
         drop(run.cluster.admin(StartReconciliation {}).await);
         Err(why.to_string())
     };

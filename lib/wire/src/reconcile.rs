@@ -143,7 +143,7 @@ pub struct GetRestoreUnconfirmed {}
 
 /// Confirms that the recovered or doubted metadata is the one to keep. Blocks that it does not name
 /// are then deleted, and replicas are moved again. OM logs this request as a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmRestore {}
 
 /// Admits clients to a store that was recovered. OM logs this request as a command.

@@ -8,7 +8,7 @@
 //! * A message is recorded only after its target has accepted it.
 //! * A problem that was seen is sent even if it ends while the target is down, unless this process
 //!   ends first.
-//! * No end is announced while a service does not answer, because problems are hidden then.
+//! * No end is announced while a service that could show the problem does not answer.
 //!
 //! Not here: finding problems (`admin`), the formats (`delivery`).
 
@@ -27,6 +27,7 @@ use platform::bulkhead::run_detached;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use wire::clock::{UnixMs, now_ms};
+use wire::ids::OmGroupId;
 use wire::om::{AlertState, ENTRIES_PER_ROW_MAX, GetAlerts, NoteAlerts, merge_entries};
 use wire::status::{Failure, Status};
 use wire::worker::ALERT_WORKER;
@@ -101,13 +102,12 @@ impl ProblemTracker {
         let of_target =
             |name| problems.iter().map(move |it| (format!("{name} {}", identity(it)), it));
         let present = BTreeMap::from_iter(state.targets.keys().flat_map(of_target));
-        let is_blind = problems
-            .iter()
-            .any(|it| matches!(it.code, ProblemCode::ServiceSilent | ProblemCode::CheckFailed));
         // A disk that was slow and is dead now is not well again.
         let has_ended = |key: &&String| {
             let is_same = |it: &Problem| subject_of(key) == Some(&it.subject) && is_outage(it);
-            !is_blind && !present.contains_key(*key) && !problems.iter().any(is_same)
+            !problems.iter().any(|it| hides(it, key))
+                && !present.contains_key(*key)
+                && !problems.iter().any(is_same)
         };
 
         self.due.retain(|_, begun| begun.is_some());
@@ -156,6 +156,21 @@ impl ProblemTracker {
         let (title, text) = (format!("Ferrozone on {source}: {news}"), text.trim_end().to_owned());
         Some((Alert { title, text, is_urgent: worst == Some(Severity::Critical) }, notes))
     }
+}
+
+/// Returns whether status cannot see the problem with this key while `cause` lasts.
+fn hides(cause: &Problem, key: &str) -> bool {
+    let is_added = |name: &str| (1..OmGroupId::COUNT_MAX).any(|id| OmGroupId(id).name() == name);
+    if cause.code != ProblemCode::ServiceSilent || !is_added(&cause.subject) {
+        return matches!(cause.code, ProblemCode::ServiceSilent | ProblemCode::CheckFailed);
+    }
+
+    // An added OM group says nothing about the hardware or about other groups.
+    let (code, subject) = (key.split(' ').nth(1).unwrap_or_default(), subject_of(key));
+    let is_hardware = ["Disk", "Datanode", "Link"].iter().any(|kind| code.starts_with(kind));
+    let is_other =
+        |name: &str| name != cause.subject && (is_added(name) || matches!(name, "om" | "scm"));
+    !is_hardware && !subject.is_some_and(is_other)
 }
 
 /// Returns whether a problem hides the lesser ones of its subject.
@@ -309,6 +324,25 @@ mod tests {
             tracker.look(&state, &problems, start + SETTLE_TIME * number);
         }
         Some(tracker.message(&state, "t", "host")?.0.text)
+    }
+
+    #[test]
+    fn an_added_om_group_that_is_down_hides_only_what_it_could_show() {
+        use ProblemCode::{DiskNearlyFull, KeysAtRisk, ServiceSilent, VoterSilent};
+        let problem = |code, subject: &str| {
+            let (what, action, subject) = (String::new(), String::new(), subject.into());
+            Problem { code, severity: Severity::Warning, what, action, subject }
+        };
+        for (code, subject, is_hidden) in [
+            (DiskNearlyFull, "d1", false),
+            (ServiceSilent, "om1", false),
+            (VoterSilent, "om2", true),
+            (KeysAtRisk, "", true),
+        ] {
+            let key = format!("t {}", identity(&problem(code, subject)));
+            assert_eq!(hides(&problem(ServiceSilent, "om2"), &key), is_hidden, "{key}");
+            assert!(hides(&problem(ServiceSilent, "om"), &key), "{key}");
+        }
     }
 
     #[test]

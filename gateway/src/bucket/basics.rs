@@ -355,13 +355,7 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
 /// Reads the counters that OM keeps for a bucket.
 async fn usage_of(context: &RequestContext, name: &BucketName) -> Result<NamespaceBucket, S3Error> {
     let volume = BucketName::new(S3_VOLUME).expect("the name of S3's volume is valid");
-
-    // The list begins with the bucket, because no name has a tilde or a byte above it.
-    let mut after = name.as_str().to_owned();
-    let last = after.pop().map_or(0, |last| last as u8 - 1);
-    after.extend([char::from(last), '~']);
-
-    let request = ListNamespaceBuckets { volume, after, max: 1 };
+    let request = ListNamespaceBuckets { volume, after: name.just_before(), max: 1 };
     let found = context.gateway.session.call(request).await?;
     let found = found.into_iter().find(|bucket| bucket.name == *name);
     Ok(found.ok_or(CallError::from(Rejection::NoSuchBucket))?)

@@ -214,7 +214,9 @@ impl OmRouter {
             let found = match outcome {
                 Ok(OmReply::ListNamespaceBuckets(found)) => found,
                 // The caller asks about this very bucket.
-                Err(error) if call.max == 1 => return Err(error),
+                Err(error) if call.max == 1 && buckets[0].name.just_before() == call.after => {
+                    return Err(error);
+                }
                 _ => continue,
             };
             for bucket in buckets.iter_mut().filter(|bucket| group_of(bucket) == Some(id)) {

@@ -14,6 +14,8 @@ import { useFresh } from "./status";
 import { getsAlerts, state } from "./targets";
 
 const TARGETS = "/api/v1/targets";
+/** This answers also while the OM group of other buckets is down. */
+const TARGET_LIST = `${TARGETS}?allow_partial=true`;
 const REFRESH_MS = 3000;
 const EVENTS = {
   "s3:ObjectCreated:*": "created",
@@ -32,7 +34,7 @@ type Props = {
 type PartProps = Props & { targets: TargetInfo[] };
 
 export function Deliveries(props: Props) {
-  const { value: targets = [] } = useFresh<TargetInfo[]>(TARGETS, props.usage ? REFRESH_MS : 0);
+  const { value: targets = [] } = useFresh<TargetInfo[]>(TARGET_LIST, props.usage ? REFRESH_MS : 0);
   const forEvents = targets.filter(
     ({ settings }) => settings.kind !== "s3" && !getsAlerts(settings),
   );
@@ -59,7 +61,7 @@ function kept(rules: Rule[], fields: FormData): string {
 
 /** Defines a target that only this bucket may use. It never replaces one that others may. */
 async function define({ bucket, usage }: Props, name: string, settings: object, secret: string) {
-  const old = (await admin<TargetInfo[]>(TARGETS)).find((other) => other.name === name);
+  const old = (await admin<TargetInfo[]>(TARGET_LIST)).find((other) => other.name === name);
   if (old && (old.settings.buckets?.join() !== bucket || old.subscriptions.length > 0))
     throw new Error(
       `There is a target ${name} already. Choose another name, or leave the URL out.`,

@@ -235,10 +235,8 @@ export function Limit({ place, usage, loaded }: UsageProps) {
 const COPIES: Record<Replication, string> = { One: "on one datanode", Three: "on three datanodes" };
 
 export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: string }) {
-  const { value } = useLoaded(() =>
-    Promise.all([admin<OmOverview>("/api/v1/om"), admin<DatanodeInfo[]>("/api/v1/datanodes")]),
-  );
-  const [om, datanodes = []] = value ?? [];
+  const { value: om } = useLoaded(() => admin<OmOverview>("/api/v1/om"));
+  const { value: datanodes = [] } = useLoaded(() => admin<DatanodeInfo[]>("/api/v1/datanodes"));
   const present = usage.replication ?? om?.default_replication;
   // With fewer datanodes, each upload would fail.
   const hasThree = datanodes.length >= 3;
@@ -266,7 +264,7 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
           <Choice
             name="copies"
             options={{
-              "": `as in all buckets: ${om && COPIES[om.default_replication]}`,
+              "": `as in all buckets${om ? `: ${COPIES[om.default_replication]}` : ""}`,
               ...offered,
             }}
             chosen={usage.replication ?? ""}

@@ -7,6 +7,7 @@ import pytest
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.disk_set import DEADLINE_S, ferrozone
+from harness.iam import Caller, allow
 from harness.metrics import scrape, values
 from harness.om_groups import GATEWAY, GroupedStore
 from harness.server import Server
@@ -98,6 +99,19 @@ def test_reports_cover_every_group(store):
     assert values(metrics, "ferrozone_objects") == [2]
 
 
+def test_the_right_to_read_backups_is_enough_to_save_all_groups(store, tmp_path, monkeypatch):
+    user = Caller(store).new_user(allow("admin:GetBackup"))
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", user.access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", user.secret_key)
+    backup = lambda name: ferrozone("admin", "--admin", store.admin, "backup", tmp_path / name)
+
+    done = backup("whole")
+    assert done.returncode == 0 and (tmp_path / "whole.om1").exists(), done
+    with store.killed(1):
+        done = backup("part")
+    assert done.returncode != 0 and "more metadata than was saved" in done.stderr, done
+
+
 @pytest.mark.parametrize("outage", ["killed", "frozen"])
 def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
     with getattr(store, outage)(1):
@@ -110,6 +124,8 @@ def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
         assert "unknown until every OM group answers" in admin(store, "status")
         assert "OM group 1 does not answer" in admin(store, "damage")
         assert "OM group 1 is down" in admin(store, "bucket", "list")
+        assert "OM group 1" in refusal(store, "get /api/v1/volumes/s3v/buckets/far")
+        assert "no bucket early" in refusal(store, "get /api/v1/volumes/s3v/buckets/early")
         assert "om1 does not answer" in admin(store, "upgrade", "status")
         assert "om1 does not answer" in refusal(store, "upgrade finalize")
         for command in "om confirm-time", "om show", "target list":

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use admin_api::{Client, GetBackup, GetGroup, GetOmGroups, Service};
+use admin_api::{Client, GetBackup, GetGroup, GetOmGroups, Reason, Refusal, Service};
 use anyhow::Context;
 use node::backup_file::{sync_and_verify, trailer};
 use node::config::Group;
@@ -61,27 +61,40 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     let mut output =
         json!({ "file": file, "bytes": bytes, "taken_ms": om.taken_ms, "is_current": is_current });
 
-    // Without a leader of group 0, nobody knows the other groups.
-    let groups = match context.api.call(GetOmGroups::default()).await {
-        Err(_) if !is_current => {
-            text += " If the store has further OM groups, they were not saved.";
-            Vec::new()
-        }
-        groups => groups.context("list the OM groups")?,
-    };
+    // The list needs a permission of its own. Without it, the numbers are tried in turn.
+    let listed = context.api.call(GetOmGroups::default()).await.ok();
     let mut missed = Vec::new();
-    for id in groups.iter().filter(|it| it.is_founded && !it.id.is_first()).map(|it| it.id) {
+    for id in (1..OmGroupId::COUNT_MAX).map(OmGroupId) {
+        let group = listed.iter().flatten().find(|it| it.id == id && it.is_founded);
+        if listed.is_some() && group.is_none() {
+            continue;
+        }
         match save_added(&context.api, id, file).await {
             Ok(file) => {
                 text += &format!("\nOM group {id} is in {}.", file.display());
                 output["om_groups"][id.to_string()] = json!(file);
+                if group.is_none_or(|it| it.leader.is_none()) {
+                    text += " WARNING: no leader is known, so it may lack recent changes.";
+                    output["is_current"] = json!(false);
+                }
             }
-            Err(error) => missed.push(format!("OM group {id} was not saved: {error:#}")),
+            Err(error) if group.is_some() => {
+                missed.push(format!("OM group {id} was not saved: {error:#}"));
+            }
+            Err(error) if is_absent(&error) => {}
+            Err(error) => {
+                missed.push(format!("the store may have more metadata than was saved: {error:#}"));
+                break;
+            }
         }
     }
     context.done(&output, &text)?;
     anyhow::ensure!(missed.is_empty(), missed.join("\n"));
     Ok(())
+}
+
+fn is_absent(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|it| it.reason == Some(Reason::NoSuchOmGroup))
 }
 
 /// Saves and verifies the backup of an added group. Returns its file, such as `FILE.om1`.

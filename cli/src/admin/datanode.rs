@@ -204,7 +204,12 @@ async fn await_state(
             Ok(datanode) => {
                 last_response = tokio::time::Instant::now();
                 let damage = damage_text(context, &datanode).await;
-                let voter = voter_text(context, &datanode).await;
+                let voter = voter_text(context, &datanode).await.map_err(|mut error| {
+                    error
+                        .message
+                        .insert_str(0, "leave the node running, because its voters are unknown: ");
+                    error
+                })?;
                 let is_done = datanode.operational == target_state && voter.is_none();
                 if !waiting.should_wait() || is_done {
                     let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
@@ -304,25 +309,30 @@ async fn damage_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<St
 
 /// Names the OM group that still needs a node whose datanodes are all decommissioned. Such a group
 /// leaves the node only if another one is free.
-async fn voter_text(context: &CliContext, datanode: &DatanodeInfo) -> Option<String> {
+async fn voter_text(
+    context: &CliContext,
+    datanode: &DatanodeInfo,
+) -> Result<Option<String>, Refusal> {
     let is_empty = |info: &DatanodeInfo| info.operational == OperationalInfo::Decommissioned;
     if !is_empty(datanode) || datanode.liveness == LivenessInfo::Dead {
-        return None;
+        return Ok(None);
     }
     let node = node_of(&datanode.node);
-    let all = context.api.call(ListDatanodes {}).await.ok()?;
+    let all = call_retrying(context, true, || ListDatanodes {}).await?;
     if !all.iter().filter(|other| node_of(&other.node) == node).all(is_empty) {
-        return None;
+        return Ok(None);
     }
 
-    let groups = context.api.call(GetOmGroups::default()).await.ok()?;
+    let groups = call_retrying(context, true, GetOmGroups::default).await?;
     let mut pinned = groups.iter().filter(|group| !group.id.is_first() || !group.nodes.is_empty());
-    let id = pinned.find(|group| group.members.contains(node))?.id;
-    Some(format!(
+    let Some(id) = pinned.find(|group| group.members.contains(node)).map(|group| group.id) else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
         "{} is decommissioned, but leave {node} running while it has a voter of OM group {id}. If \
          that does not move by itself: `ferrozone admin om-group move {id} --nodes A,B,C`",
         name(datanode)
-    ))
+    )))
 }
 
 /// Says what still keeps a datanode from being switched off.

@@ -15,6 +15,8 @@ from harness.om_groups import ALL_ROLES, GATEWAY, GroupedStore, start_together
 from harness.server import SMALL_SIZES, merged
 from harness.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 CONFIG = merged(SMALL_SIZES, {"om": {"log_segment": "1MiB"}})
 BODY = pattern(200_000)
 

@@ -41,6 +41,7 @@ pub(crate) fn of_store(error: &StoreError) -> CallError {
             tracing::error!(%error, "a call failed on a damaged row");
             Rejection::DamagedRow.into()
         }
+        StoreError::Closed => Failure::new(error.status(), "om is stopping").into(),
         // The text names files of this machine, so it goes to the log and not to clients.
         error => {
             tracing::error!(?error, "a call could not read the state");

@@ -28,6 +28,10 @@ pub enum StoreError {
     /// and replays.
     #[error("the state file failed")]
     Redb(#[source] Box<redb::Error>),
+    /// The replica has stopped and closed its state file. Calls and workers that outlast it get
+    /// this error, which is no fault.
+    #[error("the replica has stopped")]
+    Closed,
     /// The log has a command or a feature level that this program does not know. The replica stops,
     /// and nothing is changed.
     #[error(
@@ -47,7 +51,7 @@ impl StoreError {
             Self::Corrupt { .. } => Status::Corrupt,
             // The disk may have failed, and then another voter soon leads. The call may have
             // committed a command before this read.
-            Self::Redb(_) => Status::Unknown,
+            Self::Redb(_) | Self::Closed => Status::Unknown,
             Self::UnknownEntry { .. } => Status::Internal,
         }
     }
@@ -67,7 +71,10 @@ impl StoreError {
 
 impl<E: Into<redb::Error>> From<E> for StoreError {
     fn from(error: E) -> Self {
-        StoreError::Redb(Box::new(error.into()))
+        match error.into() {
+            redb::Error::DatabaseClosed => StoreError::Closed,
+            error => StoreError::Redb(Box::new(error)),
+        }
     }
 }
 

@@ -454,7 +454,7 @@ impl From<ReadError> for StoreError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Store(error) => error,
-            _ => StoreError::Redb(Box::new(redb::Error::DatabaseClosed)),
+            _ => StoreError::Closed,
         }
     }
 }

@@ -175,12 +175,12 @@ impl StateDb {
 
     fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
         let db = self.db.read();
-        Ok(db.as_ref().ok_or(redb::Error::DatabaseClosed)?.begin_read()?)
+        Ok(db.as_ref().ok_or(StoreError::Closed)?.begin_read()?)
     }
 
     fn begin_write(&self) -> Result<WriteTransaction, StoreError> {
         let db = self.db.read();
-        Ok(db.as_ref().ok_or(redb::Error::DatabaseClosed)?.begin_write()?)
+        Ok(db.as_ref().ok_or(StoreError::Closed)?.begin_write()?)
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::common::{COUNTER, REGISTER, Registers, config, copy_dir, open, propose, read};
 use bytes::Bytes;
-use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows};
+use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows, StoreError};
 use redb::ReadableTable;
 
 fn command(text: &str) -> Bytes {
@@ -152,7 +152,7 @@ async fn a_stopped_group_says_so() {
     group.shutdown().await;
     assert!(matches!(group.propose(command("set a b")).await, Err(ProposeError::Unknown)));
     assert!(matches!(group.read().await, Err(ReadError::Stopped)));
-    assert!(group.view().is_err());
+    assert!(matches!(group.view(), Err(StoreError::Closed)));
     assert!(matches!(group.wait_leader().await, Err(ReadError::Stopped)));
     group.shutdown().await;
 }

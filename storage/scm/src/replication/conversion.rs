@@ -52,6 +52,9 @@ pub(super) fn obstacle(container: &ContainerView<'_>, activity: &Activity) -> Op
         || is_repair_due(container)
     {
         Some("its replicas have different blocks")
+    } else if activity.read_backs.awaits_group(*id, cluster.now_ns) {
+        // Its replicas could not be dropped afterwards, so the shards would only take more space.
+        Some("its OM group is down or not confirmed")
     } else if !activity.backoff.is_due(Attempt::Conversion(*id), cluster.now_ns) {
         Some("its last conversion failed")
     } else {

@@ -208,6 +208,24 @@ fn a_copy_replaces_no_file_of_a_group_that_is_down_or_unconfirmed() {
 }
 
 #[test]
+fn no_conversion_begins_for_a_group_that_is_down_or_unconfirmed() {
+    let era = OmEra { group: OmGroupId(1), floor: 0 };
+    let container = ContainerId(era.group.id(1));
+    let row = closed_row(Replication::Three, &[1, 2, 3]);
+    for (is_unconfirmed, conversions) in [(None, 0), (Some(true), 0), (Some(false), 1)] {
+        let mut leader = TestLeader::new(8, &[]);
+        leader.store.write(|batch| save(batch, CONTAINER, &container.to_be_bytes(), &row)).unwrap();
+        if let Some(is_unconfirmed) = is_unconfirmed {
+            leader.manager.activity.read_backs.record_contact(era, is_unconfirmed, 0);
+        }
+        leader
+            .manage(|manager, cluster, rows, _| manager.refresh(cluster, rows, [container].into()));
+        let commands = leader.manage(ReplicationManager::begin_conversions);
+        assert_eq!(commands.len(), conversions, "{is_unconfirmed:?}");
+    }
+}
+
+#[test]
 fn a_late_call_of_an_ended_era_does_not_confirm_the_next() {
     let [old, new] = [0, 9].map(|floor| OmEra { group: OmGroupId(1), floor });
     let mut read_backs = ReplicationManager::default().activity.read_backs;

@@ -107,6 +107,7 @@ def test_the_right_to_read_backups_is_enough_to_save_all_groups(store, tmp_path,
 
     done = backup("whole")
     assert done.returncode == 0 and (tmp_path / "whole.om1").exists(), done
+    assert "admin:GetGroup" in done.stdout and "no leader" not in done.stdout, done
     with store.killed(1):
         done = backup("part")
     assert done.returncode != 0 and "more metadata than was saved" in done.stderr, done

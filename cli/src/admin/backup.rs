@@ -42,22 +42,20 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     let bytes = out.as_file().metadata().context("look at the backup")?.len();
     out.commit()?;
 
-    // A node that is cut off from the others still serves its own replicas.
-    let mut is_current = true;
-    for group in [Service::OM, Service::Scm] {
-        let info = context.api.call(GetGroup { group }).await;
-        is_current &= info.is_ok_and(|info| info.leader.is_some());
-    }
-
+    let doubt = match why_maybe_stale(&context.api, Service::OM).await {
+        None => why_maybe_stale(&context.api, Service::Scm).await,
+        doubt => doubt,
+    };
     let mut text = format!(
         "{} of metadata are in {}, and verified. Keep the cluster's key (cluster.json) too, \
          because a recovery needs it.",
         size(bytes),
         file.display()
     );
-    if !is_current {
-        text += "\nWARNING: this node knows no leader, so the backup may lack recent changes.";
+    if let Some(doubt) = doubt {
+        text += &format!("\nWARNING: {doubt}.");
     }
+    let is_current = doubt.is_none();
     let mut output =
         json!({ "file": file, "bytes": bytes, "taken_ms": om.taken_ms, "is_current": is_current });
 
@@ -73,8 +71,8 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
             Ok(file) => {
                 text += &format!("\nOM group {id} is in {}.", file.display());
                 output["om_groups"][id.to_string()] = json!(file);
-                if group.is_none_or(|it| it.leader.is_none()) {
-                    text += " WARNING: no leader is known, so it may lack recent changes.";
+                if let Some(doubt) = why_maybe_stale(&context.api, Service::Om(id)).await {
+                    text += &format!(" WARNING: {doubt}.");
                     output["is_current"] = json!(false);
                 }
             }
@@ -91,6 +89,18 @@ pub(super) async fn save_both(context: &CliContext, file: &Path) -> anyhow::Resu
     context.done(&output, &text)?;
     anyhow::ensure!(missed.is_empty(), missed.join("\n"));
     Ok(())
+}
+
+/// Says why a group's backup may lack recent changes. A node that is cut off from the others still
+/// serves its own replicas.
+async fn why_maybe_stale(api: &Client, group: Service) -> Option<&'static str> {
+    match api.call(GetGroup { group }).await {
+        Ok(info) if info.leader.is_some() => None,
+        Err(refusal) if refusal.code == "forbidden" => {
+            Some("to check that the backup has the latest changes, allow admin:GetGroup too")
+        }
+        _ => Some("this node knows no leader, so the backup may lack recent changes"),
+    }
 }
 
 fn is_absent(error: &anyhow::Error) -> bool {

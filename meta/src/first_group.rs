@@ -138,11 +138,24 @@ impl Om {
         check: AccessCheck,
         is_write: bool,
     ) -> Result<(), CallError> {
-        let Some(batcher) = self.access_checks() else { return Ok(()) };
+        match self.ask_for_check(memory, check, is_write).await? {
+            Some(state) => self.catch_up(memory, state).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Has group 0 make a check, and returns its state. Returns `None` in group 0.
+    pub(crate) async fn ask_for_check(
+        &self,
+        memory: &LeaderMemory,
+        check: AccessCheck,
+        is_write: bool,
+    ) -> Result<Option<StoreState>, CallError> {
+        let Some(batcher) = self.access_checks() else { return Ok(None) };
         let (is_closed, era) = (self.is_closed()?, memory.era);
         let call = BatchedCall::Check(AccessCheck { is_closed, era, ..check });
         match batcher.call_for(call, is_write).await.map_err(of_first_group)? {
-            BatchedReply::Checked(state) => self.catch_up(memory, state).await,
+            BatchedReply::Checked(state) => Ok(Some(state)),
             _ => Err(wrong_reply()),
         }
     }

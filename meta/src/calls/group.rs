@@ -32,10 +32,7 @@ impl Handle for TransferLeadership {
 
 impl Handle for GetFeatureLevel {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<FeatureLevel, CallError> {
-        // Routers probe a further group with this call, and must not take a slow one for dead.
-        let is_first = om.config().group.is_first();
-        let view = if is_first { om.view().await } else { om.view_beside_syncs().await };
-        view.map(|_| om.group().status().level)
+        om.view().await.map(|_| om.group().status().level)
     }
 }
 

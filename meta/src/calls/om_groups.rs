@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use wire::ids::OmGroupId;
 use wire::om::{
     AccessCheck, BatchCalls, BatchedCall, BatchedReply, BucketInfo, CLUSTER_ENCRYPTION_KEY,
-    ChangeOmGroups, CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ReadSharedRows,
-    Rejection, ReportOmGroup, ReserveName, SharedRowPage, StoreState,
+    ChangeOmGroups, CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ProbeOmGroup,
+    ReadSharedRows, Rejection, ReportOmGroup, ReserveName, SharedRowPage, StoreState,
 };
 use wire::status::{Failure, Status};
 
@@ -29,6 +29,14 @@ impl Handle for ListOmGroups {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<OmGroupInfo>, CallError> {
         let groups = om.read(|view| Ok(groups::list(view)?)).await?;
         Ok(groups.into_iter().map(|(id, record)| OmGroupInfo { id, record }).collect())
+    }
+}
+
+impl Handle for ProbeOmGroup {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        // It copies no settings, because a group that is busy with that is not down.
+        om.ask_for_check(memory, AccessCheck::default(), false).await?;
+        om.view_beside_syncs().await.map(drop)
     }
 }
 

@@ -1,28 +1,30 @@
 //! Calls to an OM group other than group 0, with a circuit breaker.
 //!
 //! Requests that wait hold connections and memory that the buckets of other groups need. So while a
-//! group has no leader, only a few calls wait for it. A group that is only slow still has one.
+//! group is *down*, only a few calls wait for it. It is down if it has no leader, or if its leader
+//! cannot reach group 0. A group that is only slow is not down. Nor does one go down while group 0 is
+//! silent too, because no other bucket could use what the calls hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::join;
 use platform::{task, watch};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::om::{ListOmGroups, OmReply, OmRequest, Route};
+use wire::om::{ListOmGroups, OmReply, OmRequest, ProbeOmGroup, Route};
 use wire::status::{Failure, Status};
-use wire::upgrade::GetFeatureLevel;
 
 use crate::failover::{HEDGE_DELAY, OmClient};
 use crate::service::{CallError, OmService, call_om};
 
 /// A call that has waited this long has the group probed.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
-/// A group is down if a probe finds no leader in this time. An election takes one to two seconds.
+/// A group is down if it answers no probe in this time. An election takes one to two seconds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of commits that wait for a group that is down. They hold only their connections,
 /// and their clients would have to send the bodies again.
@@ -50,7 +52,7 @@ pub(super) struct GroupLink {
     first_group: Arc<dyn OmService>,
     has_peers: AtomicBool,
     is_probing: AtomicBool,
-    /// Whether a leader has answered since the last probe began.
+    /// Whether a call about a bucket was answered since the last probe began.
     has_answered: AtomicBool,
     down_since: watch::Sender<Option<Instant>>,
     waiting_calls: Semaphore,
@@ -90,19 +92,26 @@ impl GroupLink {
         }
     }
 
-    /// A leader with a quorum answers this also while its disks are busy.
-    async fn has_leader(&self) -> bool {
-        let _ = timeout(HEDGE_DELAY, self.find_peers()).await;
-        call_om(&*self.client, GetFeatureLevel {}).await.is_ok()
+    /// Probes the group once.
+    async fn is_down(&self) -> bool {
+        self.has_answered.store(false, Ordering::Relaxed);
+        let probe = async {
+            let _ = timeout(HEDGE_DELAY, self.find_peers()).await;
+            call_om(&*self.client, ProbeOmGroup {}).await
+        };
+        // If group 0 answers late, the group may have waited for it most of the time.
+        let first = timeout(PROBE_DELAY, call_om(&*self.first_group, ProbeOmGroup {}));
+        let (own, first) = join(timeout(PROBE_TIMEOUT, probe), first).await;
+
+        let serves = matches!(own, Ok(Ok(()))) || self.has_answered.load(Ordering::Relaxed);
+        !serves && (matches!(first, Ok(Ok(()))) || self.down_since.borrow().is_some())
     }
 
-    /// Probes the group until it has a leader.
+    /// Probes the group until it is not down.
     async fn probe(link: Weak<Self>) {
         while let Some(link) = link.upgrade() {
             let pause = sleep(PROBE_DELAY);
-            link.has_answered.store(false, Ordering::Relaxed);
-            let is_down = timeout(PROBE_TIMEOUT, link.has_leader()).await != Ok(true)
-                && !link.has_answered.load(Ordering::Relaxed);
+            let is_down = link.is_down().await;
             if is_down != link.down_since.borrow().is_some() {
                 link.down_since.send_replace(is_down.then(Instant::now));
                 match is_down {
@@ -169,6 +178,8 @@ impl OmService for GroupLink {
         };
         // Replicas answer some calls about Raft without a leader.
         let needs_leader = request.route() != Route::Raft;
+        // A leader answers calls about sessions also while it cannot reach group 0.
+        let is_checked = matches!(request.route(), Route::Bucket(_));
 
         let is_down = self.down_since.borrow().is_some();
         let place = is_down.then(|| self.places(waiting)?.try_acquire().ok()).flatten();
@@ -187,7 +198,7 @@ impl OmService for GroupLink {
             outcome = self.client.handle(request) => match outcome {
                 Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
                 answer => {
-                    self.has_answered.fetch_or(needs_leader, Ordering::Relaxed);
+                    self.has_answered.fetch_or(is_checked, Ordering::Relaxed);
                     answer
                 }
             },

@@ -27,6 +27,8 @@ const SECOND: Duration = Duration::from_secs(1);
 struct FakeGroup {
     delay: Duration,
     is_frozen: AtomicBool,
+    /// Whether it only renews sessions, as a leader does that cannot reach group 0.
+    is_cut_off: AtomicBool,
     /// The access version that checks must have.
     access_version: Mutex<u64>,
     batch_sizes: Mutex<Vec<usize>>,
@@ -35,7 +37,10 @@ struct FakeGroup {
 #[async_trait]
 impl OmService for FakeGroup {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        while self.is_frozen.load(Ordering::SeqCst) {
+        let is_checked = !matches!(request, OmRequest::RenewSession(_));
+        while self.is_frozen.load(Ordering::SeqCst)
+            || (is_checked && self.is_cut_off.load(Ordering::SeqCst))
+        {
             sleep(SECOND / 10).await;
         }
         let reply = match request {
@@ -51,9 +56,7 @@ impl OmService for FakeGroup {
             OmRequest::RenewSession(_) => OmReply::RenewSession(()),
             OmRequest::OpenGroupSession(_) => OmReply::OpenGroupSession(SessionId(1)),
             OmRequest::StageBlocks(_) => OmReply::StageBlocks(()),
-            OmRequest::GetFeatureLevel(_) => {
-                return Ok(OmReply::GetFeatureLevel(Default::default()));
-            }
+            OmRequest::ProbeOmGroup(_) => return Ok(OmReply::ProbeOmGroup(())),
             _ => return Err(Failure::new(Status::Refused, "not needed").into()),
         };
         sleep(self.delay).await;
@@ -69,10 +72,13 @@ fn check(access_version: u64) -> BatchedCall {
 /// Returns group 1, and a router whose other groups answer at once.
 fn router(delay: Duration) -> (Arc<FakeGroup>, Arc<OmRouter>) {
     let group = Arc::new(FakeGroup { delay, ..FakeGroup::default() });
-    let groups = [Arc::default(), group.clone(), Arc::default()];
+    (group.clone(), router_of([Arc::default(), group, Arc::default()]))
+}
+
+fn router_of(groups: [Arc<FakeGroup>; 3]) -> Arc<OmRouter> {
     let first = groups[0].clone();
     let connect = move |id: OmGroupId| OmClient::sole(groups[usize::from(id.0)].clone());
-    (group, OmRouter::new(first, Some(Box::new(connect))))
+    OmRouter::new(first, Some(Box::new(connect)))
 }
 
 /// Makes a call in a group. Returns how it failed, and after how many whole seconds it ended.
@@ -177,4 +183,39 @@ async fn a_limited_number_of_other_calls_wait_out_a_pause_but_not_an_outage() {
         assert!(open(0).await.is_err());
         assert_eq!(begun.elapsed().as_secs(), seconds);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_cannot_reach_group_0_is_down_although_it_renews_sessions() {
+    let (group, router) = router(Duration::ZERO);
+    group.is_cut_off.store(true, Ordering::SeqCst);
+    let open = async |_| {
+        let (open, began) =
+            (OpenGroupSession { nonce: [0; 16], group: OmGroupId(1) }, Instant::now());
+        router.handle(open.into()).await.unwrap_err();
+        began.elapsed().as_secs()
+    };
+
+    let (seconds, ()) = tokio::join!(join_all((1..100).map(open)), async {
+        for _ in 0..7 {
+            assert_eq!(renew(&router, 1).await, (None, 0));
+            sleep(SECOND / 2).await;
+        }
+    });
+    assert_eq!(seconds.iter().filter(|it| **it > 4).count(), 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_all_groups_fails_no_call() {
+    let groups: [Arc<FakeGroup>; 3] = Default::default();
+    let freeze =
+        |is_frozen| groups.iter().for_each(|it| it.is_frozen.store(is_frozen, Ordering::SeqCst));
+    let router = router_of(groups.clone());
+
+    freeze(true);
+    let (outcomes, ()) = tokio::join!(join_all((1..100).map(|_| renew(&router, 1))), async {
+        sleep(12 * SECOND).await;
+        freeze(false);
+    });
+    assert!(outcomes.iter().all(|(failure, _)| failure.is_none()), "{outcomes:?}");
 }

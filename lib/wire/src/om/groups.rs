@@ -67,6 +67,11 @@ pub struct OmGroupInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOmGroups {}
 
+/// Asks whether the group that gets this call can serve requests. It needs a leader with a quorum,
+/// and a further group needs a check by group 0. The answer does not wait for busy disks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeOmGroup {}
+
 /// Changes the list of groups. The answer is the group that it is about. OM logs this request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeOmGroups {

@@ -203,6 +203,7 @@ service_calls! {
 
     once OpenGroupSession => SessionId,
     read ListOmGroups => Vec<OmGroupInfo>,
+    read ProbeOmGroup => (),
     change ChangeOmGroups => OmGroupId,
     once ReportOmGroup => OmGroupReported,
     read ReadSharedRows => SharedRowPage,

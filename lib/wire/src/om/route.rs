@@ -148,6 +148,7 @@ impl OmRequest {
             | Self::PutJoinTokens(_)
             | Self::CheckRootKey(_)
             | Self::ListOmGroups(_)
+            | Self::ProbeOmGroup(_)
             | Self::ChangeOmGroups(_)
             | Self::ReportOmGroup(_)
             | Self::ReadSharedRows(_)

@@ -233,6 +233,35 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
         assert not any(store.groups[1][0].data.glob("replaced-*/om1*")), "it has kept its voter"
 
 
+def test_groups_that_were_recovered_separately_are_confirmed_separately(tmp_path):
+    with GroupedStore(tmp_path, (1, 1, 1), CONFIG) as store:
+        buckets = [filled_in(store, group) for group in (1, 2)]
+        admin(store, "backup", tmp_path / "saved")
+        for group, bucket in enumerate(buckets, 1):
+            [node] = store.groups[group]
+            put(store.s3, bucket, "lost", pattern(4 << 20))
+            node.kill()
+            succeeds(node, "--only", tmp_path / f"saved.om{group}", "--yes", "--open")
+            node.start()
+            wait_for_writes(store, bucket)
+        used = data_bytes(store)
+
+        refused = fails(store, "--confirm")
+        assert "nothing was confirmed" in refused and "the recovery of group 2" in refused
+
+        # While group 2 is silent, and when it is back, only group 1's lost write is deleted.
+        with store.killed(2):
+            assert "Confirmed" in succeeds(store, "--confirm", "--om-group", "1")
+            soon("the deletion", lambda: data_bytes(store) < used - (3 << 20))
+        admin(store, "reconcile", "start", "--wait")
+        assert "om2" in warnings(store, "restore_unconfirmed")
+        assert data_bytes(store) > used - (5 << 20)
+
+        assert "Confirmed" in succeeds(store, "--confirm")
+        soon("the second deletion", lambda: data_bytes(store) < used - (7 << 20))
+        assert all(body_of(store.s3, it, "k") == BODY for it in buckets)
+
+
 @pytest.mark.parametrize("is_stamped", [True, False], ids=["stamped", "recalled_later"])
 def test_group_0_goes_back_to_before_a_group_was_added(tmp_path, is_stamped):
     with GroupedStore(tmp_path, (1,), CONFIG) as store:

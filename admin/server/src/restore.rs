@@ -23,6 +23,10 @@ use crate::wording::{critical, warning};
 /// well finishes one every minute, unless it is making a backup.
 const BACKUP_SILENCE_MS: u64 = 3600 * 1000;
 
+/// What to do about a group that missed the confirmation. It may wait for a reason of its own.
+const CONFIRM_LATER: &str =
+    "read in `ferrozone status` what it waits for. Then confirm it with --confirm --om-group N";
+
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new(reconciliation),
@@ -60,19 +64,23 @@ async fn reconciliation(
 
 async fn open(context: &AdminContext, request: OpenStore) -> ApiResult<RestoreConfirmed> {
     let (answers, missed) = ask_each(context, request).await?;
-    unless_missed(answers.iter().any(|(_, was_closed)| *was_closed), &missed, "open")
+    let was_closed = answers.iter().any(|(_, was_closed)| *was_closed);
+    unless_missed(was_closed, &missed, "open", "repeat this command")
 }
 
 /// Confirms SCM first, because it must accept the deletions that OM then hands over. If OM fails,
 /// the status keeps warning, and a repeat completes the confirmation.
+///
+/// SCM is recovered with group 0, and so it is confirmed with it. That does not affect other groups,
+/// because SCM gives up no replica of a group that is silent or unconfirmed.
 async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<RestoreConfirmed> {
-    let (groups, mut missed) = ask_each(context, GetReconciliation {}).await?;
+    let (mut groups, mut missed) = ask_each(context, GetReconciliation {}).await?;
     context.check_om_group(request.om_group.unwrap_or_default()).await?;
     let is_meant = |id: &OmGroupId| request.om_group.is_none_or(|only| only == *id);
-    let (groups, others): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(id, _)| is_meant(id));
+    groups.retain(|(id, _)| is_meant(id));
     missed.retain(is_meant);
     if groups.is_empty() {
-        return unless_missed(false, &missed, "unchanged");
+        return unless_missed(false, &missed, "unchanged", CONFIRM_LATER);
     }
     check_one_reason(&groups)?;
     if groups.iter().any(|(_, it)| it.hold == Some(OrphanHold::Restore) && it.last_pass.is_none()) {
@@ -81,10 +89,8 @@ async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<R
         return Err(ApiError::Conflict(Reason::Refused, message.to_owned()));
     }
 
-    // SCM has one hold for all recoveries, so it waits for the last of them.
     let request = reconcile::ConfirmRestore {};
-    let is_last = others.iter().all(|(_, it)| it.hold != Some(OrphanHold::Restore));
-    let mut was_awaited = is_last && context.scm(request.clone()).await?;
+    let mut was_awaited = is_meant(&OmGroupId::FIRST) && context.scm(request.clone()).await?;
     for (id, _) in groups {
         match context.om_of(id, request.clone()).await {
             Ok(by_om) => was_awaited |= by_om,
@@ -92,15 +98,18 @@ async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<R
             Err(_) => missed.push(id),
         }
     }
-    unless_missed(was_awaited, &missed, "confirmed")
+    unless_missed(was_awaited, &missed, "confirmed", CONFIRM_LATER)
 }
 
 /// Refuses if groups wait for different reasons. The operator may know of only one, and another
 /// group may keep its blocks for better metadata.
 fn check_one_reason(groups: &[(OmGroupId, ReconciliationStatus)]) -> ApiResult<()> {
     let waiting = Vec::from_iter(groups.iter().filter_map(|(id, it)| {
-        let recovered = (it.hold == Some(OrphanHold::Restore)).then_some("it was recovered");
-        Some((id, doubt_of(it).or(recovered)?))
+        let recovered = if it.is_recovered_alone { *id } else { OmGroupId::FIRST };
+        let recovery = (it.hold == Some(OrphanHold::Restore))
+            .then(|| format!("the recovery of group {recovered}"));
+        let reasons = Vec::from_iter(recovery.as_deref().into_iter().chain(doubt_of(it)));
+        (!reasons.is_empty()).then(|| (id, reasons.join(", and ")))
     }));
     if waiting.iter().all(|(_, reason)| *reason == waiting[0].1) {
         return Ok(());
@@ -120,11 +129,13 @@ fn doubt_of(om: &ReconciliationStatus) -> Option<&str> {
     om.doubt.as_deref().or(began_anew.then_some("the metadata began anew beside older data"))
 }
 
-/// Fails if some groups were not reached. `state` is what the others are now.
+/// Fails if some groups were not reached. `state` is what the others are now, and `next` is what to
+/// do when the groups are back.
 fn unless_missed(
     was_awaited: bool,
     missed: &[OmGroupId],
     state: &str,
+    next: &str,
 ) -> ApiResult<RestoreConfirmed> {
     if missed.is_empty() {
         return Ok(RestoreConfirmed { was_awaited });
@@ -132,7 +143,7 @@ fn unless_missed(
     let names = Vec::from_iter(missed.iter().map(|id| format!("OM group {id}"))).join(", ");
     let message = format!(
         "{names} did not answer. All other groups are {state}. Start or recover what is down, and \
-         repeat this command"
+         {next}"
     );
     Err(ApiError::Conflict(Reason::Refused, message))
 }
@@ -323,6 +334,22 @@ mod tests {
         assert!(check([OrphanHold::Restore, OrphanHold::Salvage].map(Some)).is_err());
         let error = check([OrphanHold::Restore, OrphanHold::Doubt].map(Some)).unwrap_err();
         assert!(error.to_string().contains("OM group 1: a voter differed"), "{error}");
+    }
+
+    #[test]
+    fn separate_recoveries_are_not_confirmed_together() {
+        let status = |is_recovered_alone| ReconciliationStatus {
+            hold: Some(OrphanHold::Restore),
+            is_recovered_alone,
+            ..Default::default()
+        };
+        let check = |groups: [(u8, bool); 2]| {
+            check_one_reason(&groups.map(|(id, is_alone)| (OmGroupId(id), status(is_alone))))
+        };
+        assert_eq!(check([(1, false), (2, false)]), Ok(()));
+        assert!(check([(0, false), (1, true)]).is_err());
+        let error = check([(1, true), (2, true)]).unwrap_err().to_string();
+        assert!(error.contains("OM group 2: the recovery of group 2"), "{error}");
     }
 
     #[test]

@@ -170,7 +170,7 @@ async fn start(run: &Rc<Run>, node: NodeIndex) {
 async fn confirm(run: &Rc<Run>) {
     let confirms = async |run: Rc<Run>| {
         let Err(why) = run.cluster.admin(ConfirmRestore::default()).await else { return Ok(()) };
-        if why.to_string().contains("--confirm --om-group") {
+        if why.to_string().contains("different reasons") {
             for id in run.cluster.shape.om_groups() {
                 drop(run.cluster.admin(ConfirmRestore { om_group: Some(id) }).await);
             }

@@ -95,6 +95,10 @@ pub struct ReconciliationStatus {
     /// Whether the store is closed to clients after a recovery.
     #[serde(default)]
     pub is_closed: bool,
+    /// Whether an added OM group was itself recovered, and no operator has confirmed that. It is
+    /// false if the group only waits because group 0 was recovered.
+    #[serde(default)]
+    pub is_recovered_alone: bool,
     /// Until a recovery is confirmed: the buckets that it has renamed, or whose account or default
     /// encryption key it has lost, each in a sentence. Each OM group names at most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

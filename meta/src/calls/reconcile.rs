@@ -38,29 +38,26 @@ impl Handle for GetReconciliation {
         // The rows are read second, so that they include all that a finished pass has freed.
         let (is_running, last_pass) = memory.reconciliation.progress();
         let read = |view: &consensus::ReadView| {
-            let recovery = (hold::doubt(view)?, view.current()?.defaults.is_closed);
-            Ok((orphan::freed_count(view)?, orphan_hold(view, memory)?, recovery))
+            Ok(ReconciliationStatus {
+                orphans_freed: orphan::freed_count(view)?,
+                is_running,
+                last_pass,
+                hold: orphan_hold(view, memory)?,
+                doubt: hold::doubt(view)?,
+                is_closed: view.current()?.defaults.is_closed,
+                is_recovered_alone: hold::is_restored_here(view)? && !om.config().group.is_first(),
+                ..ReconciliationStatus::default()
+            })
         };
-        let (orphans_freed, hold, (doubt, is_closed)) = om.read(read).await?;
+        let mut status = om.read(read).await?;
 
-        let affected_buckets = match hold {
-            Some(OrphanHold::Restore) => affected_buckets::describe(om).await?,
-            _ => Vec::new(),
-        };
-        let is_paused = om.config().workers.report().statuses().iter().any(|worker| {
+        if status.hold == Some(OrphanHold::Restore) {
+            status.affected_buckets = affected_buckets::describe(om).await?;
+        }
+        status.is_paused = om.config().workers.report().statuses().iter().any(|worker| {
             worker.name == RECONCILIATION_WORKER && worker.activity == WorkerActivity::Paused
         });
-        Ok(ReconciliationStatus {
-            orphans_freed,
-            is_running,
-            is_paused,
-            last_pass,
-            hold,
-            doubt,
-            is_closed,
-            affected_buckets,
-            silent_groups: Vec::new(),
-        })
+        Ok(status)
     }
 }
 

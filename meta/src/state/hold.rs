@@ -7,7 +7,7 @@ use consensus::{Rows, StoreError};
 use wire::reconcile::OrphanHold;
 
 use crate::state::RowsExt;
-use crate::state::schema::{META, META_DOUBT, META_RESTORED, META_SALVAGED};
+use crate::state::schema::{META, META_DOUBT, META_RESTORED, META_RESTORED_HERE, META_SALVAGED};
 
 /// Returns why no orphans may be freed, as far as rows tell.
 pub(crate) fn of_orphans(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreError> {
@@ -23,6 +23,11 @@ pub(crate) fn of_orphans(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreEr
 /// Returns what has put the metadata in doubt, if anything has.
 pub(crate) fn doubt(rows: &impl Rows) -> Result<Option<String>, StoreError> {
     rows.row(META, META_DOUBT)
+}
+
+/// Whether this group's own recovery waits for the confirmation.
+pub(crate) fn is_restored_here(rows: &impl Rows) -> Result<bool, StoreError> {
+    rows.contains(META, META_RESTORED_HERE)
 }
 
 /// Whether a recovery or a doubt waits for the confirmation.

@@ -20,8 +20,9 @@ use crate::state::command::{Apply, DirectCall, EndLeases, NoteReconciliation, No
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
     META_ACCESS_VERSION, META_DEFAULTS, META_DOUBT, META_HANDOVER, META_HANDOVER_BATCH,
-    META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_SALVAGED, SESSION, SessionRow,
-    UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode, work_row_key,
+    META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_RESTORED_HERE, META_SALVAGED,
+    SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode,
+    work_row_key,
 };
 use crate::state::{
     ClusterSettings, RowsExt, StateError, Txn, end_of, groups, session, subscription,
@@ -35,6 +36,7 @@ pub(super) fn begin(
     let Restoration { now_ms, floor, is_open, is_confirmed, om_groups } = restoration;
     if !is_confirmed {
         batch.put(META, META_RESTORED, &encode(&now_ms))?;
+        batch.put(META, META_RESTORED_HERE, &encode(&now_ms))?;
     }
     end_leases_and_sessions(batch, now_ms)?;
 
@@ -85,6 +87,7 @@ impl Apply for ConfirmRestore {
             | txn.delete(META, META_SALVAGED)?
             | txn.delete(META, META_DOUBT)?;
         if was_awaited {
+            txn.delete(META, META_RESTORED_HERE)?;
             txn.delete(META, META_RECONCILIATION)?;
         }
         Ok(was_awaited)

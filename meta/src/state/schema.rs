@@ -207,6 +207,8 @@ pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
 pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
+/// Like [`META_RESTORED`], but absent in a further group that only follows the recovery of group 0.
+pub(crate) const META_RESTORED_HERE: &[u8] = b"restored_here";
 /// What has put the metadata in doubt, as a string, until an operator has confirmed it.
 pub(crate) const META_DOUBT: &[u8] = b"doubt";
 /// The time at which OM began anew or 0.3.0 salvaged its log, until an operator has confirmed that.

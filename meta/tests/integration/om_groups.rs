@@ -16,7 +16,7 @@ use wire::ids::OmGroupId;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketInfo, BucketRef, ChangeAccount, ChangeOmGroups,
     ChangeSnapshots, CheckQuota, CreateBucket, DeleteBucket, GetBucket, KeyOrigin, ListBuckets,
-    OmCall, OmReply, OmRequest, OpenGroupSession, PutUser, Secret, SnapshotChange,
+    OmCall, OmReply, OmRequest, OpenGroupSession, ProbeOmGroup, PutUser, Secret, SnapshotChange,
 };
 use wire::operator::{ConfirmTime, CreateNamespaceBucket, Quota, SetVolume};
 use wire::reconcile::{ConfirmRestore, GetReconciliation, OpenStore};
@@ -246,6 +246,32 @@ async fn a_revocation_changes_the_outcome_of_no_repeated_commit() {
 
     *store.links[0].fault.lock() = Some(("BatchCalls", Fault::Block));
     assert_fails(further.call(OmFixture::lookup(&bucket, "before")).await, "OM group 0");
+    store.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_group_answers_probes_only_while_it_reaches_group_0() {
+    let store = GroupedStore::open().await;
+    call_om(&*store.om(1), ProbeOmGroup {}).await.unwrap();
+    *store.links[0].fault.lock() = Some(("BatchCalls", Fault::Block));
+    assert_fails(call_om(&*store.om(1), ProbeOmGroup {}).await, "OM group 0");
+    store.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_group_tells_its_own_recovery_from_that_of_group_0() {
+    let mut store = GroupedStore::open().await;
+    let recovered_alone = async |store: &GroupedStore| {
+        let statuses = store.router.ask_all(GetReconciliation {}).await.unwrap();
+        Vec::from_iter(statuses.into_iter().map(|(_, it)| it.unwrap().is_recovered_alone))
+    };
+    store.create_in(1, "box").await;
+    for group in [1, 0] {
+        store.start(group, Some(&backup_of(&store.om(group)).await)).await;
+        assert_eq!(recovered_alone(&store).await, [false, true, false]);
+    }
+    store.call(ConfirmRestore {}).await.unwrap();
+    assert_eq!(recovered_alone(&store).await, [false; 3]);
     store.shutdown().await;
 }
 

@@ -124,6 +124,7 @@ impl Merge for ReconciliationStatus {
         self.is_running |= other.is_running;
         self.is_paused |= other.is_paused;
         self.is_closed |= other.is_closed;
+        self.is_recovered_alone |= other.is_recovered_alone;
         self.affected_buckets.extend(other.affected_buckets);
         self.hold =
             self.hold.into_iter().chain(other.hold).min_by_key(|it| *it != OrphanHold::Restore);

@@ -117,6 +117,7 @@ def forged(token):
     return token[:8] + base64.urlsafe_b64encode(whole).decode().rstrip("=")
 
 
+@pytest.mark.slow
 def test_each_bad_join_is_named_and_leaves_nothing(hosts):
     first, new, foreign, *_ = hosts
     revoked, expired = first.start().token(), first.token("--for 1s")

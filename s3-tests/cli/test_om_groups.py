@@ -113,6 +113,7 @@ def test_the_right_to_read_backups_is_enough_to_save_all_groups(store, tmp_path,
     assert done.returncode != 0 and "more metadata than was saved" in done.stderr, done
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", ["killed", "frozen"])
 def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
     with getattr(store, outage)(1):
@@ -141,6 +142,7 @@ def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
         assert values(metrics, "ferrozone_bucket_objects", bucket="far") == []
 
 
+@pytest.mark.slow
 def test_a_node_provisions_what_it_can_while_a_group_is_down(store, tmp_path):
     file = tmp_path / "store.toml"
     file.write_text("[buckets.far]\n[users.ann]\n")
@@ -151,6 +153,7 @@ def test_a_node_provisions_what_it_can_while_a_group_is_down(store, tmp_path):
         assert "ann" in admin(store, "user", "list")
 
 
+@pytest.mark.slow
 def test_a_decommissioned_node_must_run_until_its_group_has_left(tmp_path):
     with GroupedStore(tmp_path, (1,)) as store:
         store.join(1, ("datanode", *GATEWAY))

@@ -176,6 +176,7 @@ def test_an_owner_can_use_a_bucket_that_it_creates_several_times_at_once(store, 
             assert len(keys_of(root.s3, name)) == len(clients)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_kind", REQUESTS)
 def test_another_gateway_follows_a_name_into_another_group(store, root, request_kind):
     send, elsewhere, name = REQUESTS[request_kind], root.at(store.nodes[1]), fresh_name()
@@ -247,6 +248,7 @@ def test_a_link_obeys_its_source_and_is_deleted_alone(store, root, s3, group):
     assert keys_of(s3, source) == []
 
 
+@pytest.mark.slow
 def test_a_link_follows_its_source_into_another_group(store, root, s3):
     source, elsewhere = store.bucket_in(1), root.at(store.nodes[1])
     link = link_to(root, source)
@@ -260,6 +262,7 @@ def test_a_link_follows_its_source_into_another_group(store, root, s3):
     assert elsewhere.reads(link) == NO_BUCKET
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_kind", REQUESTS)
 def test_a_replaced_link_no_longer_leads_to_its_old_source(store, root, request_kind):
     send, user = REQUESTS[request_kind], root.new_user(allow("s3:*")).at(store.nodes[1])

@@ -113,6 +113,7 @@ def four_disks(make_disk_server, tmp_path):
     return make_disk_server([tmp_path / f"d{number}" for number in (1, 2, 3, 4)]).start()
 
 
+@pytest.mark.slow
 def test_the_manual_leads_from_two_of_four_lost_disks_to_full_redundancy(
     make_disk_server, tmp_path, manual
 ):

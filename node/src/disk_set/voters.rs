@@ -374,6 +374,7 @@ fn is_for_founding(request: &OmRequest, raft_id: u64) -> bool {
         OmRequest::MembershipChange(_)
         | OmRequest::GetGroup(_)
         | OmRequest::GetFeatureLevel(_)
+        | OmRequest::ProbeOmGroup(_)
         | OmRequest::GetLifecyclePaused(_)
         | OmRequest::TransferLeadership(_) => true,
         _ => false,

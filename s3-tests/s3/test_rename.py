@@ -113,6 +113,15 @@ def test_conditions(s3, bucket, side, key, name):
     assert bodies_of(s3, bucket) == {"b": b"a"}
 
 
+@pytest.mark.parametrize("any_etag", ["*", '"*"'])
+def test_a_time_does_not_weaken_the_condition_that_a_policy_saw(s3, bucket, any_etag):
+    for key in "ab":
+        put(s3, bucket, key, key.encode())
+    both = {"DestinationIfNoneMatch": any_etag, "DestinationIfModifiedSince": PAST}
+    assert rename(s3, bucket, **both) == FAILED
+    assert bodies_of(s3, bucket) == {"a": b"a", "b": b"b"}
+
+
 def test_only_one_of_many_renames_wins(s3, bucket):
     keys = list("01234567")
     for key in keys:
@@ -174,6 +183,14 @@ def test_it_needs_the_rights_of_a_copy_and_a_deletion(root, s3, bucket, action, 
     assert (rename(user.s3, bucket), keys_of(s3, bucket)) == (DENIED, ["a"])
     root.set_policy(user, *enough)
     assert rename(user.s3, bucket) == OK
+
+
+def test_a_policy_sees_the_redirect_that_moves_along(root, s3, bucket):
+    put(s3, bucket, "a", b"1", WebsiteRedirectLocation="/elsewhere")
+    put(s3, bucket, "plain", b"2")
+    has_redirect = {"Null": {"s3:x-amz-website-redirect-location": "false"}}
+    user = root.new_user(allow("*"), deny("s3:PutObject", Condition=has_redirect))
+    assert (rename(user.s3, bucket), rename(user.s3, bucket, "plain")) == (DENIED, OK)
 
 
 def test_a_stranger_learns_nothing_about_the_source(s3, alt, bucket):

@@ -423,6 +423,19 @@ def test_held_bytes_count_for_a_quota_that_stops_no_rollback(server, root, s3, b
     put(s3, bucket, "k", bytes(1024))
 
 
+def test_rollbacks_end_at_twice_the_quota(server, s3, bucket, snapshots):
+    set_versioning(s3, bucket, "Enabled")
+    put(s3, bucket, "k", bytes(1000))
+    snapshots.call("create", "a")
+    set_quota(server, bucket, "--space-quota", "1KiB")
+
+    for expected in (OK, EXCEEDED):
+        delete(s3, bucket)
+        undo = snapshots.call("rollback", "a")["name"]
+        assert snapshots.outcome("restore", "a", key="k", undo=undo) == expected
+    assert keys_of(s3, bucket) == []
+
+
 def test_a_clone_counts_for_the_quota(server, root, bucket, snapshots):
     put(root.s3, bucket, "k", bytes(1025))
     snapshots.call("create", "a")
@@ -616,6 +629,22 @@ def test_rollbacks_and_clones_need_the_rights_for_each_key(root, s3, bucket, sna
     for action in ("link", "clone"):
         assert source.outcome(action, "a", bucket=fresh_name()) == DENIED
     assert (keys_of(s3, bucket), keys_of(s3, clone.bucket)) == (["moved"], [])
+
+
+def test_a_policy_sees_the_acl_that_a_rollback_brings_back(root, s3):
+    bucket = root.new_bucket(ObjectOwnership="ObjectWriter")
+    s3.delete_public_access_block(Bucket=bucket)
+    put(s3, bucket, "open", b"1", ACL="public-read")
+    snapshots = Snapshots(root, bucket)
+    snapshots.call("create", "a")
+    for key in ("k", "open"):
+        delete(s3, bucket, key)
+
+    is_public = {"StringEquals": {"s3:x-amz-acl": "public-read"}}
+    user = snapshots.by(root.new_user(allow("*"), deny("s3:Put*", Condition=is_public)))
+    undo = user.call("rollback", "a")["name"]
+    outcomes = [user.outcome("restore", "a", key=key, undo=undo) for key in ("k", "open")]
+    assert outcomes == [OK, DENIED]
 
 
 def test_a_deleted_bucket_takes_only_scheduled_snapshots_along(root, s3, bucket, snapshots):

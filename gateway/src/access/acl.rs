@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use auth::{AclArguments, Ownership};
 use client::service::CallError;
-use wire::om::{Acl, BucketInfo, FindUsers, Grantee, UserId, UserInfo, UserName};
+use wire::om::{Acl, BucketInfo, FindUsers, Grantee, KeyInfo, UserId, UserInfo, UserName};
 
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
@@ -163,6 +163,31 @@ impl RequestContext {
         let (acl, arguments) = self.resolve_with_arguments(unresolved).await?;
         self.resolve_acl_arguments(arguments);
         Ok(Some(acl))
+    }
+
+    /// Tells the authorizer the ACL that an object of a snapshot brings back.
+    pub(crate) async fn resolve_restored_acl(
+        &self,
+        object: &KeyInfo,
+        bucket: &BucketInfo,
+    ) -> Result<(), CallError> {
+        let Some(acl) = &object.settings.acl else { return Ok(()) };
+        let named = acl.grants.iter().map(|(grantee, permission)| match grantee {
+            Grantee::User(id) => {
+                (UnresolvedGrantee::User(UserName::Id(UserId(id.clone())), "id"), *permission)
+            }
+            group => (UnresolvedGrantee::Group(group.clone()), *permission),
+        });
+        let users = self.gateway.users_of(Some(acl)).await?;
+        let mut arguments = UnresolvedAcl::Grants(named.collect()).arguments(&users);
+
+        let acl = NewAcl::Grants(acl.clone());
+        arguments.canned = acl::canned_name(&acl, &object.head.owner, &bucket.owner.id);
+        if arguments.canned.is_some() {
+            arguments.implied.clear();
+        }
+        self.resolve_acl_arguments(arguments);
+        Ok(())
     }
 
     async fn resolve_with_arguments(

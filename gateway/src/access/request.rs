@@ -19,7 +19,7 @@ use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeyInfo, KeySettings, PrincipalKind,
+    Acl, BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeyInfo, KeySettings, PrincipalKind,
     RequestInfo, StorageClass, UploadInfo, UserId, UserInfo, WATCHED,
 };
 
@@ -135,6 +135,8 @@ pub(crate) struct ResolvedArguments {
     settings: Mutex<Option<Arc<KeySettings>>>,
     /// See [`RequestContext::resolve_upload`].
     upload: OnceLock<Option<(StorageClass, Option<DataKeyHolder>)>>,
+    /// The redirect and the ACL of the object of [`RequestContext::resolve_stored`].
+    stored: OnceLock<(Option<String>, Option<Acl>)>,
     /// See [`RequestContext::resolve_source_bucket`].
     source_bucket: OnceLock<BucketName>,
     /// See [`RequestContext::resolve_acl_arguments`].
@@ -340,6 +342,10 @@ impl RequestContext {
                 self.operation.has(Argument::Upload) || self.operation.has(Argument::AsStored);
         }
 
+        if let Some((redirect, _)) = self.resolved.stored.get() {
+            writing.redirect = redirect.as_deref().map(str::as_bytes);
+        }
+
         match (self.resolved.acl.get(), &self.arguments.acl) {
             (Some(acl), _) => writing.acl = Some(acl),
             (None, Some(acl)) => writing.is_acl_unknown = matches!(acl, UnresolvedAcl::Grants(_)),
@@ -375,7 +381,9 @@ impl RequestContext {
 
         let holder = object.attributes.encryption.as_ref().map(|it| it.holder.clone());
         let stored = Some((object.head.storage_class, holder));
-        let is_same = *self.resolved.upload.get_or_init(|| stored.clone()) == stored;
+        let more = (object.attributes.website_redirect.clone(), object.settings.acl.clone());
+        let is_same = *self.resolved.upload.get_or_init(|| stored.clone()) == stored
+            && *self.resolved.stored.get_or_init(|| more.clone()) == more;
         if is_same { Ok(()) } else { Err(S3Error::conflict()) }
     }
 

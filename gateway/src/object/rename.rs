@@ -131,10 +131,10 @@ async fn condition_of(
 
     let old = find(context, bucket, context.key()?).await?;
     context.authorize_extra_action(Action::GetObject, context.target()?, bucket, old.as_ref())?;
-    match &old {
-        Some(old) => check_conditions(context, &READ, old)?,
-        None => context.arguments.condition.decide(None).map_err(CallError::from)?,
-    }
+    old.iter().try_for_each(|old| check_conditions(context, &READ, old))?;
+    // Policies have seen this condition, which may be stricter than a read's.
+    let etag = old.as_ref().map(|old| old.head.etag);
+    context.arguments.condition.decide(etag).map_err(CallError::from)?;
     Ok(WriteCondition::IfUnchanged(old.map_or(ObservedVersion::ABSENT, |old| old.judged())))
 }
 

@@ -55,6 +55,9 @@ async fn copy_from(
 
     let from = |snapshot: AuthorizedBucket| async move {
         let (object, snapshot) = (&source.look_up_stored(context, &snapshot).await?, &snapshot);
+        if is_rollback {
+            context.resolve_restored_acl(object, &snapshot.info).await?;
+        }
         let to = |bucket: AuthorizedBucket| async move {
             // OM tells the two apart by the ids, and each has its own permission.
             if is_rollback != (bucket.info.id == snapshot.info.id) {

@@ -12,7 +12,7 @@ use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::KeyRow;
 use crate::state::snapshot_change::is_unfinished_clone;
 use crate::state::version::{self, ChangeCause};
-use crate::state::{StateError, Txn, bucket, copy, past, snapshot};
+use crate::state::{StateError, Txn, bucket, copy, past, snapshot, usage};
 
 impl Apply for RestoreKey {
     type Output = bool;
@@ -68,6 +68,9 @@ impl Apply for RestoreKey {
             copy::share(txn, &row, (source.id, key), &bucket, key)?;
             Ok(Some(row))
         })?;
+        if txn.ignores_quotas {
+            usage::check_rollback(txn, &bucket)?;
+        }
         Ok(true)
     }
 }

@@ -127,11 +127,29 @@ pub(crate) fn check_quota(
     check_quota_with(txn, bucket, delta, |row_key| before_command(txn, row_key))
 }
 
+/// Refuses a step of a rollback, once it is made, if it goes beyond twice a quota. That is enough for
+/// a full bucket. Without a bound, repeated rollbacks could add versions without end.
+pub(crate) fn check_rollback(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(), StateError> {
+    let delta = txn.usage.of(&bucket_usage_key(bucket.id));
+    check_multiple(txn, bucket, delta, 2, |row_key| before_command(txn, row_key))
+}
+
 /// Like [`check_quota`], but gets the counters from `current`, by their row keys.
 pub(crate) fn check_quota_with(
     rows: &impl Rows,
     bucket: &Bucket,
     delta: UsageRow,
+    current: impl Fn(&[u8]) -> Result<UsageRow, StoreError>,
+) -> Result<(), StateError> {
+    check_multiple(rows, bucket, delta, 1, current)
+}
+
+/// Refuses a change that would exceed `factor` times a quota.
+fn check_multiple(
+    rows: &impl Rows,
+    bucket: &Bucket,
+    delta: UsageRow,
+    factor: u64,
     current: impl Fn(&[u8]) -> Result<UsageRow, StoreError>,
 ) -> Result<(), StateError> {
     if delta.charged_bytes() <= 0 && delta.charged_keys() <= 0 {
@@ -143,6 +161,7 @@ pub(crate) fn check_quota_with(
         let of = || format!("bucket {}", bucket.name);
         let now = current(&bucket_usage_key(bucket.id))?;
         check_limit(
+            factor,
             of,
             QuotaUnit::Bytes,
             bucket.quota.bytes,
@@ -150,6 +169,7 @@ pub(crate) fn check_quota_with(
             delta.charged_bytes(),
         )?;
         check_limit(
+            factor,
             of,
             QuotaUnit::Keys,
             bucket.quota.count,
@@ -166,7 +186,7 @@ pub(crate) fn check_quota_with(
     if volume_bytes.is_some() {
         let now = in_all_groups(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_limit(of, QuotaUnit::Bytes, volume_bytes, now, delta.charged_bytes())?;
+        check_limit(factor, of, QuotaUnit::Bytes, volume_bytes, now, delta.charged_bytes())?;
     }
 
     let account_bytes = account_quota(rows, &bucket.owner)?.bytes;
@@ -175,6 +195,7 @@ pub(crate) fn check_quota_with(
         let footprint = rows.row::<FootprintRow>(FOOTPRINT, &row_key)?.unwrap_or_default();
         let of_metadata = footprint.bytes.saturating_sub(METADATA_FREE_BYTES) as i64;
         check_limit(
+            factor,
             || account_name(&bucket.owner),
             QuotaUnit::Bytes,
             account_bytes,
@@ -206,6 +227,7 @@ pub(super) fn before_command(txn: &Txn<'_, '_>, row_key: &[u8]) -> Result<UsageR
 }
 
 fn check_limit(
+    factor: u64,
     of: impl Fn() -> String,
     unit: QuotaUnit,
     limit: Option<u64>,
@@ -214,7 +236,7 @@ fn check_limit(
 ) -> Result<(), Rejection> {
     let wanted = now.saturating_add(delta).max(0) as u64;
     match limit {
-        Some(limit) if delta > 0 && wanted > limit => {
+        Some(limit) if delta > 0 && wanted > limit.saturating_mul(factor) => {
             Err(Rejection::QuotaExceeded { of: of(), unit, limit, wanted })
         }
         _ => Ok(()),

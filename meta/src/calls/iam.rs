@@ -370,7 +370,7 @@ fn claims_of(
     SessionOrigin { origin, mut role_ids, obtained_by }: SessionOrigin,
     secret: Secret,
 ) -> Result<TokenClaims, StateError> {
-    let IssueToken { source, role_id, session_name, issued_ms, mut expires_ms, .. } = request;
+    let IssueToken { source, role_id, session_name, issued_ms, expires_ms, .. } = request;
 
     let (is_chained, web_identity) = match source {
         TokenSource::Web { identity, .. } => (false, Some(identity)),
@@ -379,10 +379,6 @@ fn claims_of(
     // Without a role, the new token would shed the session policies of the old one.
     if is_chained && role_id.is_none() {
         return Err(Rejection::InvalidToken.into());
-    }
-    if let TokenOrigin::Key(access_key, _) = &origin {
-        let details = access::get(view, access_key)?.0.details;
-        expires_ms = expires_ms.min(details.and_then(|key| key.expires_ms).unwrap_or(u64::MAX));
     }
 
     let role = role_id.as_deref().map(|id| rows::by_id(view, id)).transpose()?.flatten();
@@ -422,6 +418,10 @@ fn claims_of(
         managed_policies: request.managed_policies.iter().map(managed).collect::<Result<_, _>>()?,
         dialect: request.dialect,
     };
-    principal::of_token(view, &claims)?;
-    Ok(claims)
+    // A session ends no later than the key that it came from.
+    let credential = principal::of_token(view, &claims)?.credential;
+    Ok(TokenClaims {
+        expires_ms: credential.and_then(|it| it.expires_ms).unwrap_or(expires_ms),
+        ..claims
+    })
 }

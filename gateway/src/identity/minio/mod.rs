@@ -30,8 +30,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::om::{
     AccessKeyInfo, ChangeEntities, Edit, Entity, EntityChange, EntityKind, EntitySelection,
-    GetAccessKeys, GetEntity, IamErrorKind, ListEntities, OmCall, PolicyDialect, Rejection,
-    RootKey, UserId, account_id,
+    GetAccessKeys, GetEntity, IamErrorKind, ListBuckets, ListEntities, OmCall, PolicyDialect,
+    Rejection, RootKey, UserId, account_id,
 };
 
 use super::call::parse_apart;
@@ -72,52 +72,60 @@ pub(crate) fn call_name(target: &RequestTarget) -> Option<&str> {
 pub(crate) async fn handle(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
     let call = |operation| {
         context.update_log_fields(|log| log.operation = Some(operation));
-        RootCall::authorize(context)
+        RootCall::confirm(context)
     };
 
     match (context.parts.method.as_str(), call_name(&context.target).unwrap_or_default()) {
-        ("PUT", "add-user") => call("MinioAddUser")?.add_user(body).await,
-        ("GET", "user-info") => call("MinioGetUser")?.get_user().await,
-        ("GET", "list-users") => call("MinioListUsers")?.list_users().await,
-        ("PUT", "set-user-status") => call("MinioSetUserStatus")?.set_user_status().await,
-        ("DELETE", "remove-user") => call("MinioRemoveUser")?.remove_user().await,
+        ("PUT", "add-user") => call("MinioAddUser").await?.add_user(body).await,
+        ("GET", "user-info") => call("MinioGetUser").await?.get_user().await,
+        ("GET", "list-users") => call("MinioListUsers").await?.list_users().await,
+        ("PUT", "set-user-status") => call("MinioSetUserStatus").await?.set_user_status().await,
+        ("DELETE", "remove-user") => call("MinioRemoveUser").await?.remove_user().await,
 
-        ("PUT", "update-group-members") => call("MinioUpdateGroup")?.update_group(body).await,
-        ("GET", "group") => call("MinioGetGroup")?.get_group().await,
-        ("GET", "groups") => call("MinioListGroups")?.list_groups().await,
-        ("PUT", "set-group-status") => call("MinioSetGroupStatus")?.set_group_status().await,
+        ("PUT", "update-group-members") => call("MinioUpdateGroup").await?.update_group(body).await,
+        ("GET", "group") => call("MinioGetGroup").await?.get_group().await,
+        ("GET", "groups") => call("MinioListGroups").await?.list_groups().await,
+        ("PUT", "set-group-status") => call("MinioSetGroupStatus").await?.set_group_status().await,
 
-        ("PUT", "add-canned-policy") => call("MinioCreatePolicy")?.create_policy(body).await,
-        ("GET", "info-canned-policy") => call("MinioGetPolicy")?.get_policy().await,
-        ("GET", "list-canned-policies") => call("MinioListPolicies")?.list_policies().await,
-        ("DELETE", "remove-canned-policy") => call("MinioRemovePolicy")?.remove_policy().await,
-        ("POST", "idp/builtin/policy/attach") => call("MinioAttachPolicy")?.attach(body).await,
-        ("POST", "idp/builtin/policy/detach") => call("MinioDetachPolicy")?.detach(body).await,
-        ("PUT", "set-user-or-group-policy") => call("MinioSetPolicies")?.set_policies().await,
+        ("PUT", "add-canned-policy") => call("MinioCreatePolicy").await?.create_policy(body).await,
+        ("GET", "info-canned-policy") => call("MinioGetPolicy").await?.get_policy().await,
+        ("GET", "list-canned-policies") => call("MinioListPolicies").await?.list_policies().await,
+        ("DELETE", "remove-canned-policy") => {
+            call("MinioRemovePolicy").await?.remove_policy().await
+        }
+        ("POST", "idp/builtin/policy/attach") => {
+            call("MinioAttachPolicy").await?.attach(body).await
+        }
+        ("POST", "idp/builtin/policy/detach") => {
+            call("MinioDetachPolicy").await?.detach(body).await
+        }
+        ("PUT", "set-user-or-group-policy") => call("MinioSetPolicies").await?.set_policies().await,
         ("GET", "idp/builtin/policy-entities") => {
-            call("MinioListAttachments")?.list_attachments().await
+            call("MinioListAttachments").await?.list_attachments().await
         }
 
         ("PUT", "add-service-account") => {
-            call("MinioAddServiceAccount")?.add_service_account(body).await
+            call("MinioAddServiceAccount").await?.add_service_account(body).await
         }
         ("GET", "info-service-account" | "info-access-key") => {
-            call("MinioGetServiceAccount")?.get_service_account().await
+            call("MinioGetServiceAccount").await?.get_service_account().await
         }
         ("GET", "list-service-accounts") => {
-            call("MinioListServiceAccounts")?.list_service_accounts().await
+            call("MinioListServiceAccounts").await?.list_service_accounts().await
         }
-        ("GET", "list-access-keys-bulk") => call("MinioListAccessKeys")?.list_access_keys().await,
+        ("GET", "list-access-keys-bulk") => {
+            call("MinioListAccessKeys").await?.list_access_keys().await
+        }
         ("POST", "update-service-account") => {
-            call("MinioUpdateServiceAccount")?.update_service_account(body).await
+            call("MinioUpdateServiceAccount").await?.update_service_account(body).await
         }
         ("DELETE", "delete-service-account") => {
-            call("MinioRemoveServiceAccount")?.remove_service_account().await
+            call("MinioRemoveServiceAccount").await?.remove_service_account().await
         }
 
-        ("GET", "info") => call("MinioGetServerInfo")?.server_info().await,
-        ("GET", "get-bucket-quota") => call("MinioGetBucketQuota")?.get_quota().await,
-        ("PUT", "set-bucket-quota") => call("MinioSetBucketQuota")?.set_quota(body).await,
+        ("GET", "info") => call("MinioGetServerInfo").await?.server_info().await,
+        ("GET", "get-bucket-quota") => call("MinioGetBucketQuota").await?.get_quota().await,
+        ("PUT", "set-bucket-quota") => call("MinioSetBucketQuota").await?.set_quota(body).await,
         (_, name) => Err(not_implemented(name)),
     }
 }
@@ -172,6 +180,18 @@ struct RootCall<'a> {
 }
 
 impl<'a> RootCall<'a> {
+    /// Like [`Self::authorize`], and has OM confirm the caller's key. The gateway may have cached a
+    /// signing key of a former password.
+    async fn confirm(context: &'a RequestContext) -> Result<Self, S3Error> {
+        let call = Self::authorize(context)?;
+        let list = |authority| {
+            let (owner, prefix, after) = (call.account.clone(), String::new(), String::new());
+            context.gateway.session.call(ListBuckets { owner, prefix, after, max: 0, authority })
+        };
+        context.with_authority(list).await??;
+        Ok(call)
+    }
+
     /// Refuses everybody but the root user. A gateway knows nobody else's secret key, with which
     /// the bodies are encrypted.
     fn authorize(context: &'a RequestContext) -> Result<Self, S3Error> {

@@ -170,7 +170,7 @@ pub(crate) fn arn_of(rows: &impl Rows, key: &AccessKeyRow) -> Result<String, Sta
 /// Returns who has a session token.
 pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer, StateError> {
     // Check what the session came from.
-    let mut may_administer = !claims.is_chained;
+    let (mut may_administer, mut expires_ms) = (!claims.is_chained, claims.expires_ms);
     let (mut current, mut dependencies) = match &claims.origin {
         TokenOrigin::Key(access_key, nonce) => {
             let (key, Signer { account, credential }) = of_key(rows, access_key)?;
@@ -178,6 +178,7 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
                 return Err(gone());
             }
             let mut credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
+            expires_ms = expires_ms.min(credential.expires_ms.unwrap_or(UnixMs::MAX));
 
             // Either of two session policies would allow a request, and a role would have neither.
             let has_policies = claims.policy.is_some() || !claims.managed_policies.is_empty();
@@ -229,7 +230,7 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
 
     credential.principal.session = Some(claims.session.clone());
     credential.principal.may_administer = may_administer;
-    credential.expires_ms = Some(claims.expires_ms);
+    credential.expires_ms = Some(expires_ms);
     credential.last_used_ms = None;
     credential.dependencies = dependencies;
     Ok(Signer { account, credential: Some(credential) })

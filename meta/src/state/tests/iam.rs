@@ -5,7 +5,7 @@ use serde_bytes::ByteBuf;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
     EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret,
-    NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, UserId,
+    NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, TokenSession, UserId,
 };
 use wire::upgrade::FeatureLevel;
 
@@ -112,6 +112,31 @@ fn made_stale(command: impl Into<Command>) -> Vec<&'static str> {
     let is_stale =
         |rows: &str| access::check(&view, view.current().unwrap(), rows, version).is_err();
     cached.into_iter().filter(|(_, rows)| is_stale(rows)).map(|(key, _)| key).collect()
+}
+
+#[test]
+fn a_session_ends_no_later_than_its_key() {
+    let (core, name) = (team(), String::new());
+    let session = TokenSession {
+        name,
+        issued_ms: 1,
+        web_identity: None,
+        obtained_by: "a".into(),
+        tags: Vec::new(),
+    };
+    let claims = principal::TokenClaims {
+        secret: Default::default(),
+        origin: principal::TokenOrigin::Key("A".into(), [1; 12]),
+        role_ids: Vec::new(),
+        is_chained: false,
+        session,
+        expires_ms: 100,
+        policy: None,
+        managed_policies: Vec::new(),
+        dialect: Default::default(),
+    };
+    let signer = principal::of_token(&core.view(), &claims).unwrap();
+    assert_eq!(signer.credential.unwrap().expires_ms, Some(9));
 }
 
 #[test]

@@ -8,16 +8,18 @@
 #   docker build -t ferrozone -f Dockerfile --build-arg BUILDER=debian:bookworm-slim DIRECTORY
 
 ARG BUILDER=rust:1-bookworm
+ARG BASE=debian:bookworm-slim
 
 FROM ${BUILDER} AS build
 WORKDIR /source
 COPY . .
 RUN if [ -f Cargo.toml ]; then \
-        cargo build --profile dist --locked -p cli \
+        cargo build --profile dist --locked -p ferrozone \
         && strip -g -o ferrozone target/dist/ferrozone; \
-    fi
+    fi \
+    && mkdir licenses && find . -maxdepth 1 -name '*LICENSE*' -exec cp {} licenses ';'
 
-FROM debian:bookworm-slim AS base
+FROM ${BASE} AS base
 # The authorities are for Vault, OpenID Connect and `mirror`.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
@@ -50,6 +52,7 @@ ENV FERROZONE_NODE__COMPAT=minio MC_CONFIG_DIR=/dev/shm/mc
 EXPOSE 9000
 ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]
 CMD ["server", "/data"]
+COPY --from=build /source/licenses /usr/share/doc/ferrozone
 COPY --from=build /source/ferrozone /usr/local/bin/ferrozone
 
 FROM base
@@ -60,4 +63,5 @@ WORKDIR /data
 EXPOSE 9000 9001 9002 9003
 ENTRYPOINT ["ferrozone"]
 CMD ["server", "/data"]
+COPY --from=build /source/licenses /usr/share/doc/ferrozone
 COPY --from=build /source/ferrozone /usr/local/bin/ferrozone

@@ -15,6 +15,7 @@ from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
 from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
 from harness.iam import Caller, with_alt
+from harness.joining import Node
 from harness.raw import Raw
 from harness.targets import Webhook
 
@@ -89,6 +90,15 @@ def nodes(tmp_path, monkeypatch):
     nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
     yield nodes
     nodes.kill(*nodes.running)
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    """Five machines that can join one another."""
+    made = [Node(tmp_path) for _ in range(5)]
+    yield made
+    for host in made:
+        host.kill()
 
 
 @pytest.fixture

@@ -26,6 +26,11 @@ const READ_BYTES: usize = 1 << 20;
 /// and file systems allow 255.
 const REPEATED_NAME_BYTES_MAX: usize = 232;
 
+/// Makes the name of a file durable.
+pub(crate) fn sync_name(file: &Path) -> anyhow::Result<()> {
+    sync_directory(directory(file))
+}
+
 /// A file that does not have its final name yet. If it is dropped before `commit`, it is deleted,
 /// unless it was begun by [`AtomicFile::resume`].
 pub(crate) struct AtomicFile {
@@ -118,7 +123,7 @@ impl AtomicFile {
             .with_context(|| format!("sync {}", self.target.display()))?;
         let target = self.target.clone();
         self.rename()?;
-        sync_directory(directory(&target))
+        sync_name(&target)
     }
 
     /// Gives the file its name, though it is not durable yet. Returns the file.

@@ -23,7 +23,6 @@ mod report;
 mod stats;
 mod target;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -315,8 +314,8 @@ fn default_threads() -> usize {
 /// Refuses ids of processes that do not exist, before anything is measured.
 fn check_pids(pids: &[ServerPid]) -> anyhow::Result<()> {
     for ServerPid { pid, .. } in pids {
-        if !PathBuf::from(format!("/proc/{pid}/stat")).exists() {
-            bail!("--server-pid {pid}: no such process");
+        if platform::system::ProcessUsage::of(*pid).is_none() {
+            bail!("--server-pid {pid}: no such process, or this system is not Linux");
         }
     }
     Ok(())

@@ -32,7 +32,6 @@ use node::Endpoints;
 use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
 use s3_client::S3Client;
-use wire::cluster_key::ClusterKey;
 use wire::om::Secret;
 
 use self::files::{ServerFiles, on_loopback};
@@ -446,11 +445,25 @@ impl Server {
         let key = match self.key_file() {
             Some(file) => {
                 let cluster = ClusterIdentity::load(&file)?;
-                ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?))
+                ClientKey::Cluster(cluster.key()?)
             }
             None => ClientKey::Access(self.access_key(url)?),
         };
         Ok(Client::new(address, self.tls(url)?, key))
+    }
+
+    /// Gives a new fingerprint to the saved profiles that know this server by its old one.
+    pub(crate) fn pin(&self, fingerprint: wire::join::Fingerprint) -> anyhow::Result<()> {
+        let Some(used) = self.profile.as_ref().filter(|it| it.fingerprint.is_some()) else {
+            return Ok(());
+        };
+        for name in Profile::saved_names() {
+            let saved = Profile::saved(&name).unwrap_or_default();
+            if let Some(saved) = saved.filter(|it| it.fingerprint == used.fingerprint) {
+                Profile { fingerprint: Some(fingerprint), ..saved }.save(&name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a client of S3.
@@ -521,7 +534,13 @@ impl Server {
         }
 
         let pinned = self.profile.as_ref().and_then(|profile| profile.fingerprint);
-        let pinned = pinned.or_else(|| self.files.as_ref()?.endpoints.fingerprint);
+        let pinned = pinned.or_else(|| {
+            // The key may have been rotated since the start.
+            let files = self.files.as_ref()?;
+            let at_start = files.endpoints.fingerprint?;
+            let cluster = ClusterIdentity::load(&files.cluster_file()).ok();
+            cluster.and_then(|cluster| cluster.fingerprint()).or(Some(at_start))
+        });
         if let Some(fingerprint) = pinned.filter(|_| self.known_admin_url() == Some(url)) {
             return Ok(Some(CertificatePin::Authority(fingerprint).into_tls(None, None)));
         }

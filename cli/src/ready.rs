@@ -2,7 +2,7 @@
 //!
 //! The check must work whatever the server's ports, certificates and directories are, and it does
 //! not know the server's arguments. So the image names a Unix socket in a variable, and the server
-//! answers there while it is ready.
+//! answers there whether it can serve.
 //!
 //! Not here: the checks over HTTP (`admin::health`).
 
@@ -15,12 +15,17 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use node::Node;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 
 /// The variable that names the socket.
 pub(crate) const SOCKET_VARIABLE: &str = "FERROZONE_READY_SOCKET";
-const ANSWER: &[u8; 6] = b"ready\n";
+const ANSWER: &str = "ready\n";
+/// What any other answer begins with.
+const WAITING: &str = "waiting for ";
+/// Maximum length of an answer in bytes.
+const ANSWER_BYTES_MAX: u64 = 1024;
 /// Maximum time to wait for the answer of a server that hangs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts of `--wait`, and after a failure to accept a connection.
@@ -52,21 +57,25 @@ pub(crate) fn run(args: &ReadyArgs) -> anyhow::Result<ExitCode> {
 
 /// Fails unless the server answers on its socket.
 pub(crate) fn ask(socket: &Path) -> anyhow::Result<()> {
-    let mut stream = UnixStream::connect(socket)?;
+    let stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    let mut answer = [0; ANSWER.len()];
-    stream.read_exact(&mut answer).context("it does not answer")?;
-    ensure!(answer == *ANSWER, "another program answers");
+    let mut answer = String::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).context("it does not answer")?;
+    ensure!(!answer.starts_with(WAITING), "it is {}", answer.trim_end());
+    ensure!(answer == ANSWER, "another program answers");
     Ok(())
 }
 
 /// Answers on the socket until the future is dropped. If that is not possible, only the health
 /// check fails, and the server goes on.
-pub(crate) async fn answer(socket: Option<&Path>) -> std::convert::Infallible {
+pub(crate) async fn answer(socket: Option<&Path>, node: &Node) -> std::convert::Infallible {
     match socket.map(listen) {
         Some(Ok(listener)) => loop {
             match listener.accept().await {
-                Ok((mut stream, _)) => drop(stream.write_all(ANSWER).await),
+                Ok((mut stream, _)) => {
+                    let waiting = node.awaited().map(|what| format!("{WAITING}{what}\n"));
+                    drop(stream.write_all(waiting.as_deref().unwrap_or(ANSWER).as_bytes()).await);
+                }
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         },

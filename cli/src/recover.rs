@@ -10,7 +10,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use admin_api::{ConfirmRestore, Refusal};
+use admin_api::{ConfirmRestore, OpenStore, Refusal};
 use anyhow::Context;
 use clap::Args;
 use node::config::Config;
@@ -18,9 +18,7 @@ use node::disk_set::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
 use node::{Endpoints, SetupError};
 use platform::disk::block_file;
 use wire::ids::OmGroupId;
-use wire::reconcile::{
-    GetReconciliation, OpenStore, OrphanHold, ReconciliationStatus, StartReconciliation,
-};
+use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
 
 use crate::admin::CliContext;
 use crate::admin::reconcile;
@@ -45,7 +43,8 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     only: Vec<PathBuf>,
     /// The OM group to recover [default: that of the backup or of this node, or the one without a
-    /// leader]. Group 0 is recovered together with SCM. With --confirm, the only group to confirm.
+    /// leader]. Group 0 is recovered together with SCM. On a running store, the only group to open
+    /// or to confirm.
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(OmGroupId::COUNT_MAX)))]
     om_group: Option<u8>,
@@ -88,7 +87,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         args.open && !args.dry_run && options.sources.is_empty() && options.lost.is_empty();
     let mut recovery = match Recovery::survey(config.clone(), options).await {
         Err(error) if error.is::<StoreInUse>() && only_opens => {
-            return open(&running_store(&args, &config)?).await;
+            return open(&running_store(&args, &config)?, args.om_group.map(OmGroupId)).await;
         }
         Err(error) => return Err(Refusal::conflict(format!("{error:#}")).into()),
         Ok(recovery) => recovery,
@@ -170,16 +169,16 @@ async fn report_buckets(context: &CliContext) -> anyhow::Result<ReconciliationSt
     Ok(status)
 }
 
-async fn open(context: &CliContext) -> anyhow::Result<ExitCode> {
+async fn open(context: &CliContext, om_group: Option<OmGroupId>) -> anyhow::Result<ExitCode> {
     report_buckets(context).await?;
-    println!(
-        "{}",
-        match context.api.call(OpenStore {}).await?.was_awaited {
-            true =>
-                "The store is open. If no newer metadata will turn up, repeat this command with --confirm in place of --open.",
-            false => "The store was open already.",
-        }
-    );
+    let what = om_group.map_or("The store".to_owned(), |id| format!("OM group {id}"));
+    match context.api.call(OpenStore { om_group }).await?.was_awaited {
+        true => println!(
+            "{what} is open. If no newer metadata will turn up, repeat this command with --confirm \
+             in place of --open."
+        ),
+        false => println!("{what} was open already."),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -209,7 +208,9 @@ async fn confirm(context: &CliContext, om_group: Option<OmGroupId>) -> anyhow::R
             false => "Nothing was waiting for a confirmation.",
         }
     );
-    if status.is_closed {
+    if status.is_closed && om_group.is_some() {
+        println!("An OM group is still closed. `ferrozone status` says how to open it.");
+    } else if status.is_closed {
         println!(
             "The store is still closed. To admit clients, repeat this command with --open in place of --confirm."
         );

@@ -7,12 +7,8 @@
 //! Not here: what ends a series of restarts that do not help (`consensus`).
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-/// The file of the running program, even if its name was removed or replaced since.
-const RUNNING_PROGRAM: &str = "/proc/self/exe";
 
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -33,7 +29,7 @@ fn execute_again() {
     }
 
     // The program's path comes first, because `ps` shows its last part as the process's name.
-    for path in std::env::current_exe().into_iter().chain([PathBuf::from(RUNNING_PROGRAM)]) {
+    for path in platform::system::program_paths() {
         let mut arguments = std::env::args_os();
         let name = arguments.next().unwrap_or_default();
         let error = Command::new(&path).arg0(name).args(arguments).exec();

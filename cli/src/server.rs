@@ -20,9 +20,9 @@ use clap::builder::FalseyValueParser;
 use node::config::{Config, Role, Secret};
 use node::identity::CredentialsOrigin;
 use node::join::{JoinOptions, parse_address};
-use node::{Certificates, Endpoints, Node, SetupError, systemd};
+use node::{Certificates, Endpoints, Node, SetupError};
 use platform::machine::Machine;
-use platform::open_files;
+use platform::{open_files, systemd};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 use wire::host::HostPort;
@@ -280,7 +280,7 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
             IS_LOG_QUIET.store(false, Ordering::Relaxed);
             tokio::select! {
                 () = stop.wait() => {}
-                never = ready::answer(args.ready_socket.as_deref()) => match never {},
+                never = ready::answer(args.ready_socket.as_deref(), &node) => match never {},
                 () = temporary::end_of_stdin(args.stop_with_stdin) => {}
             }
         }

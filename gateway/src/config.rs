@@ -55,6 +55,8 @@ pub struct GatewayConfig {
     pub customer_keys_without_tls: bool,
     /// The service that has the named encryption keys. None: OM has them.
     pub key_service: Option<Arc<dyn KeyService>>,
+    /// The cluster key. Session tokens end when it is rotated.
+    pub cluster_key: Option<wire::cluster_key::ClusterKey>,
     /// Verifies the tokens of OpenID Connect providers. None: all such tokens are refused.
     pub web_tokens: Option<Arc<dyn WebTokenVerifier>>,
     /// The canonical id of the first account, whose root is the root user.
@@ -169,6 +171,7 @@ impl Default for GatewayConfig {
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             customer_keys_without_tls: false,
             key_service: None,
+            cluster_key: None,
             web_tokens: None,
             first_account: None,
             reserved_buckets: Vec::new(),

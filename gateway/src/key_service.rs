@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use client::service::CallError;
 use client::session::Session;
 use serde_bytes::ByteBuf;
-use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, OpenDataKey, SealDataKey};
+use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, OpenDataKey, SealDataKey, UserId};
 
 /// Seals and opens data keys by named encryption keys, whose material it never gives away.
 #[async_trait]
@@ -38,11 +38,23 @@ pub(crate) struct EncryptionKeys {
 }
 
 impl EncryptionKeys {
-    pub(crate) async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError> {
+    /// See [`SealDataKey`]. Another service knows no accounts.
+    pub(crate) async fn seal(
+        &self,
+        key: &str,
+        data_key: &DataKey,
+        bucket_owner: Option<UserId>,
+    ) -> Result<ByteBuf, CallError> {
         match &self.named {
             Some(service) if key != CLUSTER_ENCRYPTION_KEY => service.seal(key, data_key).await,
             _ => {
-                self.om.call(SealDataKey { key: key.to_owned(), data_key: data_key.clone() }).await
+                self.om
+                    .call(SealDataKey {
+                        key: key.to_owned(),
+                        data_key: data_key.clone(),
+                        bucket_owner,
+                    })
+                    .await
             }
         }
     }

@@ -7,6 +7,7 @@ use client::service::OmService;
 use platform::disk::DiskIo;
 use platform::worker::Workers;
 use wire::block::Replication;
+use wire::cluster_key::ClusterKey;
 use wire::ids::{ClusterId, OmGroupId};
 use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};
@@ -30,7 +31,7 @@ pub struct OmConfig {
     /// The cluster. A directory that belongs to another cluster is refused.
     pub cluster_id: ClusterId,
     /// The cluster's key. It encrypts the stored secrets of access keys.
-    pub cluster_key: [u8; 32],
+    pub cluster_key: ClusterKey,
     /// Size of the state's cache in memory.
     pub cache_bytes: usize,
     /// Size of a log segment. There are at least two segments.
@@ -96,13 +97,13 @@ impl OmConfig {
     pub const JOURNAL_CHANGES_MAX: u64 = 1_000_000;
 
     /// The defaults.
-    pub fn new(disk: Arc<dyn DiskIo>, cluster_id: ClusterId, cluster_key: [u8; 32]) -> Self {
+    pub fn new(disk: Arc<dyn DiskIo>, cluster_key: ClusterKey) -> Self {
         Self {
             disk,
             replica: consensus::ReplicaConfig::default(),
             group: OmGroupId::FIRST,
             first_group: None,
-            cluster_id,
+            cluster_id: cluster_key.id,
             cluster_key,
             cache_bytes: Self::CACHE_BYTES,
             log_segment_bytes: consensus::GroupConfig::LOG_SEGMENT_BYTES,

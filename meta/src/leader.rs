@@ -134,8 +134,7 @@ mod tests {
             log_segment_bytes: 1 << 20,
             ..OmConfig::new(
                 consensus::directory(&dir.path().join("om")).unwrap(),
-                ClusterId(uuid::Uuid::from_u128(7)),
-                [3; 32],
+                wire::cluster_key::ClusterKey::new(ClusterId(uuid::Uuid::from_u128(7)), [3; 32]),
             )
         };
 

@@ -8,6 +8,9 @@
 //! A session token is encrypted in the same way, and bound to its temporary access key. So is the
 //! secret of a target, which gateways get because they call it. So is the cursor of a watch.
 //!
+//! A rotation of the cluster key rewrites no row. Earlier keys still open what they have sealed,
+//! except session tokens.
+//!
 //! Not here: verifying requests (gateway and `auth`).
 
 use base64::Engine;
@@ -18,6 +21,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde_bytes::ByteBuf;
 use sha1::Sha1;
 use sha2::Sha256;
+use wire::cluster_key::ClusterKey;
 use wire::ids::BucketId;
 use wire::message_pack;
 use wire::om::{DataKey, Rejection, Secret};
@@ -42,65 +46,73 @@ const TARGET_PURPOSE: &[u8] = b"ferrozone om seal of targets 1";
 const CURSOR_PURPOSE: &[u8] = b"ferrozone om seal of cursors 1";
 
 /// Encrypts and decrypts secrets.
-pub(crate) struct Sealer {
-    cipher: ChaCha20Poly1305,
-    /// Encrypts the material of encryption keys.
-    material: XChaCha20Poly1305,
-    /// Encrypts session tokens.
-    tokens: XChaCha20Poly1305,
-    /// Encrypts the secrets of targets.
-    targets: XChaCha20Poly1305,
-    /// Encrypts the cursors of watches.
-    cursors: XChaCha20Poly1305,
-}
+pub(crate) struct Sealer(ClusterKey);
 
 /// A nonce that is long enough to be drawn at random any number of times.
 type LongNonce = [u8; 24];
 
 impl Sealer {
-    pub(crate) fn new(cluster_key: &[u8; 32]) -> Self {
-        let key = hmac_sha256(cluster_key, PURPOSE);
-        let material = hmac_sha256(cluster_key, MATERIAL_PURPOSE);
-        Self {
-            cipher: chacha20poly1305::KeyInit::new(&key.into()),
-            material: chacha20poly1305::KeyInit::new(&material.into()),
-            tokens: chacha20poly1305::KeyInit::new(&hmac_sha256(cluster_key, TOKEN_PURPOSE).into()),
-            targets: chacha20poly1305::KeyInit::new(
-                &hmac_sha256(cluster_key, TARGET_PURPOSE).into(),
-            ),
-            cursors: chacha20poly1305::KeyInit::new(
-                &hmac_sha256(cluster_key, CURSOR_PURPOSE).into(),
-            ),
-        }
+    pub(crate) fn new(cluster_key: &ClusterKey) -> Self {
+        Self(cluster_key.clone())
+    }
+
+    /// Returns the cipher that encrypts for a purpose.
+    fn cipher<C: chacha20poly1305::KeyInit>(&self, purpose: &[u8]) -> C {
+        derive(&self.0.ring().current, purpose)
+    }
+
+    /// Tries the ciphers of a purpose, the newest first.
+    fn try_ciphers<C: chacha20poly1305::KeyInit, T>(
+        &self,
+        purpose: &[u8],
+        open: impl Fn(&C) -> Option<T>,
+    ) -> Option<T> {
+        let ring = self.0.ring();
+        // Whoever has an earlier key could forge tokens with it.
+        let former = ring.former.iter().filter(|_| purpose != TOKEN_PURPOSE);
+        let mut secrets = std::iter::once(&ring.current).chain(&ring.next).chain(former);
+        secrets.find_map(|secret| open(&derive(secret, purpose)))
+    }
+
+    fn decrypt(&self, purpose: &[u8], name: &str, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        self.try_ciphers(purpose, |cipher| decrypt_bytes(cipher, name, sealed))
     }
 
     /// Returns a cursor that is valid only for `scope`. It differs each time, so a client cannot
     /// even tell whether the position has moved.
     pub(crate) fn seal_cursor(&self, scope: &str, bucket: BucketId, sequence: u64) -> ByteBuf {
-        encrypt(&self.cursors, scope, &pair(bucket.0, sequence), wire::random::array()).into()
+        encrypt(
+            &self.cipher(CURSOR_PURPOSE),
+            scope,
+            &pair(bucket.0, sequence),
+            wire::random::array(),
+        )
+        .into()
     }
 
     /// Returns the bucket and the sequence number of a cursor, if it was made for `scope`.
     pub(crate) fn open_cursor(&self, scope: &str, cursor: &[u8]) -> Option<(BucketId, u64)> {
-        let plain = decrypt_bytes(&self.cursors, scope, cursor)?;
+        let plain = self.decrypt(CURSOR_PURPOSE, scope, cursor)?;
         let both = u128::from_be_bytes(plain.as_slice().try_into().ok()?);
         Some((BucketId((both >> 64) as u64), both as u64))
     }
 
     /// Encrypts the secret of the target with this name.
     pub(crate) fn seal_target_secret(&self, name: &str, secret: &Secret) -> ByteBuf {
-        encrypt(&self.targets, name, secret.0.as_bytes(), wire::random::array()).into()
+        encrypt(&self.cipher(TARGET_PURPOSE), name, secret.0.as_bytes(), wire::random::array())
+            .into()
     }
 
     /// Returns the secret of a target. None if it was encrypted under another cluster key.
     pub(crate) fn open_target_secret(&self, name: &str, sealed: &ByteBuf) -> Option<Secret> {
-        String::from_utf8(decrypt_bytes(&self.targets, name, sealed)?.to_vec()).ok().map(Secret)
+        String::from_utf8(self.decrypt(TARGET_PURPOSE, name, sealed)?.to_vec()).ok().map(Secret)
     }
 
     /// Returns the session token for a temporary access key.
     pub(crate) fn seal_token(&self, access_key: &str, claims: &TokenClaims) -> Secret {
         let plain = Zeroizing::new(message_pack::encode(claims));
-        let sealed = encrypt(&self.tokens, access_key, &plain, wire::random::array());
+        let sealed =
+            encrypt(&self.cipher(TOKEN_PURPOSE), access_key, &plain, wire::random::array());
         Secret(URL_SAFE_NO_PAD.encode(sealed))
     }
 
@@ -111,7 +123,7 @@ impl Sealer {
         token: &Secret,
     ) -> Result<TokenClaims, Rejection> {
         let sealed = URL_SAFE_NO_PAD.decode(&token.0).ok();
-        let plain = sealed.and_then(|sealed| decrypt_bytes(&self.tokens, access_key, &sealed));
+        let plain = sealed.and_then(|sealed| self.decrypt(TOKEN_PURPOSE, access_key, &sealed));
         plain.and_then(|plain| message_pack::decode(&plain).ok()).ok_or(Rejection::InvalidToken)
     }
 
@@ -122,7 +134,7 @@ impl Sealer {
         material: &[u8; 32],
         nonce: LongNonce,
     ) -> ByteBuf {
-        ByteBuf::from(encrypt(&self.material, key, material, nonce))
+        ByteBuf::from(encrypt(&self.cipher(MATERIAL_PURPOSE), key, material, nonce))
     }
 
     /// Whether a version's material was sealed under this cluster key.
@@ -152,14 +164,15 @@ impl Sealer {
     }
 
     fn cipher_of(&self, key: &str, version: &EncryptionKeyVersion) -> Option<XChaCha20Poly1305> {
-        let material = decrypt(&self.material, key, &version.sealed)?;
+        let material =
+            self.try_ciphers(MATERIAL_PURPOSE, |it| decrypt(it, key, &version.sealed))?;
         Some(chacha20poly1305::KeyInit::new((&*material).into()))
     }
 
     pub(crate) fn seal(&self, access_key: &str, secret: &str, nonce: &[u8; 12]) -> ByteBuf {
         let payload = Payload { msg: secret.as_bytes(), aad: access_key.as_bytes() };
         let sealed = self
-            .cipher
+            .cipher::<ChaCha20Poly1305>(PURPOSE)
             .encrypt(nonce.into(), payload)
             .expect("a secret is far below the cipher's limit");
         ByteBuf::from(sealed)
@@ -167,10 +180,16 @@ impl Sealer {
 
     /// Returns the secret. None if it was encrypted under another cluster key.
     pub(crate) fn open(&self, access_key: &str, row: &AccessKeyRow) -> Option<Zeroizing<String>> {
-        let payload = Payload { msg: &row.sealed, aad: access_key.as_bytes() };
-        let secret = self.cipher.decrypt((&row.nonce).into(), payload).ok()?;
+        let secret = self.try_ciphers(PURPOSE, |cipher: &ChaCha20Poly1305| {
+            let payload = Payload { msg: &row.sealed, aad: access_key.as_bytes() };
+            cipher.decrypt((&row.nonce).into(), payload).ok()
+        })?;
         String::from_utf8(secret).ok().map(Zeroizing::new)
     }
+}
+
+fn derive<C: chacha20poly1305::KeyInit>(secret: &[u8; 32], purpose: &[u8]) -> C {
+    C::new_from_slice(&hmac_sha256(secret, purpose)).expect("ChaCha20 has keys of 32 bytes")
 }
 
 /// Returns the nonce and the encrypted key, bound to `name`.
@@ -220,13 +239,36 @@ fn hmac_sha256(key: &[u8], data: &[u8]) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use wire::cluster_key::KeyRing;
     use wire::om::UserId;
 
     use super::*;
 
+    fn sealer_of(secret: u8) -> Sealer {
+        Sealer::new(&ClusterKey::new(Default::default(), [secret; 32]))
+    }
+
+    #[test]
+    fn an_earlier_key_opens_stored_secrets_but_no_tokens() {
+        let (old, new, secret) = (sealer_of(1), sealer_of(2), Secret("s".into()));
+        let stored = old.seal_target_secret("a", &secret);
+        let token = encrypt(&old.cipher(TOKEN_PURPOSE), "a", b"claims", [0; 24]);
+        assert!(old.decrypt(TOKEN_PURPOSE, "a", &token).is_some());
+
+        new.0.set_ring(KeyRing { current: [2; 32], former: vec![[1; 32]], ..KeyRing::default() });
+        assert_eq!(new.open_target_secret("a", &stored), Some(secret.clone()));
+        assert!(new.decrypt(TOKEN_PURPOSE, "a", &token).is_none());
+
+        // A node that has only prepared the new key can lead after one that has switched.
+        let stored = new.seal_target_secret("a", &secret);
+        assert_eq!(old.open_target_secret("a", &stored), None);
+        old.0.set_ring(KeyRing { current: [1; 32], next: Some([2; 32]), ..KeyRing::default() });
+        assert_eq!(old.open_target_secret("a", &stored), Some(secret));
+    }
+
     #[test]
     fn sealed_secret_opens_only_under_its_key_and_name() {
-        let sealer = Sealer::new(&[1; 32]);
+        let sealer = sealer_of(1);
         let nonce = [7; 12];
         let sealed = sealer.seal("AK", "secret", &nonce);
         let row = AccessKeyRow {
@@ -240,12 +282,12 @@ mod tests {
 
         assert_eq!(sealer.open("AK", &row).as_deref().map(String::as_str), Some("secret"));
         assert_eq!(sealer.open("OTHER", &row), None);
-        assert_eq!(Sealer::new(&[2; 32]).open("AK", &row), None);
+        assert_eq!(sealer_of(2).open("AK", &row), None);
     }
 
     #[test]
     fn data_keys_open_only_under_the_version_that_sealed_them() {
-        let sealer = Sealer::new(&[1; 32]);
+        let sealer = sealer_of(1);
         let version = |material, nonce| EncryptionKeyVersion {
             created_ms: 0,
             sealed: sealer.seal_material("a", &[material; 32], [nonce; 24]),
@@ -258,7 +300,7 @@ mod tests {
         assert_eq!(sealer.open_data_key("a", &second, &sealed), None);
         assert_eq!(sealer.open_data_key("b", &first, &sealed), None);
         assert_eq!(sealer.open_data_key("a", &first, &sealed[..30]), None);
-        assert!(!Sealer::new(&[2; 32]).opens("a", &first));
+        assert!(!sealer_of(2).opens("a", &first));
     }
 
     /// The example of Amazon's Signature Version 4 documentation ("Deriving the signing key").

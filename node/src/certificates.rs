@@ -14,6 +14,7 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 use wire::clock;
+use wire::join::Fingerprint;
 
 /// How many years certificates are valid.
 const VALIDITY_YEARS: i16 = 10;
@@ -68,6 +69,12 @@ impl CertificateAuthority {
             params.signed_by(&key, &self.issuer).context("sign the node's certificate")?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
+}
+
+/// Returns the fingerprint of an authority's certificate in PEM.
+pub(crate) fn fingerprint_of(certificate: &str) -> anyhow::Result<Fingerprint> {
+    let pem = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).ok();
+    Ok(Fingerprint::of(&pem.context("the authority's certificate is damaged")?.1.contents))
 }
 
 fn authority_params(cluster: &str) -> anyhow::Result<CertificateParams> {

@@ -30,7 +30,7 @@ pub struct Endpoints {
     /// File with the certificate of the admin port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admin_certificate: Option<PathBuf>,
-    /// The cluster's fingerprint, if the admin port has the cluster's own certificate.
+    /// The cluster's fingerprint at the start, if the admin port has the cluster's own certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<Fingerprint>,
 }

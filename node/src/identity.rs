@@ -17,6 +17,7 @@ use wire::cluster_key::body_digest;
 use wire::ids::ClusterId;
 use wire::om::{RootKey, Secret};
 
+pub use crate::cluster_identity::ClusterIdentity;
 use crate::config::{Config, Group};
 use crate::files::{
     NODE_NAME, check_private, credentials_file, is_in_read_only_directory, read_json, write_json,
@@ -31,21 +32,7 @@ const SECRET_LETTERS: &[u8; 64] =
 /// The version of a copy that only stands in until the node has fetched OM's.
 const UNKNOWN_VERSION: u64 = u64::MAX;
 
-/// The cluster this node belongs to.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ClusterIdentity {
-    /// The id of the cluster.
-    pub id: ClusterId,
-    /// 32 random bytes in hexadecimal.
-    key: String,
-}
-
 impl ClusterIdentity {
-    /// Generates a new cluster.
-    pub fn random() -> Self {
-        Self { id: ClusterId::random(), key: hex::encode(wire::random::array::<32>()) }
-    }
-
     /// Reads the cluster's identity, or generates one for the fresh data directory of a single
     /// server.
     pub fn establish(config: &Config) -> anyhow::Result<Self> {
@@ -104,20 +91,13 @@ impl ClusterIdentity {
                 cluster.id
             );
         }
+
+        let Some(joined) = &config.joined else { return Ok(cluster) };
+        let renewed = joined.renewed.as_ref().and_then(|newer| cluster.renewed_by(newer));
+        renewed.iter().try_for_each(|renewed| write_json(&file, renewed))?;
+        let cluster = renewed.unwrap_or(cluster);
+        joined.follow(&cluster)?;
         Ok(cluster)
-    }
-
-    /// Reads the identity of a cluster that exists.
-    pub fn load(file: &Path) -> anyhow::Result<Self> {
-        read_json(file)?.with_context(|| format!("{} does not exist", file.display()))
-    }
-
-    /// Returns the cluster key.
-    pub fn key(&self) -> anyhow::Result<[u8; 32]> {
-        let mut key = [0; 32];
-        hex::decode_to_slice(&self.key, &mut key)
-            .context("cluster.json: the key is not 64 hexadecimal digits")?;
-        Ok(key)
     }
 }
 

@@ -17,6 +17,7 @@
 //!   their recovery;
 //! * [`backup_file`], `backup_schedule`: the file of a backup, and making one regularly;
 //! * [`hooks`]: where the simulator looks into a node;
+//! * `cluster_identity`, `keys`, `admin_keys`: the cluster key and its rotation;
 //! * `root_key`: keeps root's credentials the same on all nodes;
 //! * `web_identity`: the OpenID Connect issuers of STS and the console;
 //! * `alerts`: sends the problems of the store to webhooks;
@@ -28,12 +29,14 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
+mod admin_keys;
 mod admin_port;
 mod alerts;
 mod backup;
 pub mod backup_file;
 mod backup_schedule;
 mod certificates;
+mod cluster_identity;
 pub mod config;
 mod console;
 mod contacts;
@@ -46,6 +49,7 @@ mod foreign_data;
 pub mod hooks;
 pub mod identity;
 pub mod join;
+mod keys;
 mod link_check;
 mod listeners;
 mod minio_targets;
@@ -56,7 +60,6 @@ mod role_config;
 mod roles;
 mod root_key;
 mod s3;
-pub mod systemd;
 mod upgrade;
 mod vault;
 mod web_identity;

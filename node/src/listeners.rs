@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use client::http::tls::{Tls, TlsFiles};
+use client::http::tls::{ClusterCertificates, Tls, TlsFiles};
 use futures_util::future::join_all;
 use gateway::ConsoleLocation;
 use platform::net::Listener;
@@ -31,7 +31,8 @@ pub struct Certificates {
 impl Certificates {
     pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
         let Config { s3, admin, console, .. } = config;
-        let own = config.joined.as_ref().map(|node| node.record.lock().tls(false)).transpose()?;
+        let own = config.joined.as_ref().map(|node| Tls::of_cluster(&node.certificates(), false));
+        let own = own.transpose()?;
         Ok(Self {
             s3: open_tls(&s3.certificate, &s3.key, None)?,
             admin: open_tls(&admin.certificate, &admin.key, None)?.or(own.clone()),
@@ -43,13 +44,19 @@ impl Certificates {
     /// Opens only the certificates for other nodes.
     pub(crate) fn internal_of(config: &Config) -> anyhow::Result<Option<Arc<Tls>>> {
         if let Some(node) = &config.joined {
-            return node.record.lock().tls(true).map(Some);
+            return node.internal_tls().map(Some);
         }
         let internal = &config.internal;
         match internal.tls {
             true => open_tls(&internal.certificate, &internal.key, internal.ca.clone()),
             false => Ok(None),
         }
+    }
+
+    /// Replaces the certificates that the cluster has made.
+    pub(crate) fn renew(&self, own: &ClusterCertificates) -> anyhow::Result<()> {
+        let all = [&self.admin, &self.console, &self.internal];
+        Ok(all.into_iter().flatten().try_for_each(|tls| tls.renew(own))?)
     }
 
     /// Starts the workers that read the certificates again when their files change.
@@ -157,7 +164,7 @@ impl Listeners {
             admin: url(&self.admin, &certificates.admin)?,
             console: console.transpose()?,
             region: config.s3.region.clone(),
-            fingerprint: joined.map(|node| node.fingerprint),
+            fingerprint: joined.map(|node| node.fingerprint()).transpose()?,
             credentials_file: Some(std::path::absolute(config.credentials_file())?),
             s3_certificate: config.s3.certificate.as_ref().map(std::path::absolute).transpose()?,
             admin_certificate: config

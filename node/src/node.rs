@@ -23,8 +23,8 @@ use platform::{memory, task};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
-use wire::cluster_key::ClusterKey;
 
+use crate::admin_keys::AdminKeys;
 use crate::admin_port::{self, AdminApi};
 use crate::alerts::Alerts;
 use crate::backup::LocalBackups;
@@ -35,6 +35,7 @@ use crate::endpoints::Endpoints;
 use crate::error::SetupError;
 use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin, RootKeyFile};
 use crate::join::{Sponsor, common_settings};
+use crate::keys::NodeKeys;
 use crate::listeners::{Certificates, Listeners, scheme};
 use crate::roles::{RoleContext, Roles};
 use crate::root_key::RootKeyKeeper;
@@ -51,7 +52,7 @@ type ServerTask = JoinHandle<io::Result<()>>;
 pub struct Node {
     machine: Machine,
     config: Config,
-    cluster: ClusterIdentity,
+    keys: Arc<NodeKeys>,
     root: RootKeyKeeper,
     root_origin: CredentialsOrigin,
     endpoints: Endpoints,
@@ -105,6 +106,7 @@ impl Node {
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
         let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
         let certificates = Certificates::open(&config)?;
+        let keys = NodeKeys::new(cluster, config.joined.clone(), certificates.clone())?;
         let listeners = Listeners::bind(&config).await?;
         let endpoints = listeners.endpoints(&config, &certificates)?;
         let console_location = listeners.console_location(&config, &certificates)?;
@@ -148,29 +150,29 @@ impl Node {
 
         let tls = certificates.internal.clone();
         let context =
-            RoleContext { config: &config, cluster: &cluster, tls, workers, readiness: &readiness };
+            RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
-        let root = RootKeyKeeper::new(&config, roles.om.clone(), s3::root_user(&cluster), root);
+        let root = RootKeyKeeper::new(&config, roles.om.clone(), s3::root_user(&keys.key), root);
         let sponsor = config.joined.clone().map(|node| {
             let (om, scm) = (roles.om.clone(), roles.scm.clone());
             Arc::new(Sponsor {
                 node,
                 settings: common_settings(&config),
-                cluster: cluster.clone(),
+                keys: keys.clone(),
                 root: root.shared(),
                 om,
                 scm,
             })
         });
         if let Some((sponsor, tls)) = sponsor.as_ref().zip(certificates.internal.as_ref()) {
-            tls.admit_guests(sponsor.handler()?);
+            tls.admit_guests(sponsor.handler());
         }
 
         let mut node = Self {
             machine: Machine::current(),
             config,
-            cluster,
+            keys,
             root,
             root_origin,
             endpoints,
@@ -231,7 +233,8 @@ impl Node {
     }
 
     async fn open_s3(&mut self) -> anyhow::Result<()> {
-        let Self { config, cluster, root, roles, readiness, draining, .. } = self;
+        let Self { config, keys, root, roles, readiness, draining, .. } = self;
+        let cluster = &keys.key;
         roles.disk_set.wait_ready(readiness).await.context(SetupError)?;
 
         if self.s3_listener.is_some() {
@@ -293,6 +296,11 @@ impl Node {
         status.await.is_ok_and(|status| status.is_closed)
     }
 
+    /// Returns what the node waits for before it can serve, or `None` if it can.
+    pub fn awaited(&self) -> Option<String> {
+        self.readiness.awaited()
+    }
+
     /// Returns the URLs at which the node listens.
     pub fn endpoints(&self) -> &Endpoints {
         &self.endpoints
@@ -332,14 +340,15 @@ impl Node {
     }
 
     fn admin_context(&self) -> anyhow::Result<Arc<admin::AdminContext>> {
-        let Self { config, cluster, root, roles, throttle, gateway, .. } = self;
+        let Self { config, keys, root, roles, throttle, gateway, .. } = self;
+        let issuer = AdminKeys { keys: keys.clone(), root: root.clone() };
         let root = admin::RootCredentials {
             key: root.shared(),
             region: config.s3.region.clone(),
             throttle: throttle.clone(),
         };
-        let key = ClusterKey::new(cluster.id, cluster.key()?);
-        let owner = s3::root_user(cluster).id;
+        let key = keys.key.clone();
+        let owner = s3::root_user(&key).id;
 
         let operators = admin::AdminContext::new(
             roles.om.clone(),
@@ -357,12 +366,11 @@ impl Node {
             operators.set_uses_vault();
         }
         operators.set_nodes(Box::new(roles.nodes()));
-        if let Some((node, address)) = config.joined.as_ref().zip(roles.address.clone()) {
-            operators.set_token_issuer(admin::TokenIssuer {
-                key,
-                fingerprint: node.fingerprint,
-                address,
-            });
+        if let Some(address) = roles.address.clone().filter(|_| config.joined.is_some()) {
+            operators.set_token_issuer(admin::TokenIssuer { key, address });
+        }
+        if config.joined.is_some() || !config.is_cluster() {
+            operators.set_key_issuer(Box::new(issuer));
         }
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));

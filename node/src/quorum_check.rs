@@ -1,6 +1,8 @@
 //! Checks every second that this node can reach a quorum of OM, for `/healthz/ready`. Only
 //! group 0 counts. A node of a cluster learns of the other groups from it.
 //!
+//! It also tells whether the store has a disk, and when the node has caught up after its start.
+//!
 //! Not here: how long a node stays ready without one (`admin::Readiness`).
 
 use std::sync::Arc;
@@ -8,8 +10,10 @@ use std::time::Duration;
 
 use admin::Readiness;
 use client::service::{OmService, call_om};
+use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 use wire::operator::GetGroup;
 use wire::status::Failure;
 use wire::upgrade::GetFeatureLevel;
@@ -25,6 +29,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct QuorumCheck {
     pub(crate) om: Arc<dyn OmService>,
     pub(crate) readiness: Readiness,
+    /// Waits until the voters have caught up. Its calls may be slow, so it does not run in a turn.
+    pub(crate) catching_up: Option<AbortOnDropHandle<()>>,
 }
 
 impl Worker for QuorumCheck {
@@ -46,6 +52,15 @@ impl Worker for QuorumCheck {
         // In a cluster, the list of groups takes the place of these calls, unless it is late.
         if set.learn_om_groups().await || timeout(CHECK_TIMEOUT, check).await == Ok(true) {
             self.readiness.record_quorum();
+        }
+        self.readiness.set_lost_disks(set.has_lost_all_data_disks());
+
+        if self.catching_up.is_none() && self.readiness.awaited().is_none() {
+            let (set, readiness) = (set.clone(), self.readiness.clone());
+            self.catching_up = Some(AbortOnDropHandle::new(task::spawn(async move {
+                set.wait_until_caught_up().await;
+                readiness.set_caught_up();
+            })));
         }
         Ok(Progress::done(1))
     }

@@ -11,6 +11,7 @@ use meta::OmConfig;
 use platform::fs;
 use platform::open_files::share;
 use scm::ScmConfig;
+use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
@@ -18,7 +19,6 @@ use wire::upgrade::FeatureLevel;
 
 use crate::config::{Config, Group, Replicas};
 use crate::error::SetupError;
-use crate::identity::ClusterIdentity;
 
 /// Maximum size of a segment of SCM's log.
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
@@ -34,7 +34,7 @@ pub(crate) fn segment_bytes(config: &Config, group: Group) -> u64 {
 /// Returns the settings of a replica without peers.
 pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
     ReplicaConfig {
-        first_level: FeatureLevel::NEWEST,
+        first_level: FeatureLevel::newest(),
         scrub_interval: Some(config.om.state_scrub_interval.0),
         reserve_bytes: config.is_temporary.then_some(0),
         ..ReplicaConfig::default()
@@ -59,7 +59,7 @@ pub(crate) fn with_peers(config: &Config) -> ReplicaConfig {
     ReplicaConfig { log_first_segment_bytes: Some(config.om.log_segment.0), ..sole_voter(config) }
 }
 
-pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity, dir: PathBuf) -> ScmConfig {
+pub(crate) fn scm_config(config: &Config, cluster: &ClusterKey, dir: PathBuf) -> ScmConfig {
     ScmConfig {
         container_bytes_max: config.scm.container_size.0,
         open_containers: config.scm.open_containers,
@@ -77,7 +77,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterIdentity, dir: PathBu
 
 pub(crate) fn datanode_config(
     config: &Config,
-    cluster: &ClusterIdentity,
+    cluster: &ClusterKey,
     address: Option<HostPort>,
 ) -> DatanodeConfig {
     let defaults = DatanodeConfig::new(cluster.id);
@@ -98,7 +98,7 @@ pub(crate) fn datanode_config(
 
 pub(crate) fn om_config(
     config: &Config,
-    cluster: &ClusterIdentity,
+    cluster: &ClusterKey,
     dir: &Path,
 ) -> anyhow::Result<OmConfig> {
     let disk = fs::open_own_dir(dir)
@@ -129,7 +129,7 @@ pub(crate) fn om_config(
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
         default_replication: replication.into(),
-        ..OmConfig::new(disk, cluster.id, cluster.key()?)
+        ..OmConfig::new(disk, cluster.clone())
     })
 }
 

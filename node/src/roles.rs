@@ -24,7 +24,6 @@ use platform::net::Listener;
 use platform::worker::Workers;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use wire::cluster_key::ClusterKey;
 use wire::domain::NodeHardware;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
@@ -36,7 +35,7 @@ use crate::disk_set::{
     DiskSet, DiskSetLinks, NodeEndpoint, NodeSurveys, OtherNodes, Survey, Voters,
 };
 use crate::error::SetupError;
-use crate::identity::ClusterIdentity;
+use crate::keys::NodeKeys;
 use crate::link_check::LinkCheck;
 use crate::listeners::bind;
 use crate::network::{Network, ServedRoles};
@@ -46,7 +45,7 @@ use crate::worker_report::WorkerReport;
 /// What all roles are started with.
 pub(crate) struct RoleContext<'a> {
     pub(crate) config: &'a Config,
-    pub(crate) cluster: &'a ClusterIdentity,
+    pub(crate) keys: &'a Arc<NodeKeys>,
     /// Certificates, if the nodes use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) workers: Arc<Workers>,
@@ -81,8 +80,8 @@ impl Roles {
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        let RoleContext { config, cluster, tls, workers, readiness } = &context;
-        let cluster_key = ClusterKey::new(cluster.id, cluster.key()?);
+        let RoleContext { config, keys, tls, workers, readiness } = &context;
+        let cluster_key = keys.key.clone();
         let nodes = OtherNodes::of(config, &cluster_key, tls.clone())?;
         let groups = config.groups().chain(survey.added_groups()).collect();
         let surveys =
@@ -99,7 +98,7 @@ impl Roles {
         let (links, served, first_om) = link(config, &network, address.clone(), nodes);
         let (om, scm, datanodes) = (links.om.clone(), links.scm.clone(), links.datanodes.clone());
         let disk_set =
-            DiskSet::start(config, cluster, (survey, &surveys), links, workers, readiness).await;
+            DiskSet::start(config, keys, (survey, &surveys), links, workers, readiness).await;
         let disk_set = disk_set.context(SetupError)?;
 
         let (set, rack, has_several) =
@@ -115,8 +114,13 @@ impl Roles {
             node: config.node.name.clone(),
             address: address.clone(),
             hardware: Box::new(hardware),
+            keys: Some((*keys).clone()),
         };
-        let check = QuorumCheck { om: om.first().clone(), readiness: (*readiness).clone() };
+        let check = QuorumCheck {
+            om: om.first().clone(),
+            readiness: (*readiness).clone(),
+            catching_up: None,
+        };
         let mut node_workers = vec![workers.start(&scm, report)];
         node_workers.push(workers.start(&disk_set, check));
         if config.is_cluster() {

@@ -8,6 +8,7 @@
 //! starts with an old password does not bring it back. Other nodes apply theirs at every start.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::router::OmRouter;
@@ -32,6 +33,7 @@ pub(crate) struct RootKeyKeeper {
     om: Arc<OmRouter>,
     user: UserInfo,
     key: Arc<RwLock<RootKey>>,
+    has_synced: Arc<AtomicBool>,
     /// What the disks have. `None` unless the node has joined, because its files are the operator's.
     saved: Option<RootKeyFile>,
 }
@@ -44,7 +46,13 @@ impl RootKeyKeeper {
         file: RootKeyFile,
     ) -> Self {
         let key = Arc::new(RwLock::new(file.key.clone()));
-        Self { om, user, key, saved: config.joined.is_some().then_some(file) }
+        Self {
+            om,
+            user,
+            key,
+            has_synced: Arc::default(),
+            saved: config.joined.is_some().then_some(file),
+        }
     }
 
     /// Returns a handle that always has the node's current copy.
@@ -57,8 +65,17 @@ impl RootKeyKeeper {
         Credentials { access_key, secret_key: secret_key.0 }
     }
 
+    /// Returns whether the copy was compared with OM's since the start.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.has_synced.load(Ordering::Acquire)
+    }
+
     /// Makes OM and the copy in memory agree. Returns whether either has changed.
     pub(crate) async fn sync(&self) -> Result<bool, CallError> {
+        self.exchange().await.inspect(|_| self.has_synced.store(true, Ordering::Release))
+    }
+
+    async fn exchange(&self) -> Result<bool, CallError> {
         let RootKey { access_key, secret_key: secret, version } = self.key.read().clone();
         let check = CheckRootKey { access_key: access_key.clone(), version };
         let mut state = match version {

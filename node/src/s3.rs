@@ -12,13 +12,13 @@ use gateway::{
     AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
 };
 use platform::open_files;
+use wire::cluster_key::ClusterKey;
 use wire::names::BucketName;
 use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, UserInfo};
 use wire::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::Status;
 
 use crate::config::Config;
-use crate::identity::ClusterIdentity;
 use crate::roles::Roles;
 use crate::root_key::RootKeyKeeper;
 use crate::upgrade::Upgrade;
@@ -31,7 +31,7 @@ const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// other parts of the node, and not from its configuration.
 pub(crate) async fn open_gateway(
     config: &Config,
-    cluster: &ClusterIdentity,
+    cluster: &ClusterKey,
     root: &RootKeyKeeper,
     roles: &Roles,
     readiness: &Readiness,
@@ -66,6 +66,7 @@ pub(crate) async fn open_gateway(
             datanodes: Arc::new(ScmDatanodes(roles.scm.clone())),
         }),
         first_account: Some(root_user(cluster).id),
+        cluster_key: Some(cluster.clone()),
         event_origin: event_origin(config, cluster),
         reserved_buckets: config.buckets.clone(),
         workers: roles.workers.clone(),
@@ -94,7 +95,7 @@ impl DatanodeList for ScmDatanodes {
 }
 
 /// Returns what MinIO's records say about this server.
-fn event_origin(config: &Config, cluster: &ClusterIdentity) -> EventOrigin {
+fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
     let has_region = config.minio_events.has_region || !config.is_minio();
     EventOrigin {
         region: if has_region { config.s3.region.clone() } else { String::new() },
@@ -123,7 +124,7 @@ async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
 }
 
 /// Returns the root user, as `<Owner>` shows it.
-pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
+pub(crate) fn root_user(cluster: &ClusterKey) -> UserInfo {
     // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
     let id = format!("{0}{0}", cluster.id.0.simple());
     UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
@@ -131,7 +132,7 @@ pub(crate) fn root_user(cluster: &ClusterIdentity) -> UserInfo {
 
 async fn create_buckets(
     config: &Config,
-    cluster: &ClusterIdentity,
+    cluster: &ClusterKey,
     om: &OmRouter,
     session: &Session,
 ) -> anyhow::Result<()> {

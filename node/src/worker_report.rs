@@ -15,11 +15,15 @@ use wire::status::Failure;
 use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
+use crate::keys::NodeKeys;
+
 pub(crate) struct WorkerReport {
     pub(crate) workers: Arc<Workers>,
     pub(crate) node: String,
     pub(crate) address: Option<HostPort>,
     pub(crate) hardware: Box<dyn Fn() -> NodeHardware + Send + Sync>,
+    /// Only the report of a whole process has them.
+    pub(crate) keys: Option<Arc<NodeKeys>>,
 }
 
 impl Worker for WorkerReport {
@@ -41,7 +45,9 @@ impl Worker for WorkerReport {
         };
 
         let hardware = (self.hardware)();
-        let request = ReportProcess { workers, program: ProgramVersion::own(), hardware };
+        let is_rotating_key = self.keys.as_ref().is_some_and(|keys| keys.identity().is_rotating());
+        let request =
+            ReportProcess { workers, program: ProgramVersion::own(), hardware, is_rotating_key };
         let paused = call_scm(&**scm, request).await?;
         report.set_paused(&paused);
         Ok(Progress::done(1))

@@ -589,3 +589,15 @@ def test_what_is_wrong_is_said(run, bucket, tmp_path):
     assert "names a bucket" in run("rm", f"s3://{bucket}", code=2)
     assert "neither side" in run("cp", "a", "b", code=2)
     assert "No such file" in run("cp", str(tmp_path / "absent"), f"s3://{bucket}", code=1)
+
+
+def test_a_move_keeps_an_object_whose_file_another_one_has_taken(run, s3, bucket, tmp_path):
+    """On a Mac, keys that differ only in case have one file. Here a link does the same."""
+    (tmp_path / "out/a").mkdir(parents=True)
+    (tmp_path / "out/b").symlink_to("a")
+    for key in ("a/k", "b/k"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+
+    assert "same file" in run("mv", "-r", f"s3://{bucket}/", tmp_path / "out", code=1)
+    (left,) = s3.list_objects_v2(Bucket=bucket)["Contents"]
+    assert {left["Key"], (tmp_path / "out/a/k").read_text()} == {"a/k", "b/k"}

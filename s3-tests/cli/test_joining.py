@@ -2,10 +2,7 @@
 
 import base64
 import hashlib
-import itertools
 import json
-import os
-import re
 import shutil
 import ssl
 import time
@@ -13,59 +10,13 @@ import urllib.request
 
 import pytest
 
-from harness.hosts import Host
+from harness.iam import Caller
 from harness.inbox import Inbox
+from harness.joining import SAFE, joined
+from harness.raw import Raw
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)
-
-NUMBERS = itertools.count(1)
-SAFE = ("All is well", "Any one node may fail;")
-
-
-class Node(Host):
-    """A host with a loopback address of its own."""
-
-    def __init__(self, directory):
-        self.ip = f"127.{100 + os.getpid() % 100}.{os.getpid() // 100 % 250}.{next(NUMBERS)}"
-        super().__init__(directory / self.ip)
-        self.line = f"ferrozone server data --advertise {self.ip}"
-
-    def token(self, words=""):
-        return json.loads(self(f"ferrozone cluster token --json {words}"))["token"]
-
-    def start(self, words=""):
-        self.launch(f"{self.line} {words}").banner()
-        return self
-
-    def restart(self, variables=""):
-        self.kill()
-        self.launch(f"{variables} {self.line}").banner()
-
-    def admits(self, caller, password):
-        """Returns whether S3 and the admin API take root's password."""
-        keys = f"AWS_ACCESS_KEY_ID=boss AWS_SECRET_ACCESS_KEY={password} ferrozone"
-        lines = (
-            f"ls --endpoint http://{self.ip}:9000",
-            f"admin om members --admin http://{self.ip}:9001",
-        )
-        return [{0: True, 5: False}.get(caller.run(f"{keys} {it}").returncode) for it in lines]
-
-    def wipe(self):
-        self.kill()
-        shutil.rmtree(self.home / "data")
-
-    def wait_for_voters(self, count):
-        has = lambda: re.findall(r"(\d) voters?, \S+ leads", self.run("ferrozone status").stdout)
-        wait_until(f"{count} voters", lambda: has() == [str(count)] * 2, 120, 0.5)
-
-
-@pytest.fixture
-def hosts(tmp_path):
-    made = [Node(tmp_path) for _ in range(5)]
-    yield made
-    for host in made:
-        host.kill()
 
 
 def roles(*names):
@@ -74,14 +25,6 @@ def roles(*names):
 
 def store_hello(host):
     host("ferrozone mb s3://box; echo hello | ferrozone cp - s3://box/a")
-
-
-def joined(first, *others):
-    token = first.start().token()
-    for other in [other.launch(f"{other.line} --join {token}") for other in others]:
-        other.banner()
-    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Any two nodes may fail"]))
-    return token
 
 
 @pytest.mark.parametrize("disks", ["data", pytest.param("data d2 d3", marks=pytest.mark.slow)])
@@ -291,6 +234,25 @@ def test_an_old_root_password_does_not_come_back(hosts):
 
 
 @pytest.mark.slow
+def test_an_old_root_password_ends_for_mc_admin_too(hosts):
+    first, second, *_ = hosts
+    for node in (first, second):
+        node.line += f" --s3-addr {node.ip}:9000 --admin-addr {node.ip}:9001"
+    keys = "FERROZONE_NODE__COMPAT=minio FERROZONE_ROOT_USER=boss FERROZONE_ROOT_PASSWORD={}-secret"
+    first.restart(keys.format("old"))
+    second.launch(f"{keys.format('old')} {second.line} --join {first.token()}").banner()
+
+    def status(password):
+        signer = Caller(first, "boss", password).signer()
+        return Raw((first.ip, 9000)).request("GET", "/minio/admin/v3/groups", signer=signer).status
+
+    # The first node now has the signing key in its cache.
+    assert status("old-secret") == 200
+    second.restart(keys.format("new"))
+    second.sees("cat data/credentials.json", "new-secret")
+    assert (status("old-secret"), status("new-secret")) == (403, 200)
+
+
 def test_nodes_with_fewer_roles_join_and_get_no_voters(hosts):
     first, second, third, data, gateway = hosts
     token = joined(first, second, third)

@@ -5,6 +5,7 @@ Security Standard. No kubelet runs them, but the stand-in of `harness.kubelet`. 
 """
 
 import base64
+import concurrent.futures
 import contextlib
 import os
 import pathlib
@@ -265,7 +266,7 @@ def test_no_restart_while_a_lower_pod_is_down(no_kubelet):
     run(INSTALL)
     wait_for(no_kubelet, "pods", 3)
     report(down=0)
-    for change in ("config.om.cache=32MiB", "cluster.resources.limits.memory=8Gi"):
+    for change in ("image.tag=v2", "config.om.cache=32MiB", "cluster.resources.limits.memory=8Gi"):
         printed = run(f"{UPGRADE} --set {change}", fails=True)
         assert "restart ferrozone-node-1 while ferrozone-node-0 is not ready" in printed
 
@@ -444,19 +445,16 @@ def test_a_cluster(namespace):
     assert pods_stopped_by("Replace a volume") == {"ferrozone-node-1"}
     namespace.put(objects, "after the replacement")
 
-    # Writes go on while a change of settings restarts every pod.
-    def is_rolled_out():
-        namespace.put(objects, "during the restarts")
-        return len({pod for pod, _ in namespace.kubelet.stopped}) == 3
-
+    # Writes go on while a new image restarts every pod. A change of settings does the same.
     namespace.kubelet.stopped.clear()
-    namespace.run(f"{UPGRADE} --set config.om.cache=32MiB")
-    wait_until("the restarts", is_rolled_out, DEADLINE_S)
-    namespace.run("ready")
-    namespace.check(objects)
-
-    assert "cannot change the image" in namespace.run(f"{UPGRADE} --set image.tag=v2", fails=True)
-    namespace.follow("Upgrade the program")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        upgrade = pool.submit(namespace.follow, "Upgrade the program")
+        while not upgrade.done():
+            namespace.put(objects, "during the restarts")
+            namespace.check(objects)
+        upgrade.result()
+    assert len({pod for pod, _ in namespace.kubelet.stopped}) == 3
+    assert "feature level 6" in namespace.run("ferrozone admin upgrade status")
     namespace.check(objects)
 
     # The secret is changed while the cluster is stopped.

@@ -1,7 +1,7 @@
-"""Stores that version 0.3.0 wrote open, and all that they hold reads back.
+"""Stores that versions 0.3.0 and 0.4.0 wrote open, and all that they hold reads back.
 
 The stores are in `directories/`. CONTRIBUTING.md says how they were made. They cannot change, so
-neither can `fill`.
+neither can `fill` and `fill_more`.
 """
 
 import datetime
@@ -19,6 +19,7 @@ from harness.clients import body_of, pattern, put_by_upload, refusal
 from harness.disk_set import DEADLINE_S, DiskServer
 from harness.iam import DENIED, OK, Caller, allow, document, outcome
 from harness.server import ALT_ACCESS_KEY, ALT_ID, ALT_SECRET_KEY, SMALL_SIZES, Server, merged
+from harness.snapshots import Snapshots
 from harness.targets import Target, key_of, notify
 from harness.waiting import wait_until
 
@@ -28,6 +29,7 @@ DIRECTORIES = pathlib.Path(__file__).with_name("directories")
 CONFIG = merged(SMALL_SIZES, {"scm": {"coding_delay": "0s"}})
 USER_KEY = ("KEPTUSERKEY000000001", "the secret of the kept user")
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+OWNED_KEY = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "owned"}
 RETAINED_UNTIL = datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC)
 # It compresses well, and is long enough for erasure coding.
 LONG = pattern(997) * 2200
@@ -109,7 +111,7 @@ class ThreeNodes:
         self.directory, self.port = directory, port
         self.hosts = [f"127.0.49.{number}" for number in (1, 2, 3)]
         self.endpoint, self.admin = (f"http://{self.hosts[0]}:{port + at}" for at in (0, 1))
-        self.processes = []
+        self.address, self.processes = (self.hosts[0], port), []
         self.environment = {
             "FERROZONE_ROOT_USER": servers.ROOT_ACCESS_KEY,
             "FERROZONE_ROOT_PASSWORD": servers.ROOT_SECRET_KEY,
@@ -131,12 +133,15 @@ class ThreeNodes:
     def operated_by(self):
         return ["--config", str(self.files()[0])]
 
+    def commands(self):
+        return [[servers.binary(), "server", "--config", file] for file in self.files()]
+
     def start(self):
         environment = self.environment | {"FERROZONE_S3__CUSTOMER_KEYS_WITHOUT_TLS": "true"}
         with open(self.directory / "server.log", "ab") as log:
-            words = [[servers.binary(), "server", "--config", file] for file in self.files()]
             self.processes = [
-                subprocess.Popen(one, stdout=log, stderr=log, env=environment) for one in words
+                subprocess.Popen(one, stdout=log, stderr=log, env=environment)
+                for one in self.commands()
             ]
 
         def is_ready():
@@ -162,6 +167,28 @@ class ThreeNodes:
     end = kill
 
 
+class JoinedNodes(ThreeNodes):
+    """Nodes that have joined one another."""
+
+    def operated_by(self):
+        return ["--data-dir", str(self.directory / "data" / self.hosts[0])]
+
+    def commands(self):
+        peers = [f"{host}:{self.port + 2}" for host in self.hosts]
+        joining = ["--peers", ",".join(peers), "--join", "s" * 32]
+        return [
+            [
+                servers.binary(),
+                "server",
+                self.directory / "data" / host,
+                "--advertise",
+                peer,
+                *joining,
+            ]
+            for host, peer in zip(self.hosts, peers)
+        ]
+
+
 @pytest.fixture
 def make_store(tmp_path):
     made = types.SimpleNamespace(store=None)
@@ -170,6 +197,8 @@ def make_store(tmp_path):
         config = merged(CONFIG, {"s3": {"customer_keys_without_tls": True}})
         if shape == "nodes":
             made.store = ThreeNodes(tmp_path, 7900 if end == "stopped" else 7910)
+        elif shape == "joined":
+            made.store = JoinedNodes(tmp_path, 7920 if end == "stopped" else 7930)
         elif shape == "disks":
             made.store = DiskServer(tmp_path, [tmp_path / f"data/d{n}" for n in range(6)], config)
         else:
@@ -188,6 +217,10 @@ def keep(store, end, archive):
         file.write_text(file.read_text() + OLD_USERS)
     store.start()
     fill(store)
+    pack(store, end, archive)
+
+
+def pack(store, end, archive):
     check(store)
     store.stop() if end == "stopped" else store.kill()
     subprocess.run(["tar", "-cSJf", archive, "-C", store.directory, "data"], check=True)
@@ -224,9 +257,54 @@ def test_a_store_of_the_baseline_opens(make_store, make_webhook, shape, end):
     store.start()
     check(store)
     assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 5
+    check_that_work_goes_on(store, make_webhook())
 
-    # What had begun goes on.
-    s3, webhook = Caller(store).s3, make_webhook()
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+@pytest.mark.parametrize(
+    "shape",
+    ["directory", *(pytest.param(it, marks=pytest.mark.slow) for it in ("disks", "joined"))],
+)
+def test_a_store_of_the_first_release_opens(make_store, make_webhook, shape, end):
+    store, archive = make_store(shape, end), DIRECTORIES / f"0.4.0-{shape}-{end}.tar.xz"
+    if os.environ.get("FERROZONE_KEEP_STORES"):
+        store.start()
+        fill_more(store)
+        return pack(store, end, archive)
+    subprocess.run(["tar", "-xf", archive, "--no-same-owner", "-C", store.directory], check=True)
+
+    store.start()
+    check(store)
+    s3 = Caller(store).s3
+    assert body_of(s3, "snapped", "renamed") == body_of(s3, "linked", "k") == b"old"
+    assert body_of(s3, "snapped", "owned") == b"owned"
+    alt = Caller(store, ALT_ACCESS_KEY, ALT_SECRET_KEY)
+    assert alt.writes("of-alt", "new", **OWNED_KEY) == (400, "KMS.NotFoundException")
+    check_that_work_goes_on(store, make_webhook())
+
+
+def fill_more(store):
+    """Writes what `fill` does, and what is new in 0.4.0."""
+    root = Caller(store)
+    key = {"access_key": ALT_ACCESS_KEY, "secret_key": ALT_SECRET_KEY}
+    root.operate(
+        "POST", "imported-accounts", {"canonical_id": ALT_ID, "name": "A. Lt", "keys": [key]}
+    )
+    fill(store)
+    root.operate("POST", "cluster-key/rotate", {})
+    root.operate("PUT", "encryption-keys/owned", {"change": "create"})
+
+    root.s3.create_bucket(Bucket="snapped")
+    root.s3.put_object(Bucket="snapped", Key="k", Body=b"old")
+    snapshots = Snapshots(root, "snapped")
+    snapshots.call("create", "first")
+    snapshots.call("link", "first", bucket="linked")
+    root.s3.rename_object(Bucket="snapped", Key="renamed", RenameSource="k")
+    root.s3.put_object(Bucket="snapped", Key="owned", Body=b"owned", **OWNED_KEY)
+
+
+def check_that_work_goes_on(store, webhook):
+    s3 = Caller(store).s3
     (upload,) = s3.list_multipart_uploads(Bucket="kept")["Uploads"]
     named = {"Bucket": "kept", "Key": "open", "UploadId": upload["UploadId"]}
     (part,) = s3.list_parts(**named)["Parts"]

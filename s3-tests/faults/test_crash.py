@@ -26,10 +26,14 @@ WITHOUT_HOLES_ONLY = ("datanode_rewrite_",)
 OF_ADDING_A_GROUP = ("om_group_",)
 # Steps that need a second OM group. test_om_groups.py crashes at them.
 WITH_OM_GROUPS_ONLY = ("_reserve_name", "_correct_directory")
+# The steps of a rotation of the cluster key. test_key_rotation.py crashes at them.
+OF_A_ROTATION = ("key_step_",)
 NAMES = [
     name
     for name in re.findall(r'^    "([a-z_]+)",$', SOURCE.read_text(), re.MULTILINE)
-    if not name.startswith(IN_CLUSTERS_ONLY + WITHOUT_HOLES_ONLY + OF_ADDING_A_GROUP)
+    if not name.startswith(
+        IN_CLUSTERS_ONLY + WITHOUT_HOLES_ONLY + OF_ADDING_A_GROUP + OF_A_ROTATION
+    )
     and not name.endswith(WITH_OM_GROUPS_ONLY)
 ]
 

@@ -104,7 +104,8 @@ def test_a_group_that_went_back_is_stopped_and_continues_from_its_automatic_back
         soon("reads of root", lambda: root.reads(later) == OK)
         assert (root.writes(first, "new"), root.writes(second, "new")[0]) == (OK, 503)
 
-        succeeds(store, "--open")
+        assert "OM group 0 was open already" in succeeds(store, "--open", "--om-group", "0")
+        assert "OM group 1 is open" in succeeds(store, "--open", "--om-group", "1")
         assert "Confirmed" in succeeds(store, "--confirm")
         wait_for_writes(store, second, later)
         assert all(body_of(store.s3, it, "k") == BODY for it in (first, second, later))

@@ -10,6 +10,10 @@ import pytest
 from harness.admin import admin
 from harness.clients import client_of
 from harness.cluster import Cluster
+from harness.disk_set import QUICK_REPAIR, DiskServer, unmounted
+from harness.iam import OK
+from harness.joining import joined
+from harness.server import is_ready
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -34,6 +38,48 @@ def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path):
         wait_until("ready nodes", lambda: all(node.is_ready() for node in left))
     finally:
         cluster.end()
+
+
+def test_the_health_check_of_a_container_says_whether_the_node_can_serve(hosts):
+    first, second, third, *_ = hosts
+    first.line = f"{first.line} --ready-socket ready"
+    joined(first, second, third)
+    check = lambda: first.run("ferrozone ready --socket ready")
+
+    second.kill()
+    first.sees("ferrozone status", "2 of 3 live")
+    assert check().returncode == 0
+    third.kill()
+    wait_until("the failure", lambda: "waiting for a quorum" in check().stderr)
+    second.restart()
+    wait_until("the return", lambda: check().returncode == 0)
+
+
+def test_a_server_without_its_data_disk_is_not_ready(tmp_path):
+    disk, meta = tmp_path / "disk", tmp_path / "meta"
+    server = DiskServer(tmp_path, [disk], {**QUICK_REPAIR, "metadata_dirs": [str(meta)]})
+    try:
+        assert is_ready(server.start().admin)
+        with unmounted([disk]):
+            wait_until("the failure", lambda: not is_ready(server.admin))
+        wait_until("the return", lambda: is_ready(server.admin), 120)
+    finally:
+        server.end()
+
+
+def test_a_node_has_caught_up_only_when_it_can_stand_in_for_another(hosts):
+    first, second, third, *_ = hosts
+    joined(first, second, third)
+    third.wipe()
+    root = first.root()
+    first.sees("ferrozone status", "2 of 3 live")
+    bucket = root.new_bucket()
+
+    # It serves before it has a voter again.
+    third.launch(f"{third.line} --join {first.token()}")
+    wait_until("its voters", lambda: is_ready(third.admin, "caught-up"), 120, 0.01)
+    first.kill()
+    wait_until("a write", lambda: root.at(third).writes(bucket) == OK, 120)
 
 
 def cached_bytes(path):

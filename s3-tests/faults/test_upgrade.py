@@ -8,6 +8,7 @@ import json
 import os
 import pathlib
 import subprocess
+import sys
 import tarfile
 import threading
 import types
@@ -19,9 +20,17 @@ import pytest
 from harness import server as servers
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of, pattern, put_by_upload, set_versioning
+from harness.disk_set import ferrozone
 from harness.iam import Caller
 from harness.ports import free_ports
-from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, SMALL_SIZES, binary, merged
+from harness.server import (
+    ROOT_ACCESS_KEY,
+    ROOT_SECRET_KEY,
+    SMALL_SIZES,
+    binary,
+    merged,
+    next_binary,
+)
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
@@ -29,8 +38,11 @@ RELEASES = ["0.3.0"]
 NEWEST_LEVEL = 5
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
+CLUSTER_FILES = pathlib.Path(__file__).parents[2] / "dev/cluster_files.py"
 UNPUBLISHED = os.environ.get("FERROZONE_UNPUBLISHED_BIN")
 DEADLINE_S = 120
+# The first index of a log at which voters compare the hashes of their rows.
+HASHED_INDEX = 10_000
 
 
 def fill(s3):
@@ -159,12 +171,10 @@ class MixedCluster:
             "FERROZONE_OM__LOG_SEGMENT": "64KiB",
             "FERROZONE_DATANODE__RESERVE": "0",
         }
-        self.prepare("init", "--hosts", ",".join(map(self.host, "abc")), "--out", self.out)
+        self.prepare("init", "--hosts", ",".join(map(self.host, "abc")), self.out)
 
     def prepare(self, *words):
-        subprocess.run(
-            [PREVIOUS or UNPUBLISHED, "cluster", *words], check=True, capture_output=True
-        )
+        subprocess.run([sys.executable, CLUSTER_FILES, *words], check=True, capture_output=True)
 
     def host(self, node):
         return f"127.0.0.1:{self.ports[node] + 2}"
@@ -179,8 +189,8 @@ class MixedCluster:
         return ["--config", str(self.file("a"))]
 
     def add(self, node, roles):
-        words = ["--from", self.out, "--host", self.host(node), "--name", self.name(node)]
-        self.prepare("add-node", *words, "--roles", roles)
+        words = [self.out, "--host", self.host(node), "--name", self.name(node)]
+        self.prepare("add", *words, "--roles", roles)
 
     def launch(self, node, program):
         with open(self.directory / f"{node}.log", "ab") as log:
@@ -189,10 +199,10 @@ class MixedCluster:
                 words, stdout=log, stderr=log, env=self.environment
             )
 
-    def wait_until_ready(self, node):
+    def wait_until_ready(self, node, check="ready"):
         def is_ready():
             assert self.running[node].poll() is None, self.log(node)[-2000:]
-            return servers.is_ready(f"http://127.0.0.1:{self.ports[node] + 1}")
+            return servers.is_ready(f"http://127.0.0.1:{self.ports[node] + 1}", check)
 
         wait_until(f"the node {node}", is_ready, DEADLINE_S)
 
@@ -235,13 +245,12 @@ class Load(threading.Thread):
     def __init__(self, cluster):
         super().__init__(daemon=True)
         self.clients = {node: cluster.client(node) for node in "abc"}
-        self.avoided, self.is_running, self.pause = None, True, threading.Lock()
+        self.avoided, self.is_running = None, True
         self.rounds, self.errors, self.bodies = 0, [], {}
 
     def run(self):
         for number in itertools.takewhile(lambda _: self.is_running, itertools.count()):
-            with self.pause:
-                nodes = [node for node in self.clients if node != self.avoided]
+            nodes = [node for node in self.clients if node != self.avoided]
             writer, reader = (self.clients[nodes[(number + n) % len(nodes)]] for n in (0, 1))
             key, body = f"k{number}", pattern(300_000 if number % 10 == 0 else 2000, number)
             try:
@@ -304,10 +313,11 @@ def test_a_cluster_of_the_last_unpublished_version_is_upgraded(mixed, make_serve
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.skipif(not PREVIOUS, reason="FERROZONE_PREVIOUS_BIN names no program")
 def test_nodes_go_forward_back_and_forward_under_load(mixed):
+    old, new = (PREVIOUS, binary()) if PREVIOUS else (binary(), next_binary())
+    level = NEWEST_LEVEL if PREVIOUS else NEWEST_LEVEL + 1
     for node in "abc":
-        mixed.launch(node, PREVIOUS)
+        mixed.launch(node, old)
     for node in "abc":
         mixed.wait_until_ready(node)
     mixed.client("a").create_bucket(Bucket="load")
@@ -322,7 +332,7 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
             mixed.stop(node)
             load.go_on()
             mixed.launch(node, program)
-            mixed.wait_until_ready(node)
+            mixed.wait_until_ready(node, "caught-up")
             load.avoided = None
             load.go_on()
 
@@ -331,20 +341,18 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
         assert done.returncode != 0
         return obstacle in done.stderr
 
-    def state_hash(group, leader):
-        run(mixed, group, "transfer-leader", "--to", mixed.name(leader))
-        info = json.loads(admin(mixed, group, "members", "--json"))
-        (own,) = (m["member"] for m in info["members"] if m["member"]["raft_id"] == info["raft_id"])
-        return info["state_hash"] if own["node"] == mixed.name(leader) else leader
-
-    # Both programs make the same rows of one log.
-    replace("a", binary())
-    with load.pause:
-        for group in ("om", "scm"):
-            are_equal = lambda group=group: state_hash(group, "a") == state_hash(group, "b")
-            wait_until("equal state hashes", are_equal, DEADLINE_S)
+    # Both programs make the same rows of one log. The voters compare them at regular indices.
+    replace("a", new)
+    applied = lambda: json.loads(admin(mixed, "om", "members", "--json"))["applied_index"]
+    assert applied() < HASHED_INDEX
+    while applied() <= HASHED_INDEX:
+        bench = ["bench", "put", "--sizes", "0", "--connections", "16", "--duration", "5s"]
+        assert ferrozone(*bench, "--config", mixed.file("b")).returncode == 0
+    load.go_on()
+    mixed.wait_until_whole()
+    assert not [node for node in "abc" if "hold different rows" in mixed.log(node)]
     wait_until("a refusal", lambda: refusal_to_finalize("runs an older"))
-    replace("bc", binary())
+    replace("bc", new)
 
     # A follower with the old program gets a snapshot from a leader with the new one.
     has_forgotten = lambda: (
@@ -352,27 +360,27 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
     )
     wait_until("a log without its beginning", has_forgotten, DEADLINE_S, pause_s=0.5)
     mixed.add("d", "om,scm,admin")
-    mixed.launch("d", PREVIOUS)
+    mixed.launch("d", old)
     for group in ("scm", "om"):
         admin(mixed, group, "add-peer", str(mixed.file("d")))
     assert "a snapshot is installed" in mixed.log("d")
     wait_until("a refusal", lambda: refusal_to_finalize(f"{mixed.name('d')} runs an older"))
 
-    replace("cba", PREVIOUS)
-    replace("abcd", binary())
-    assert levels(mixed) == {NEWEST_LEVEL - 1}
+    replace("cba", old)
+    replace("abcd", new)
+    assert levels(mixed) == {level - 1}
     wait_until("the advice to finalize", lambda: is_finalization_advised(mixed))
     print(admin(mixed, "upgrade", "status"), admin(mixed, "upgrade", "finalize"))
-    assert levels(mixed) == {NEWEST_LEVEL}
+    assert levels(mixed) == {level}
     load.go_on()
 
     # The old program neither starts nor joins now.
     mixed.stop("d")
-    mixed.launch("d", PREVIOUS)
-    assert mixed.running["d"].wait(60) != 0 and f"has format {NEWEST_LEVEL}" in mixed.log("d")
-    mixed.launch("d", binary())
+    mixed.launch("d", old)
+    assert mixed.running["d"].wait(60) != 0 and f"has format {level}" in mixed.log("d")
+    mixed.launch("d", new)
     mixed.add("e", "gateway,admin")
-    mixed.launch("e", PREVIOUS)
+    mixed.launch("e", old)
     wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("e"), DEADLINE_S)
 
     mixed.wait_until_whole()

@@ -11,7 +11,7 @@ program can stumble over:
 * Volumes belong to root, have a `lost+found`, and get the modes that `fsGroup` gives them.
 
 It does not delay the first probe or restart a container whose probes fail, and it has no addresses
-for Services.
+for Services. The tag v2 gets the build that stands for the next release.
 """
 
 import base64
@@ -29,7 +29,7 @@ import time
 import urllib3
 
 from harness.private_network import ip
-from harness.server import binary
+from harness.server import binary, next_binary
 
 DOCKERFILE = pathlib.Path(__file__).resolve().parents[2] / "Dockerfile"
 NETWORK = "10.244.0"
@@ -300,6 +300,7 @@ class Pod:
             options = ["bind", "ro" if is_read_only else "rw"]
             return {"source": str(source), "destination": target, "options": options}
 
+        program = next_binary() if self.container["image"].endswith(":v2") else binary()
         self.refresh_files()
         sources = {volume["name"]: self.source_of(volume) for volume in self.spec["volumes"]}
         mounts = [
@@ -309,7 +310,7 @@ class Pod:
             {"type": "sysfs", "source": "sysfs", "destination": "/sys", "options": ["ro"]},
             bind("/usr", "/usr"),
             bind(self.kubelet.directory / "etc", "/etc"),
-            bind(pathlib.Path(binary()).resolve(), "/image/ferrozone"),
+            bind(pathlib.Path(program).resolve(), "/image/ferrozone"),
         ] + [
             bind(sources[mount["name"]], mount["mountPath"], mount.get("readOnly", False))
             for mount in self.container["volumeMounts"]

@@ -13,6 +13,7 @@ INSTALL_TIMEOUT_S = 900
 
 # The package and its version, by the name of a program.
 PACKAGES = {
+    "cosign": "cosign=3.0.4",
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",
     "kube-apiserver": "kubernetes-server=1.34.3",

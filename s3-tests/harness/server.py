@@ -86,9 +86,14 @@ def binary():
     return path
 
 
-def is_ready(admin_url):
+def next_binary():
+    """Returns the build of the same sources with one more feature level (dev/variants)."""
+    return str(pathlib.Path(binary()).with_name("ferrozone-next"))
+
+
+def is_ready(admin_url, check="ready"):
     try:
-        with urllib.request.urlopen(admin_url + "/healthz/ready", timeout=5) as answer:
+        with urllib.request.urlopen(f"{admin_url}/healthz/{check}", timeout=5) as answer:
             return answer.status == 200
     except (urllib.error.URLError, OSError):
         return False

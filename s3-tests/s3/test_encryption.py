@@ -25,7 +25,7 @@ from harness.clients import (
     put_by_upload,
     refusal,
 )
-from harness.iam import deny, document, s3_arn
+from harness.iam import OK, allow, deny, document, outcome, s3_arn
 from harness.raw import Raw
 
 pytestmark = [pytest.mark.cluster, pytest.mark.coded]
@@ -472,3 +472,44 @@ def test_a_default_does_not_count_as_named(s3, bucket, write, algorithm):
     assert write(s3, bucket, "k", b"x")["ServerSideEncryption"] == algorithm
     assert refusal(write, s3, bucket, "k", b"x", ServerSideEncryption=algorithm)[0] == 403
     assert refusal(s3.upload_part, **named, PartNumber=1, Body=b"x")[0] == 403
+
+
+def test_a_named_key_encrypts_only_in_the_buckets_of_its_account(server, root):
+    owner = root.new_account()
+    key, own, foreign = owner.name, owner.new_bucket(), root.new_bucket()
+    admin(server, "encryption-key", "create", key, "--account", owner.name)
+    listed = root.operate("GET", "encryption-keys")
+    assert [it["account"] for it in listed if it["key"] == key] == [owner.account]
+    assert (
+        root.admin("PUT", f"encryption-keys/{key}x", {"change": "create", "account": "x"}).status
+        == 404
+    )
+
+    for caller, bucket in ((owner, own), (root, foreign)):
+        other = root if caller is owner else owner
+        shared = allow(
+            "s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/*")], Principal={"AWS": other.account}
+        )
+        caller.s3.put_bucket_policy(Bucket=bucket, Policy=document(shared))
+    by_key = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": key}
+
+    # The bucket decides, and not who writes. To others the key does not exist, even if disabled.
+    missing = (400, "KMS.NotFoundException")
+    for caller in (owner, root):
+        assert (caller.writes(own, **by_key), caller.reads(own)) == (OK, OK)
+        assert caller.writes(foreign, **by_key) == missing
+        target = {"Bucket": foreign, "Key": "copy", **by_key}
+        assert outcome(caller.s3.create_multipart_upload, **target) == missing
+        for source in (own, foreign):
+            assert outcome(caller.s3.copy_object, CopySource=f"{source}/k", **target) == missing
+    default = {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": key}
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
+    root.s3.put_bucket_encryption(Bucket=foreign, ServerSideEncryptionConfiguration=rules)
+    admin(server, "encryption-key", "disable", key)
+    assert root.writes(foreign) == missing
+    admin(server, "encryption-key", "enable", key)
+
+    # All accounts share the cluster's key, and an object stays readable in another account's hands.
+    assert owner.writes(own, "shared", ServerSideEncryption="aws:kms") == OK
+    admin(server, "bucket", "take-over", own)
+    assert (root.reads(own), root.writes(own, **by_key)) == (OK, missing)

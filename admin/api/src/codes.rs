@@ -119,6 +119,8 @@ pub enum ProblemCode {
     UpgradeNotFinalized,
     /// The store is from before the first release, and its upgrade has not ended.
     UpgradeRequired,
+    /// A rotation of the cluster key has not ended, so the old key is still accepted.
+    KeyRotationUnfinished,
     /// Deliveries to a target fail.
     TargetFailing,
     /// Deliveries to a target are behind.

@@ -46,6 +46,9 @@ pub struct ChangeEncryptionKey {
     pub key: String,
     /// The change.
     pub change: EncryptionKeyChange,
+    /// The name or id of the account in whose buckets a new key encrypts. The default is the first
+    /// account.
+    pub account: Option<String>,
 }
 
 impl Endpoint for ChangeEncryptionKey {

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::ids::OmGroupId;
 use wire::reconcile::{
-    GetReconciliation, OpenStore, ReconciliationStatus, RestoreConfirmed, StartReconciliation,
+    GetReconciliation, ReconciliationStatus, RestoreConfirmed, StartReconciliation,
 };
 
 use crate::Endpoint;
@@ -33,6 +33,15 @@ pub struct ConfirmRestore {
 impl Endpoint for ConfirmRestore {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/restore/confirm");
     type Response = RestoreConfirmed;
+}
+
+/// Admits clients to a recovered store.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OpenStore {
+    /// The only OM group to open. By default, all are opened.
+    #[serde(default)]
+    pub om_group: Option<OmGroupId>,
 }
 
 impl Endpoint for OpenStore {

@@ -14,7 +14,6 @@ use wire::cluster_key::ClusterKey;
 use wire::domain::DiskSetStatus;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::join::Fingerprint;
 use wire::om::{OmCall, OmGroupInfo, UserId};
 use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
@@ -23,6 +22,7 @@ use wire::upgrade::ProcessInfo;
 use crate::access::Gateways;
 use crate::backup::Backups;
 use crate::error::{ApiError, ApiResult};
+use crate::key_rotation::KeyIssuer;
 use crate::signature::{AdminVerifier, RootCredentials};
 
 /// Number of entries on a page if the call does not say.
@@ -58,14 +58,14 @@ pub struct AdminContext {
     pub(crate) nodes: OnceLock<NodeConnector>,
     /// Set if machines can join this cluster by a token.
     pub(crate) token_issuer: OnceLock<TokenIssuer>,
+    /// Set unless the keys are files of the operator.
+    pub(crate) key_issuer: OnceLock<Box<dyn KeyIssuer>>,
 }
 
 /// What join tokens are made from.
 pub struct TokenIssuer {
     /// The cluster key.
     pub key: ClusterKey,
-    /// The cluster's fingerprint.
-    pub fingerprint: Fingerprint,
     /// The internal address of this node.
     pub address: HostPort,
 }
@@ -107,6 +107,7 @@ impl AdminContext {
             test_event_sender: OnceLock::new(),
             vault: OnceLock::new(),
             token_issuer: OnceLock::new(),
+            key_issuer: OnceLock::new(),
             nodes: OnceLock::new(),
         })
     }
@@ -154,6 +155,11 @@ impl AdminContext {
     /// Lets operators make join tokens. Only the first call counts.
     pub fn set_token_issuer(&self, issuer: TokenIssuer) {
         self.token_issuer.get_or_init(|| issuer);
+    }
+
+    /// Lets operators rotate the cluster key. Only the first call counts.
+    pub fn set_key_issuer(&self, issuer: Box<dyn KeyIssuer>) {
+        self.key_issuer.get_or_init(|| issuer);
     }
 
     /// Records that Vault has the named encryption keys.

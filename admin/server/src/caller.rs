@@ -9,11 +9,14 @@ use auth::{
     authorize_call,
 };
 
+use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 
 tokio::task_local! {
     /// The name of whoever makes the current call.
     pub(crate) static ACTOR: String;
+    /// The cluster key from before the current call was verified. During a rotation it is the old one.
+    pub(crate) static VERIFIED_UNDER: [u8; 32];
 }
 
 /// Returns who makes the current call, for the log of changes.
@@ -45,16 +48,29 @@ impl AdminCaller {
     /// Checks that it may call the endpoint with this name.
     pub(crate) fn authorize(
         &self,
+        context: &AdminContext,
         endpoint: &str,
         conditions: RequestProperties<'_>,
     ) -> ApiResult<()> {
+        // Otherwise the thief of a disk would get the new cluster key with root's old secret.
+        if matches!((self, endpoint), (Self::Root, "CreateJoinToken" | "RotateClusterKey"))
+            && context.key_issuer.get().is_some_and(|issuer| issuer.is_root_exposed())
+        {
+            return Err(ApiError::Denied(
+                "root's secret is older than the cluster key, so it can neither make join tokens nor \
+                 rotate that key. Run this on a node, or restart one with new FERROZONE_ROOT_USER \
+                 and FERROZONE_ROOT_PASSWORD"
+                    .into(),
+            ));
+        }
         let Self::Member(member) = self else { return Ok(()) };
         let (identity, permissions) = &**member;
 
         // A join token is worth the cluster key, and would outlive its maker's rights.
-        if endpoint == "CreateJoinToken" {
+        if ["CreateJoinToken", "RotateClusterKey"].contains(&endpoint) {
             return Err(ApiError::Denied(
-                "only root's own key or the cluster key makes join tokens".into(),
+                "only root's own key or the cluster key makes join tokens and rotates that key"
+                    .into(),
             ));
         }
 

@@ -29,7 +29,7 @@ use serde_json::Value;
 use wire::clock;
 
 use crate::api::AdminContext;
-use crate::caller::{ACTOR, AdminCaller};
+use crate::caller::{ACTOR, AdminCaller, VERIFIED_UNDER};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -77,6 +77,7 @@ async fn serve(
     path: RawPathParams,
     request: Request,
 ) -> ApiResult<Response> {
+    let oldest_key = context.verifier.oldest_key();
     let (head, body, caller) = authenticate(context, request, &route.operation.id).await?;
     let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
 
@@ -91,7 +92,7 @@ async fn serve(
 
     let response = (route.handler)(context, fields);
     let response = response.map_err(|error| route.operation.bad_request(&error))?;
-    ACTOR.scope(by.clone(), response).await.inspect_err(|error| {
+    ACTOR.scope(by.clone(), VERIFIED_UNDER.scope(oldest_key, response)).await.inspect_err(|error| {
         // The message could quote the body.
         if is_logged {
             tracing::info!(by, operation, error = error.code(), "an operator's call failed");
@@ -140,7 +141,7 @@ async fn authenticate(
         ..RequestProperties::default()
     };
     let authorize = |caller: &AdminCaller| {
-        caller.authorize(endpoint, conditions).inspect_err(|_| {
+        caller.authorize(context, endpoint, conditions).inspect_err(|_| {
             if is_logged(&head, endpoint) {
                 let (by, address) =
                     (caller.name(), conditions.address.map(tracing::field::display));

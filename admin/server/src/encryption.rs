@@ -5,6 +5,7 @@ use wire::om::{EncryptionKeyChange, ListEncryptionKeys};
 
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
+use crate::iam::find_account;
 use crate::routes::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -20,5 +21,16 @@ async fn change(context: &AdminContext, request: ChangeEncryptionKey) -> ApiResu
                 .to_owned(),
         ));
     }
-    context.om(wire::om::ChangeEncryptionKey { key: request.key, change: request.change }).await
+
+    let ChangeEncryptionKey { key, change, account } = request;
+    let owner = match (change, account) {
+        (EncryptionKeyChange::Create, name) => {
+            Some(find_account(context, name.as_deref()).await?.id)
+        }
+        (_, None) => None,
+        (_, Some(_)) => {
+            return Err(ApiError::BadRequest("a key keeps the account that it has".to_owned()));
+        }
+    };
+    context.om(wire::om::ChangeEncryptionKey { key, change, owner }).await
 }

@@ -1,13 +1,16 @@
 //! Routes for health and metrics.
 //!
 //! * `GET /healthz/live`: the process answers.
-//! * `GET /healthz/ready`: the process has started and reaches a quorum of OM. If not, it answers
-//!   503 and says what it waits for.
+//! * `GET /healthz/ready`: the process can serve. It has started, it reaches a quorum of OM, and a
+//!   store without other nodes has a data disk. If not, it answers 503 and says what it waits for.
+//! * `GET /healthz/caught-up`: it is ready, and its disks and voters have caught up since its start.
+//!   So the next node may be restarted.
 //! * `GET /metrics`: Prometheus text. If a token is set, it answers 401 without it.
 //!
 //! MinIO's paths for the two checks work as well, because many compose files and charts use them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -25,7 +28,11 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the process serves, and if not, what it waits for.
 #[derive(Debug, Clone)]
-pub struct Readiness(Arc<RwLock<ReadyState>>);
+pub struct Readiness {
+    state: Arc<RwLock<ReadyState>>,
+    has_lost_disks: Arc<AtomicBool>,
+    has_caught_up: Arc<AtomicBool>,
+}
 
 #[derive(Debug)]
 enum ReadyState {
@@ -38,32 +45,54 @@ enum ReadyState {
 impl Readiness {
     /// Starts as not ready, waiting for `what`.
     pub fn waiting(what: &str) -> Self {
-        Self(Arc::new(RwLock::new(ReadyState::Waiting(what.to_owned()))))
+        let state = Arc::new(RwLock::new(ReadyState::Waiting(what.to_owned())));
+        Self { state, has_lost_disks: Arc::default(), has_caught_up: Arc::default() }
     }
 
     /// Changes to not ready, waiting for `what`.
     pub fn wait_for(&self, what: &str) {
-        *self.0.write() = ReadyState::Waiting(what.to_owned());
+        *self.state.write() = ReadyState::Waiting(what.to_owned());
     }
 
     /// Changes to ready, for as long as [`Self::record_quorum`] is called often enough.
     pub fn set_ready(&self) {
-        *self.0.write() = ReadyState::Started(Instant::now());
+        // A disk that was still being opened has counted as lost.
+        self.set_lost_disks(false);
+        *self.state.write() = ReadyState::Started(Instant::now());
     }
 
     /// Records that this process can reach a quorum of OM.
     pub fn record_quorum(&self) {
-        if let ReadyState::Started(seen) = &mut *self.0.write() {
+        if let ReadyState::Started(seen) = &mut *self.state.write() {
             *seen = Instant::now();
         }
     }
 
+    /// Records whether the store has no data disk left.
+    pub fn set_lost_disks(&self, has_lost_disks: bool) {
+        self.has_lost_disks.store(has_lost_disks, Ordering::Relaxed);
+    }
+
+    /// Records that the voters of this process have caught up. It stays so, because a node that falls
+    /// behind under load must not lose its clients.
+    pub fn set_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
+    }
+
     /// Returns what the process waits for, or None if it is ready.
-    fn awaited(&self) -> Option<String> {
-        match &*self.0.read() {
+    pub fn awaited(&self) -> Option<String> {
+        match &*self.state.read() {
             ReadyState::Waiting(what) => Some(what.clone()),
-            ReadyState::Started(seen) => (seen.elapsed() >= QUORUM_TIMEOUT)
-                .then(|| "a quorum of the ozone manager".to_owned()),
+            ReadyState::Started(seen) if seen.elapsed() >= QUORUM_TIMEOUT => {
+                Some("a quorum of the ozone manager".to_owned())
+            }
+            ReadyState::Started(_) => {
+                self.has_lost_disks.load(Ordering::Relaxed).then(|| "a disk that works".to_owned())
+            }
         }
     }
 }
@@ -80,6 +109,7 @@ pub fn router(readiness: Readiness, metrics: Arc<Metrics>) -> Router {
         .route("/healthz/live", get(live))
         .route("/minio/health/live", get(live))
         .route("/healthz/ready", get(ready))
+        .route("/healthz/caught-up", get(caught_up))
         .route("/healthz/cluster", get(ready))
         .route("/minio/health/ready", get(ready))
         .route("/minio/health/cluster", get(ready))
@@ -92,7 +122,17 @@ async fn live() -> &'static str {
 }
 
 async fn ready(State(shared): State<HealthState>) -> impl IntoResponse {
-    match shared.readiness.awaited() {
+    answer(shared.readiness.awaited())
+}
+
+async fn caught_up(State(HealthState { readiness, .. }): State<HealthState>) -> impl IntoResponse {
+    let behind =
+        || (!readiness.has_caught_up()).then(|| "its disks and voters to catch up".to_owned());
+    answer(readiness.awaited().or_else(behind))
+}
+
+fn answer(awaited: Option<String>) -> (StatusCode, String) {
+    match awaited {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(what) => (StatusCode::SERVICE_UNAVAILABLE, format!("waiting for {what}\n")),
     }
@@ -145,5 +185,13 @@ mod tests {
         assert_eq!(get_text(&router, "/healthz/live").await.0, StatusCode::OK);
         readiness.record_quorum();
         assert_eq!(get_text(&router, "/healthz/ready").await.0, StatusCode::OK);
+
+        assert!(get_text(&router, "/healthz/caught-up").await.1.contains("to catch up"));
+        readiness.set_caught_up();
+        assert_eq!(get_text(&router, "/healthz/caught-up").await.0, StatusCode::OK);
+        readiness.set_lost_disks(true);
+        for path in ["/healthz/ready", "/healthz/caught-up"] {
+            assert_eq!(get_text(&router, path).await.1, "waiting for a disk that works\n");
+        }
     }
 }

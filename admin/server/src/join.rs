@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::{CreateJoinToken, NewJoinToken, Reason, RevokeJoinTokens};
 use wire::clock::now_ms;
+use wire::cluster_key::ClusterKey;
 use wire::erasure::{CodeChoice, GetCoding};
 use wire::join::{JoinToken, TokenClaim};
 use wire::om::{ListJoinTokens, PutJoinTokens, Secret};
 use wire::operator::{ListDatanodes, LivenessInfo};
 
 use crate::api::{AdminContext, TokenIssuer};
-use crate::caller::actor;
+use crate::caller::{VERIFIED_UNDER, actor};
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
 
@@ -26,12 +27,17 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<NewJoinToken> {
-    let Some(TokenIssuer { key, fingerprint, address }) = context.token_issuer.get() else {
+    let fingerprint = context.key_issuer.get().and_then(|issuer| issuer.fingerprint());
+    let Some((TokenIssuer { key, address }, fingerprint)) =
+        context.token_issuer.get().zip(fingerprint)
+    else {
         let message = "no machine can join this server. Start it again with --advertise HOST, the \
                        name by which others reach it. A cluster from files has its own steps: \
                        docs/operations.md#a-cluster-from-files";
         return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
     };
+    // A rotation can end at any time after the caller was verified. The token must not outlast it.
+    let key = ClusterKey::new(key.id, VERIFIED_UNDER.get());
     if !(1..=VALID_S_MAX).contains(&request.valid_s) {
         return Err(ApiError::BadRequest("a token is valid for 1 second to 30 days".to_owned()));
     }
@@ -45,6 +51,7 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
 
     let id = format!("{:016x}", wire::random::u64());
     let claim = TokenClaim { id: id.clone(), expires_ms: now_ms() + 1000 * request.valid_s };
+    let secret = claim.secret(&key);
     let known = context.om(ListJoinTokens {}).await?.into_iter();
     let expired = known.filter(|(_, end_ms)| *end_ms <= now_ms()).map(|(id, _)| (id, None));
     let changes = BTreeMap::from_iter(expired.chain([(id, Some(claim.expires_ms))]));
@@ -52,7 +59,7 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
     tracing::info!(actor = actor(), token_id = claim.id, "a join token was made");
 
     let addresses = [address.clone()].into_iter().chain(others).take(ADDRESSES_MAX).collect();
-    let (secret, expires_ms) = (claim.secret(key), claim.expires_ms);
+    let expires_ms = claim.expires_ms;
     let token = JoinToken { addresses, fingerprint: fingerprint.0, claim, secret };
     Ok(NewJoinToken { token: Secret(token.encode()), expires_ms, consequences })
 }

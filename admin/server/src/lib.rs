@@ -19,6 +19,7 @@
 //! * `status`: lists the cluster's problems first, with advice.
 //! * `target`: the targets of events and replication, and the warnings about them.
 //! * `tolerance`: what may fail, and the problems of a server's disks. `space`: how much fits.
+//! * `join`, `key_rotation`: join tokens, and the replacement of the cluster key.
 //! * `upgrade`: the programs of all nodes, and the finalization of an upgrade.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
@@ -48,6 +49,7 @@ mod group;
 mod health;
 mod iam;
 mod join;
+mod key_rotation;
 mod lifecycle;
 mod locate;
 mod metrics;
@@ -77,6 +79,7 @@ pub use backup::{BackupStream, Backups};
 pub use dispatch::{SecureTransport, api_router};
 pub use error::ApiError;
 pub use health::{Readiness, router};
+pub use key_rotation::KeyIssuer;
 pub use metrics::{Metrics, MetricsError, MetricsSettings};
 pub use signature::RootCredentials;
 
@@ -92,6 +95,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         group::routes(),
         iam::routes(),
         join::routes(),
+        key_rotation::routes(),
         lifecycle::routes(),
         locate::routes(),
         namespace::routes(),

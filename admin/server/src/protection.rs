@@ -72,7 +72,7 @@ fn unprotected(group: &GroupInfo) -> Option<Problem> {
         ProtectionState::Damaged => (
             "the file is already damaged, so no backup can be made",
             "see ferrozone admin damage. A backup is made when the damaged rows are deleted. If \
-             they cannot be deleted, see docs/limitations.md on metadata and backups",
+             they cannot be deleted, see docs/recovery.md",
         ),
         ProtectionState::Failed => (
             "its backup could not be made",
@@ -126,6 +126,7 @@ mod tests {
                 address: None,
                 program: wire::upgrade::ProgramVersion::own(),
                 hardware: wire::domain::NodeHardware { state_memory, ..Default::default() },
+                is_rotating_key: false,
             })
         };
         let on_hard_disks = |gib: u64| {

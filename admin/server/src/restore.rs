@@ -1,7 +1,7 @@
 //! Routes for reconciliation and for opening and confirming a recovery, and the warnings about
 //! recoveries and backups.
 
-use admin_api::{ConfirmRestore, Problem, ProblemCode, Reason};
+use admin_api::{ConfirmRestore, OpenStore, Problem, ProblemCode, Reason};
 use client::router::Merge;
 use futures_util::join;
 use wire::clock::{self, UnixMs};
@@ -9,7 +9,7 @@ use wire::group::{GroupInfo, ProtectionState};
 use wire::ids::OmGroupId;
 use wire::om::{OmCall, OmGroupInfo};
 use wire::reconcile::{
-    self, GetReconciliation, GetRestoreUnconfirmed, OpenStore, OrphanHold, ReconciliationStatus,
+    self, GetReconciliation, GetRestoreUnconfirmed, OrphanHold, ReconciliationStatus,
     RestoreConfirmed, StartReconciliation,
 };
 use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
@@ -63,7 +63,12 @@ async fn reconciliation(
 }
 
 async fn open(context: &AdminContext, request: OpenStore) -> ApiResult<RestoreConfirmed> {
-    let (answers, missed) = ask_each(context, request).await?;
+    if let Some(only) = request.om_group {
+        context.check_om_group(only).await?;
+        let was_awaited = context.om_of(only, reconcile::OpenStore {}).await?;
+        return Ok(RestoreConfirmed { was_awaited });
+    }
+    let (answers, missed) = ask_each(context, reconcile::OpenStore {}).await?;
     let was_closed = answers.iter().any(|(_, was_closed)| *was_closed);
     unless_missed(was_closed, &missed, "open", "repeat this command")
 }
@@ -176,12 +181,16 @@ pub(crate) fn era_problems(
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
     if om.is_closed {
+        let is_alone = om.is_recovered_alone && !id.is_first();
+        let only = if is_alone { format!(" --om-group {id}") } else { String::new() };
         problems.push(critical(
             ProblemCode::StoreClosed,
             "the store is closed after a recovery. Only the root user can read, and change access \
              and locks",
-            "repeat the revocations of access keys and the object locks that were lost. Then admit \
-             clients: ferrozone recover DIR... --open",
+            format!(
+                "repeat the revocations of access keys and the object locks that were lost. Then \
+                 admit clients: ferrozone recover DIR... --open{only}"
+            ),
         ));
     }
     if let Some(doubt) = doubt_of(&om) {

@@ -131,6 +131,12 @@ impl AdminVerifier {
         &self.challenge
     }
 
+    /// Returns the oldest cluster key that is accepted now.
+    pub(crate) fn oldest_key(&self) -> [u8; SECRET_BYTES] {
+        let ring = self.key.ring();
+        ring.previous.unwrap_or(ring.current)
+    }
+
     /// Returns the server's region, if this node knows it.
     pub(crate) fn region(&self) -> Option<&str> {
         self.root.as_ref().map(|root| root.region.as_str())

@@ -148,6 +148,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     problems.extend(upgrade.unwrap_or_default());
 
     let processes = processes.unwrap_or_default();
+    problems.extend(crate::key_rotation::problem(&processes));
     let on_hard_disks = Vec::from_iter(processes.iter().filter_map(protection::needs_ssd));
     let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
     let racks = in_racks.filter_map(|process| {
@@ -333,7 +334,7 @@ fn unreadable_pause(effect: &str, error: &str) -> Problem {
     warning(
         ProblemCode::PauseUnknown,
         format!("{effect}, because it is unknown whether they are paused: {error}"),
-        "ask again; if a row is damaged, see docs/limitations.md on metadata and backups",
+        "ask again; if a row is damaged, see docs/recovery.md",
     )
 }
 

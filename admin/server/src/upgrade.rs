@@ -74,7 +74,7 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
 /// Returns a problem if the store waits for its upgrade, or if only the finalization is left.
 pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>> {
     let (om_level, scm_level, _) = levels(context).await?;
-    if om_level.min(scm_level) >= FeatureLevel::NEWEST {
+    if om_level.min(scm_level) >= FeatureLevel::newest() {
         return Ok(None);
     }
 
@@ -105,7 +105,7 @@ async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel
 
 /// Returns the names of the nodes with a replica, a datanode or a gateway, by their addresses. What
 /// has no address is in the only process.
-async fn expected_nodes(
+pub(crate) async fn expected_nodes(
     context: &AdminContext,
     groups: &[OmGroupInfo],
 ) -> ApiResult<BTreeMap<HostPort, String>> {
@@ -138,7 +138,7 @@ fn compare(
     mut expected: BTreeMap<HostPort, String>,
     processes: Vec<ProcessInfo>,
 ) -> UpgradeStatus {
-    let mut newest_level = FeatureLevel::NEWEST;
+    let mut newest_level = FeatureLevel::newest();
     let mut nodes = Vec::new();
     for ProcessInfo { node, address, program, .. } in processes {
         let (version, level) = (Some(program.version), program.level);
@@ -183,6 +183,7 @@ mod tests {
             address: Some(address(node)),
             program: ProgramVersion { level: FeatureLevel(*level), ..ProgramVersion::own() },
             hardware: Default::default(),
+            is_rotating_key: false,
         };
         let expected = ["a", "b"].map(|node| (address(node), node.to_owned())).into();
         let first = FeatureLevel::BASELINE;
@@ -191,7 +192,7 @@ mod tests {
 
     #[test]
     fn every_node_must_report_the_newest_level() {
-        let new = FeatureLevel::NEWEST.0;
+        let new = FeatureLevel::newest().0;
         assert!(obstacles(&[("a", new), ("b", new)]).is_empty());
         assert_eq!(obstacles(&[("a", new)]), ["b does not report"]);
         assert_eq!(obstacles(&[("a", 4), ("b", new)]), ["a runs an older program"]);

@@ -35,11 +35,13 @@ use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId,
     VersionId, WriteId,
 };
+use wire::key_rotation::{KeyId, KeyPhase, KeyState, NextKeys};
 use wire::names::BucketName;
 use wire::om::{
     self, KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId,
 };
 use wire::operator::*;
+use wire::recovery::{NodeReply, NodeRequest};
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
@@ -249,7 +251,7 @@ impl OmService for FakeServices {
             Q::ListEncryptionKeys(_) => OmReply::ListEncryptionKeys(Vec::new()),
             Q::ChangeEncryptionKey(_) => OmReply::ChangeEncryptionKey(()),
             Q::WhereKey(_) => OmReply::WhereKey(key_blocks()),
-            Q::GetFeatureLevel(_) => OmReply::GetFeatureLevel(FeatureLevel::NEWEST),
+            Q::GetFeatureLevel(_) => OmReply::GetFeatureLevel(FeatureLevel::newest()),
             Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
             Q::GetReconciliation(_) => OmReply::GetReconciliation(Default::default()),
             Q::StartReconciliation(_) => OmReply::StartReconciliation(()),
@@ -413,7 +415,7 @@ impl ScmService for FakeServices {
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
             Q::StartScrub(_) => ScmReply::StartScrub(7),
             Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
-            Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::NEWEST),
+            Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::newest()),
             Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
             Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
@@ -566,14 +568,53 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     let om = client::router::OmRouter::new(fake.clone(), None);
     let context = AdminContext::new(om, fake.clone(), key.clone(), Some(root), owner, 90);
     context.set_backups(fake.clone());
-    context.set_nodes(Box::new(|_| unreachable!("the fake has no processes")));
-    let (fingerprint, address) = (wire::join::Fingerprint([1; 32]), "a:9002".parse().unwrap());
-    context.set_token_issuer(admin::TokenIssuer { key: key.clone(), fingerprint, address });
+    let node = fake.clone();
+    context.set_nodes(Box::new(move |_| node.clone()));
+    let address = "a:9002".parse().unwrap();
+    context.set_token_issuer(admin::TokenIssuer { key: key.clone(), address });
+    context.set_key_issuer(Box::new(FakeIssuer));
     context.set_test_event_sender(|_| Box::pin(async { Ok(()) }));
     if let Some(gateways) = gateways(fake.clone()) {
         context.set_gateways(gateways);
     }
     TestApi { fake, key, challenge: context.challenge().to_owned(), router: api_router(context) }
+}
+
+struct FakeIssuer;
+
+impl admin::KeyIssuer for FakeIssuer {
+    fn fingerprint(&self) -> Option<wire::join::Fingerprint> {
+        Some(wire::join::Fingerprint([1; 32]))
+    }
+
+    fn generate(&self, generation: u64) -> Result<NextKeys, String> {
+        Ok(NextKeys {
+            generation,
+            key: Default::default(),
+            authority: None,
+            exposed_root: "".into(),
+        })
+    }
+
+    fn has_shared_secret(&self) -> bool {
+        false
+    }
+
+    fn is_root_exposed(&self) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl client::service::NodeService for FakeServices {
+    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
+        self.calls.lock().push(format!("node {}", request.name()));
+        let (phase, key) = (KeyPhase::Settled, KeyId::of(&Default::default()));
+        Ok(match request {
+            NodeRequest::AdvanceKey(_) => NodeReply::AdvanceKey(()),
+            _ => NodeReply::GetKeyState(KeyState { generation: 0, phase, next: None, key }),
+        })
+    }
 }
 
 impl TestApi {
@@ -610,6 +651,7 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("PUT", "/api/v1/rate-limits", "/api/v1/rate-limits", r#"{"requests":5}"#, "om PutRateLimits"),
     ("POST", "/api/v1/join-tokens", "/api/v1/join-tokens", r#"{"valid_s":9}"#, "om PutJoinTokens"),
     ("DELETE", "/api/v1/join-tokens", "/api/v1/join-tokens", "", "om PutJoinTokens"),
+    ("POST", "/api/v1/cluster-key/rotate", "/api/v1/cluster-key/rotate", "{}", "node AdvanceKey"),
     ("GET", "/api/v1/damage", "/api/v1/damage", "", "om ListContainerKeys"),
     (
         "POST",

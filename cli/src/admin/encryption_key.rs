@@ -17,6 +17,9 @@ pub(crate) enum EncryptionKeyCommand {
     Create {
         /// Its name.
         key: String,
+        /// Name or id of the account in whose buckets it encrypts [default: the first one].
+        #[arg(long)]
+        account: Option<String>,
     },
     /// Give a key new material for new objects. The earlier material still opens earlier ones.
     Rotate {
@@ -36,13 +39,17 @@ pub(crate) enum EncryptionKeyCommand {
 }
 
 pub(super) async fn run(context: &CliContext, command: EncryptionKeyCommand) -> anyhow::Result<()> {
+    let mut owner = None;
     let (key, change, done) = match command {
         EncryptionKeyCommand::List => {
             return context
                 .show(ListEncryptionKeys {}, |keys| list_text(keys, clock::now_ms()))
                 .await;
         }
-        EncryptionKeyCommand::Create { key } => (key, EncryptionKeyChange::Create, "created"),
+        EncryptionKeyCommand::Create { key, account } => {
+            owner = account;
+            (key, EncryptionKeyChange::Create, "created")
+        }
         EncryptionKeyCommand::Rotate { key } => {
             (key, EncryptionKeyChange::Rotate, "has new material")
         }
@@ -50,7 +57,7 @@ pub(super) async fn run(context: &CliContext, command: EncryptionKeyCommand) -> 
         EncryptionKeyCommand::Enable { key } => (key, EncryptionKeyChange::Enable, "enabled"),
     };
 
-    context.api.call(ChangeEncryptionKey { key: key.clone(), change }).await?;
+    context.api.call(ChangeEncryptionKey { key: key.clone(), change, account: owner }).await?;
     context.done(&(), &format!("{} {done}", printable(&key)))
 }
 
@@ -67,11 +74,12 @@ fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {
         };
         vec![
             printable(&key.key),
+            printable(key.account.as_deref().unwrap_or("all")),
             state.to_owned(),
             key.versions.to_string(),
             ago(key.rotated_ms, now_ms),
         ]
     };
 
-    table(&["KEY", "STATE", "VERSIONS", "LATEST VERSION"], keys.iter().map(row))
+    table(&["KEY", "ACCOUNT", "STATE", "VERSIONS", "LATEST VERSION"], keys.iter().map(row))
 }

@@ -1,12 +1,13 @@
-//! Measures the processor time of the server under test and of this process, from /proc.
+//! Measures the processor time of the server under test and of this process. Only Linux tells it.
 //!
 //! Times are in the kernel's ticks of 10 ms and include all threads of the named processes, but not
 //! their children. This is exact enough for a cell of several seconds, but not for a few requests.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::num::ParseIntError;
 use std::str::FromStr;
+
+use platform::system::ProcessUsage;
 
 /// A process of the server with a name for the results. In a cluster the name tells the roles
 /// apart.
@@ -45,12 +46,12 @@ impl CpuSample {
     pub(super) fn read(server: &[ServerPid]) -> Self {
         let mut server_ms = (!server.is_empty()).then(BTreeMap::new);
         for ServerPid { name, pid } in server {
-            match (&mut server_ms, milliseconds(&pid.to_string())) {
+            match (&mut server_ms, milliseconds(ProcessUsage::of(*pid))) {
                 (Some(times), Some(time)) => *times.entry(name.clone()).or_default() += time,
                 _ => server_ms = None,
             }
         }
-        Self { server_ms, client_ms: milliseconds("self").unwrap_or(0.0) }
+        Self { server_ms, client_ms: milliseconds(ProcessUsage::own()).unwrap_or(0.0) }
     }
 
     pub(super) fn until_now(&self, server: &[ServerPid]) -> CpuTime {
@@ -66,31 +67,13 @@ impl CpuSample {
     }
 }
 
-fn milliseconds(process: &str) -> Option<f64> {
-    let ticks = ticks(&fs::read_to_string(format!("/proc/{process}/stat")).ok()?)?;
-    Some(ticks as f64 * 1000.0 / rustix::param::clock_ticks_per_second() as f64)
-}
-
-/// Returns user and system time. The command, which is the second field, may contain spaces and
-/// parentheses.
-fn ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+fn milliseconds(usage: Option<ProcessUsage>) -> Option<f64> {
+    usage.map(|usage| usage.cpu_ms as f64)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_are_found_behind_an_odd_command() {
-        let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 100 0 0 0 7 5 0 0 20 0 1 0 100 0 0";
-        assert_eq!(ticks(stat), Some(12));
-        assert_eq!(ticks(""), None);
-        assert_eq!(ticks("42 (a) S 1"), None);
-    }
 
     #[test]
     fn absent_process_gives_no_figure() {

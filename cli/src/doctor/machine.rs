@@ -11,7 +11,8 @@ use std::time::Duration;
 use client::http::tls::{Tls, TlsFiles};
 use node::config::{Config, Role};
 use platform::open_files;
-use rustix::fs::{statfs, statvfs};
+use platform::system::{UnsuitableFileSystem, unsuitable_file_system};
+use rustix::fs::statvfs;
 use tokio::time::Instant;
 use x509_parser::pem::Pem;
 
@@ -25,30 +26,24 @@ const SYNC_SLOW: Duration = Duration::from_millis(25);
 /// A certificate that expires within this many days gets a warning.
 const EXPIRY_DAYS: i64 = 21;
 
-/// File systems that lose data or stop without the machine, by their number in `statfs`: what is
-/// wrong, and the remedy.
-const FILE_SYSTEMS: &[(i64, &str, &str)] = &[
-    (
-        0x0102_1994,
-        "is in memory, so a restart of the machine loses all data",
-        "name a directory on a disk",
-    ),
-    (
-        0x8584_58f6,
-        "is in memory, so a restart of the machine loses all data",
-        "name a directory on a disk",
-    ),
-    (
-        0x794c_7630,
-        "is part of a container's own files, which are deleted with the container",
-        "mount a volume or a directory of the host there",
-    ),
-    (
-        0x6969,
-        "is on another machine (NFS), so the server stops when that one does",
-        "use a disk of this machine",
-    ),
-];
+/// Returns what is wrong with a file system that loses data or stops without the machine, and the
+/// remedy.
+const fn advice_on(kind: UnsuitableFileSystem) -> (&'static str, &'static str) {
+    match kind {
+        UnsuitableFileSystem::Memory => (
+            "is in memory, so a restart of the machine loses all data",
+            "name a directory on a disk",
+        ),
+        UnsuitableFileSystem::Overlay => (
+            "is part of a container's own files, which are deleted with the container",
+            "mount a volume or a directory of the host there",
+        ),
+        UnsuitableFileSystem::Nfs => (
+            "is on another machine (NFS), so the server stops when that one does",
+            "use a disk of this machine",
+        ),
+    }
+}
 
 /// Checks that the files of the configuration exist, and that nobody else can read the secrets.
 pub(super) fn files(config: &Config) -> Finding {
@@ -207,11 +202,8 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
         false => Finding::ok(about, found),
     });
 
-    if let Ok(found) = statfs(dir)
-        && let Some((_, what, remedy)) =
-            FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == found.f_type)
-    {
-        findings.push(Finding::warning(about, format!("{shown} {what}"), *remedy));
+    if let Some((what, remedy)) = unsuitable_file_system(dir).map(advice_on) {
+        findings.push(Finding::warning(about, format!("{shown} {what}"), remedy));
     }
 
     if let Ok(found) = statvfs(dir) {

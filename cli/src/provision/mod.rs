@@ -30,7 +30,6 @@ use node::config::{Config, Role};
 use node::identity::ClusterIdentity;
 use node::{Node, SetupError};
 use s3_client::{Credentials, S3Client};
-use wire::cluster_key::ClusterKey;
 
 use self::file::Declaration;
 use self::plan::{Change, Rewrite};
@@ -304,7 +303,7 @@ fn own_clients(node: &Node) -> anyhow::Result<(Client, S3Client)> {
     };
 
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
-    let key = ClientKey::Cluster(ClusterKey::new(cluster.id, cluster.key()?));
+    let key = ClientKey::Cluster(cluster.key()?);
     let pinned = endpoints.fingerprint.filter(|_| endpoints.admin.starts_with("https:"));
     let pinned = pinned.map(|it| CertificatePin::Authority(it).into_tls(None, None));
     let admin_tls = tls(&config.admin.certificate).transpose()?.or(pinned);

@@ -11,7 +11,7 @@
 //!   of many files would take longer than fetching them.
 //! * An upload succeeds only if the object is what the file was at one time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -34,7 +34,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
 use crate::address::S3Address;
-use crate::atomic_file::{AtomicFile, read_all};
+use crate::atomic_file::{AtomicFile, read_all, sync_name};
 
 const MIB: u64 = 1 << 20;
 /// Size of a part in bytes. Files up to this length are sent in one request.
@@ -87,6 +87,8 @@ pub(super) struct Transfers {
     unfinished: Mutex<Vec<(S3Address, String)>>,
     /// A fetched file on each device where some are not durable yet.
     unsynced: Mutex<BTreeMap<u64, File>>,
+    /// The devices and inodes of all fetched files.
+    fetched: Mutex<HashSet<(u64, u64)>>,
 }
 
 impl Transfers {
@@ -100,6 +102,7 @@ impl Transfers {
             may_rename: AtomicBool::new(true),
             unfinished: Mutex::default(),
             unsynced: Mutex::default(),
+            fetched: Mutex::default(),
         }
     }
 
@@ -312,18 +315,36 @@ impl Transfers {
             out.set_modified(time.into())?;
         }
         if is_moved {
-            tokio::task::spawn_blocking(|| out.commit()).await??;
+            out = tokio::task::spawn_blocking(|| out.as_file().sync_all().map(|()| out)).await??;
+        }
+        let named = self.rename_unless_taken(out, file)?;
+        if is_moved {
+            let file = file.to_owned();
+            tokio::task::spawn_blocking(move || sync_name(&file)).await??;
         } else {
-            let file = out.rename()?;
-            self.unsynced.lock().entry(file.metadata()?.dev()).or_insert(file);
+            self.unsynced.lock().entry(named.metadata()?.dev()).or_insert(named);
         }
         Ok(etag)
+    }
+
+    /// Gives a fetched file its name, unless that would replace another one of this run. Two keys can
+    /// name one file by a link, or if the file system ignores case, as those of macOS do.
+    fn rename_unless_taken(&self, out: AtomicFile, file: &Path) -> anyhow::Result<File> {
+        let id_of = |found: Metadata| (found.dev(), found.ino());
+        let mut fetched = self.fetched.lock();
+        if file.symlink_metadata().is_ok_and(|found| fetched.contains(&id_of(found))) {
+            out.discard();
+            bail!("another object was just stored in the same file");
+        }
+        let named = out.rename()?;
+        fetched.insert(id_of(named.metadata()?));
+        Ok(named)
     }
 
     /// Makes all fetched files durable.
     pub(super) async fn sync(&self) -> anyhow::Result<()> {
         let files = std::mem::take(&mut *self.unsynced.lock());
-        let sync = move || files.values().try_for_each(rustix::fs::syncfs);
+        let sync = move || files.values().try_for_each(platform::system::sync_file_system);
         tokio::task::spawn_blocking(sync).await?.context("sync the files")
     }
 

@@ -47,7 +47,7 @@ server:
 
 # The pods of the mode "cluster".
 cluster:
-  # Stops all pods and keeps their volumes. A change of the image needs this.
+  # Stops all pods and keeps their volumes.
   stopped: false
   # The node label whose values fail independently. Two pods never share a value. Empty for trials
   # on one machine.

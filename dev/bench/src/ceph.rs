@@ -236,10 +236,11 @@ fn nodes_of(cluster: &Cluster, om_group: u8) -> Vec<String> {
 
 /// Creates the encryption keys that the suite names. `admin` makes a command of `ferrozone admin`.
 fn create_keys(template: &str, admin: impl Fn(&[&str]) -> Command) -> Result<()> {
+    let account = ini_field(template, "s3 main", "user_id").context("[s3 main] has no user_id")?;
     for name in ["kms_keyid", "kms_keyid2"] {
         let key = ini_field(template, "s3 main", name)
             .with_context(|| format!("[s3 main] has no {name}"))?;
-        let outcome = admin(&["encryption-key", "create", key])
+        let outcome = admin(&["encryption-key", "create", key, "--account", account])
             .output()
             .context("run ferrozone admin encryption-key")?;
         ensure!(

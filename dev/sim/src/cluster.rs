@@ -330,7 +330,7 @@ impl Cluster {
         let mut node = Node::start(self.config(index), process.machine.clone()).await?;
         if self.keys.get().is_none() {
             let identity = ClusterIdentity::load(&node.config().cluster_file())?;
-            let key = ClusterKey::new(identity.id, identity.key()?);
+            let key = identity.key()?;
             self.keys.get_or_init(|| (key, node.root_credentials().0));
         }
 

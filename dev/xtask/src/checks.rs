@@ -1,7 +1,7 @@
 //! The checks of the sources that run no server: format, lints, rustdoc, licences, and that the
 //! console's page is built from its sources. Each returns whether it passed.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -9,11 +9,12 @@ use xtask::process;
 use xtask::venv::Venv;
 use xtask::workspace::Workspace;
 
-use crate::tidy;
+use crate::{tidy, tools};
 
 /// The formatter and linter of Python. It is pinned because versions format differently.
 const RUFF: &str = "ruff==0.17.8";
-const CARGO_DENY_VERSION: &str = "0.19.0";
+/// The Macs for which the code must compile.
+const MACOS: &str = "aarch64-apple-darwin";
 
 fn cargo(workspace: &Workspace, words: &str) -> Result<bool> {
     process::succeeds(workspace.cargo().args(words.split(' ')).env("RUSTDOCFLAGS", "-D warnings"))
@@ -56,27 +57,36 @@ pub(crate) fn ruff(workspace: &Workspace) -> Result<bool> {
 /// Checks licences, bans and sources against deny.toml. Advisories appear without any change here,
 /// so a scheduled workflow checks those.
 pub(crate) fn dependencies_are_allowed(workspace: &Workspace) -> Result<bool> {
-    let mut command = Command::new(cargo_deny(workspace)?);
+    let mut command = match Command::new("cargo-deny").arg("--version").output() {
+        Ok(_) => Command::new("cargo-deny"),
+        Err(_) => tools::tool(workspace, "cargo-deny")?,
+    };
     command.args(["--locked", "check", "licenses", "bans", "sources"]);
     process::succeeds(command.current_dir(workspace.root()))
 }
 
-/// Returns the cargo-deny in `PATH`, or installs one from conda-forge below the target directory.
-fn cargo_deny(workspace: &Workspace) -> Result<PathBuf> {
-    if Command::new("cargo-deny").arg("--version").output().is_ok() {
-        return Ok("cargo-deny".into());
+/// Checks that the server compiles for macOS. Nothing is linked, so this needs clang but no Apple SDK.
+pub(crate) fn compiles_for_macos(workspace: &Workspace) -> Result<bool> {
+    tools::rust_target(MACOS)?;
+    // The C of ring needs no library, but it includes one header of the SDK.
+    let headers = workspace.target("macos-headers");
+    if !headers.join("TargetConditionals.h").exists() {
+        std::fs::create_dir_all(&headers)?;
+        std::fs::write(headers.join("TargetConditionals.h"), "")?;
     }
+    let flags = format!("-ffreestanding -DRING_CORE_NOSTDLIBINC -I{}", headers.display());
 
-    let prefix = workspace.target(&format!("cargo-deny-{CARGO_DENY_VERSION}"));
-    let program = prefix.join("bin/cargo-deny");
-    if !program.exists() {
-        let mut install = Command::new("micromamba");
-        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        install.arg(prefix).arg(format!("cargo-deny={CARGO_DENY_VERSION}"));
-        process::run(&mut install)
-            .context("install cargo-deny; without micromamba, run `cargo install cargo-deny`")?;
+    let mut command = workspace.cargo();
+    for (name, value) in [("CC", "clang"), ("AR", "ar"), ("CFLAGS", &flags)] {
+        command.env(format!("{name}_{}", MACOS.replace('-', "_")), value);
     }
-    Ok(program)
+    command.args(["clippy", "--package", "ferrozone", "--target", MACOS, "--", "-D", "warnings"]);
+    process::succeeds(&mut command)
+}
+
+/// Checks the files in `.github/workflows`.
+pub(crate) fn workflows(workspace: &Workspace) -> Result<bool> {
+    process::succeeds(&mut tools::tool(workspace, "actionlint")?)
 }
 
 /// Checks the format of the console's page, builds it again and compares it with the committed one.

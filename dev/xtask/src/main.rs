@@ -1,4 +1,4 @@
-//! Build tooling: `cargo xtask test | ci | tidy | fuzz | compose-test | clients | package`.
+//! Build tooling: `cargo xtask test | ci | tidy | fuzz | compose-test | clients | package | release`.
 //!
 //! Everything that a fresh machine needs beyond Rust and Python 3 is made here (a Python venv under
 //! `target/`), so that the README's commands are the whole set-up. Each command that runs tests
@@ -13,11 +13,13 @@ mod compose;
 mod fuzz;
 mod operations;
 mod package;
+mod release;
 mod report;
 mod runner;
 mod rust_tests;
 mod stages;
 mod tidy;
+mod tools;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,6 +75,8 @@ enum Command {
     Operations(OperationsArguments),
     /// Build a portable binary, and pack it as a tarball, a Debian package, a wheel and images.
     Package(package::Arguments),
+    /// Make, sign and publish all files of a release (RELEASING.md).
+    Release(release::Arguments),
     /// Run the fuzz targets of dev/fuzz under libFuzzer. Needs a C++ compiler.
     Fuzz(fuzz::Arguments),
     #[command(external_subcommand)]
@@ -200,6 +204,7 @@ fn run(command: Command) -> Result<bool> {
         }
         Command::Operations(arguments) => operations::run(&workspace, &arguments),
         Command::Package(arguments) => package::run(&workspace, &arguments),
+        Command::Release(arguments) => release::run(&workspace, &arguments),
         Command::Fuzz(arguments) => fuzz::run(&workspace, &arguments),
         Command::Bench(words) => {
             let name = words[0].as_str();

@@ -6,7 +6,9 @@
 //! Invariant: what a package says about the systems that it runs on is read from its binary.
 
 mod debian;
-mod portable;
+pub(crate) mod notices;
+pub(crate) mod portable;
+mod processor;
 mod wheel;
 
 use std::fs;
@@ -19,11 +21,16 @@ use clap::{Args, ValueEnum};
 use xtask::process;
 use xtask::workspace::{Profile, Workspace};
 
+pub(crate) use self::debian::MAINTAINER;
 use self::portable::Platform;
+pub(crate) use self::processor::Processor;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The name of the file with the licences of the libraries.
+pub(crate) const NOTICES: &str = "THIRD-PARTY-LICENSES";
 
-/// The first stage of the Dockerfile. As its builder, it takes the binary that is in the context.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The base of the images. As their builder, it takes the binary that is in the context.
 const BASE_IMAGE: &str = "debian:bookworm-slim";
 
 /// What `package` packs.
@@ -31,21 +38,24 @@ const BASE_IMAGE: &str = "debian:bookworm-slim";
 pub(crate) struct Arguments {
     /// What to make.
     #[arg(default_values = ["tarball", "deb", "wheel", "images"])]
-    formats: Vec<Format>,
+    pub(crate) formats: Vec<Format>,
     /// Pack this binary instead of building one.
     #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
+    pub(crate) binary: Option<PathBuf>,
+    /// Build for this processor [default: this machine's]. Another one needs its gcc and qemu-user.
+    #[arg(long, conflicts_with = "binary")]
+    pub(crate) processor: Option<Processor>,
     /// The profile of the build. `release` is built sooner and runs a little slower.
     #[arg(long, default_value = "dist", conflicts_with = "binary")]
-    profile: Profile,
+    pub(crate) profile: Profile,
     /// Folder for the packages [default: target/package].
     #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
-    /// The binary and its licence.
+pub(crate) enum Format {
+    /// The binary and the licences.
     Tarball,
     /// A Debian package with a systemd unit, man pages and completions. Needs dpkg-deb.
     Deb,
@@ -61,6 +71,8 @@ struct Packer<'a> {
     /// The binary, without the information for debuggers.
     binary: PathBuf,
     platform: Platform,
+    /// The text of [`NOTICES`].
+    notices: String,
     out: PathBuf,
     /// A folder for unpacked files, which is removed at the end.
     staging: PathBuf,
@@ -78,16 +90,22 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     }
     let built = match &arguments.binary {
         Some(given) => given.clone(),
-        None => portable::build(workspace, arguments.profile)?,
+        None => portable::build(
+            workspace,
+            arguments.profile,
+            arguments.processor.unwrap_or(Processor::OWN),
+        )?,
     };
 
     let out = arguments.out.clone().unwrap_or_else(|| workspace.target("package"));
     let out = std::path::absolute(out)?;
     let platform = Platform::of(&built)?;
+    let notices = notices::collect(workspace)?;
     let staging = out.join(format!("staging-{}", std::process::id()));
     fs::create_dir_all(&out).and_then(|()| fs::create_dir(&staging)).context("make a folder")?;
 
-    let packer = Packer { workspace, binary: staging.join("ferrozone"), platform, out, staging };
+    let packer =
+        Packer { workspace, binary: staging.join("ferrozone"), platform, notices, out, staging };
     let packed = packer.pack(&built, &arguments.formats);
     fs::remove_dir_all(&packer.staging).context("remove the unpacked files")?;
 
@@ -117,8 +135,11 @@ impl Packer<'_> {
     /// Makes the packages and the list of their checksums. Returns the files.
     fn pack(&self, built: &Path, formats: &[Format]) -> Result<Vec<PathBuf>> {
         // Only debuggers read what this removes.
-        process::run(Command::new("strip").args(["-g", "-o"]).arg(&self.binary).arg(built))?;
-        let version = process::output(Command::new(&self.binary).arg("--version"))?;
+        let processor = self.platform.processor;
+        process::run(
+            Command::new(processor.tool("strip")).args(["-g", "-o"]).arg(&self.binary).arg(built),
+        )?;
+        let version = process::output(processor.run(&self.binary).arg("--version"))?;
         ensure!(
             version.trim() == format!("ferrozone {VERSION}"),
             "the binary is {:?}, but the packages would say ferrozone {VERSION}",
@@ -142,10 +163,10 @@ impl Packer<'_> {
     }
 
     fn tarball(&self) -> Result<String> {
-        let folder = format!("ferrozone-{VERSION}-linux-{}", self.platform.architecture);
+        let folder = format!("ferrozone-{VERSION}-linux-{}", self.platform.processor.name());
         let tree = self.tree(&folder);
         tree.copy("ferrozone", &self.binary, 0o755)?;
-        tree.copy("LICENSE", &self.workspace.path("LICENSE"), 0o644)?;
+        self.add_licenses(&tree)?;
         tree.open_to_all()?;
 
         let name = format!("{folder}.tar.gz");
@@ -158,24 +179,44 @@ impl Packer<'_> {
     fn images(&self) -> Result<String> {
         let context = self.tree("images");
         context.copy("ferrozone", &self.binary, 0o755)?;
+        self.add_licenses(&context)?;
+        let processor = self.platform.processor;
+        let platform = format!("--platform=linux/{}", processor.debian_name());
+        let base = match processor {
+            // An engine has one image for each name, so that of another processor needs another.
+            _ if processor == Processor::OWN => BASE_IMAGE.to_owned(),
+            Processor::Aarch64 => format!("arm64v8/{BASE_IMAGE}"),
+            Processor::X86_64 => format!("amd64/{BASE_IMAGE}"),
+        };
 
         let images = [("ferrozone:minio", &["--target", "minio"][..]), ("ferrozone:latest", &[])];
         for (tag, options) in images {
             let mut build = Command::new("docker");
-            build.args(["build", "--network", "host", "--tag", tag]).args(options);
-            build.args(["--build-arg", &format!("BUILDER={BASE_IMAGE}")]);
+            build.args(["build", "--network", "host", "--tag", tag, &platform]).args(options);
+            build.args(["BUILDER", "BASE"].map(|name| format!("--build-arg={name}={base}")));
             process::run(
                 build.arg("--file").arg(self.workspace.path("Dockerfile")).arg(&context.root),
             )?;
         }
         // A given binary may need a newer glibc than the image has.
-        process::run(Command::new("docker").args(["run", "--rm", "ferrozone", "--version"]))?;
+        process::run(Command::new("docker").args([
+            "run",
+            "--rm",
+            &platform,
+            "ferrozone",
+            "--version",
+        ]))?;
 
-        let name = format!("ferrozone-{VERSION}-images-{}.tar", self.platform.architecture);
+        let name = format!("ferrozone-{VERSION}-images-{}.tar", self.platform.processor.name());
         let mut save = Command::new("docker");
         save.args(["save", "--output"]).arg(self.out.join(&name));
         process::run(save.args(images.map(|(tag, _)| tag)))?;
         Ok(name)
+    }
+
+    fn add_licenses(&self, tree: &Tree) -> Result<()> {
+        tree.copy("LICENSE", &self.workspace.path("LICENSE"), 0o644)?;
+        tree.write(NOTICES, &self.notices, 0o644)
     }
 
     fn tree(&self, name: &str) -> Tree {

@@ -8,6 +8,7 @@
 //! Not here: the list of stages (`stages`).
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,8 +19,9 @@ use xtask::process;
 use xtask::venv::Venv;
 use xtask::workspace::{Profile, Workspace};
 
+use crate::package::{Processor, portable};
 use crate::report::Report;
-use crate::stages::{self, Level, Stage, Work};
+use crate::stages::{self, Level, Stage, Variant, Work};
 use crate::{OperationsArguments, compose, operations, rust_tests};
 
 /// A run in progress.
@@ -45,7 +47,7 @@ impl<'a> Runner<'a> {
         let server_profile = self.profile.unwrap_or(profile);
 
         let program = match stage.work {
-            Work::Check(_) | Work::RustTests => Some(PathBuf::new()),
+            Work::Check(_) | Work::RustTests | Work::Soak => Some(PathBuf::new()),
             Work::Simulator(_) => self.build("sim", profile),
             _ => self.build("ferrozone", server_profile),
         };
@@ -63,6 +65,18 @@ impl<'a> Runner<'a> {
                 Work::Files(paths) => {
                     let words = stages::pytest_arguments(paths);
                     return run_pytest(workspace, name, pytest(ServerKind::Inprocess)?.args(words));
+                }
+                Work::Variant(variant, words) => {
+                    let mut command = pytest(ServerKind::Inprocess)?;
+                    command.env("FERROZONE_BIN", build_variant(workspace, variant, &program)?);
+                    command.env("FERROZONE_OTHER_BIN", &program);
+                    return run_pytest(workspace, name, command.args(words));
+                }
+                Work::Soak => {
+                    let binary = portable::build(workspace, Profile::Dist, Processor::OWN)?;
+                    let mut command = pytest(ServerKind::Inprocess)?;
+                    command.args(["-n", "0", "-s", "soak"]).env("FERROZONE_BIN", binary);
+                    return run_pytest(workspace, name, &mut command);
                 }
                 Work::Benchmarks => {
                     let mut command = pytest(ServerKind::Inprocess)?;
@@ -102,6 +116,28 @@ impl<'a> Runner<'a> {
         let build = |row: &String| report.prepare(row, || workspace.build_program(name, profile));
         programs.entry(row).or_insert_with_key(build).clone()
     }
+}
+
+/// Returns a program that runs a variant of the server. `own` is the build for this machine.
+fn build_variant(workspace: &Workspace, variant: Variant, own: &Path) -> Result<PathBuf> {
+    // Tests and the manual's commands find it by its name.
+    let (folder, command) = match variant {
+        Variant::Portable => ("portable", Command::new(own.with_file_name("ferrozone-portable"))),
+        Variant::Arm => {
+            let binary = portable::build(workspace, Profile::Release, Processor::Aarch64)?;
+            ("arm", Processor::Aarch64.run(&binary))
+        }
+    };
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let words = String::from_iter(words.map(|word| format!("'{}' ", word.to_string_lossy())));
+
+    let script = workspace.target(&format!("variants/{folder}/ferrozone"));
+    std::fs::create_dir_all(workspace.target(&format!("variants/{folder}")))?;
+    // Under the names `minio` and `mc`, the program behaves like these.
+    let text = format!("#!/bin/bash\nQEMU_ARGV0=\"$0\" exec -a \"$0\" {words}\"$@\"\n");
+    std::fs::write(&script, text)?;
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
+    Ok(script)
 }
 
 /// Returns the command that runs pytest against a kind of server.

@@ -1,7 +1,7 @@
 //! The stages of `cargo xtask test` and `cargo xtask ci`, in the order in which they run. Those that
 //! are cheap or often fail come first.
 //!
-//! Invariant: each file of s3-tests/ runs against one server in exactly one stage of a release run.
+//! Invariant: each file of s3-tests/ runs against one server in exactly one stage.
 //!
 //! Not here: running them (`runner`).
 
@@ -50,14 +50,27 @@ pub(crate) enum Work {
     /// All tests in these folders and files of s3-tests/, except those that another stage names more
     /// exactly.
     Files(&'static [&'static str]),
+    /// pytest with these arguments, against another build than that for this machine.
+    Variant(Variant, &'static [&'static str]),
     /// The commands of the manual.
     Manual,
     /// dev/bench with these arguments.
     Bench(&'static str),
     /// The compose file.
     Compose,
+    /// s3-tests/soak, against the binary of the packages.
+    Soak,
     /// The tests that assert a speed, one at a time.
     Benchmarks,
+}
+
+/// A build of the server for another system.
+#[derive(Clone, Copy)]
+pub(crate) enum Variant {
+    /// The code that macOS runs.
+    Portable,
+    /// The portable binary for ARM64, under qemu-user.
+    Arm,
 }
 
 const fn stage(name: &'static str, levels: RangeInclusive<Level>, work: Work) -> Stage {
@@ -88,6 +101,10 @@ const FULL_SEEDS: &[&str] = &[
 const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
 /// These write, copy, read and delete objects.
 const CLUSTER_SMOKE_TESTS: &[&str] = &["-m", "not slow", "s3/test_objects.py", "s3/test_copy.py"];
+/// The tests of S3 that do not depend on time, and those that move a store to or from this machine's
+/// own build.
+const OF_OTHER_SYSTEMS: &[&str] =
+    &["-m", "other_systems or not (slow or clients)", "s3", "deploy/test_platforms.py"];
 /// This signs in to the console and uses it.
 const BROWSER_SMOKE_TEST: &[&str] =
     &["console/test_console.py::test_a_picture_is_uploaded_previewed_and_downloaded"];
@@ -101,6 +118,7 @@ pub(crate) const STAGES: &[Stage] = &[
     full("rustdoc", Work::Check(checks::rustdoc)),
     full("console-page", Work::Check(checks::console_is_built)),
     full("licenses", Work::Check(checks::dependencies_are_allowed)),
+    full("macos", Work::Check(checks::compiles_for_macos)),
     full("every-operation", Work::Files(&["s3/test_every_operation.py"])),
     full("manual", Work::Manual),
     stage("rust-quick", Test..=Quick, Work::RustTests),
@@ -131,7 +149,12 @@ pub(crate) const STAGES: &[Stage] = &[
     release("proxies", Work::Files(&["deploy/test_tls.py"])),
     release("packages", Work::Files(&["deploy/test_packages.py", "deploy/test_docker.py"])),
     release("chart", Work::Files(&["deploy/test_helm.py"])),
+    release("workflows", Work::Check(checks::workflows)),
+    release("release-files", Work::Files(&["deploy/test_release.py"])),
+    release("portable", Work::Variant(Variant::Portable, OF_OTHER_SYSTEMS)),
+    release("arm", Work::Variant(Variant::Arm, OF_OTHER_SYSTEMS)),
     release("compose", Work::Compose),
+    stage("soak", Alone..=Alone, Work::Soak),
     stage("benchmarks", Alone..=Alone, Work::Benchmarks),
 ];
 
@@ -171,7 +194,8 @@ mod tests {
         for name in names(&root) {
             let has_tests = names(&root.join(&name)).iter().any(|file| file.starts_with("test_"));
             assert!(!name.starts_with("test_"), "{name} is in no folder");
-            assert!(!has_tests || named.contains(name.as_str()), "{name} is in no stage");
+            let is_run = name == "soak" || named.contains(name.as_str());
+            assert!(!has_tests || is_run, "{name} is in no stage");
         }
         assert_eq!(pytest_arguments(&["clients"]), ["clients", "--ignore=clients/test_brokers.py"]);
     }

@@ -13,7 +13,7 @@ use crate::process;
 pub enum Profile {
     /// Without optimisation, with debug assertions.
     Dev,
-    /// Optimised, with debug assertions. It has only the simulator and the server.
+    /// Optimised, with debug assertions. It has only the simulator and the servers.
     Sim,
     /// Optimised, and built within minutes.
     Release,
@@ -106,25 +106,28 @@ impl Workspace {
         self.build_program("ferrozone", profile)
     }
 
-    /// Builds the server with more flags for its last crate and its link, and returns its path.
-    pub fn build_server_with(&self, profile: Profile, flags: &[String]) -> Result<PathBuf> {
+    /// Returns the command that builds the server for a target, and the path of the binary. Further
+    /// arguments go to the compiler of the last crate.
+    pub fn server_build(&self, profile: Profile, triple: Option<&str>) -> (Command, PathBuf) {
         let (profile, directory) = profile.names();
         let mut command = self.cargo();
-        command.args(["rustc", "--locked", "--profile", profile, "--package", "cli"]);
-        command.args(["--bin", "ferrozone", "--"]).args(flags);
-        process::run(&mut command).context("build ferrozone")?;
-        Ok(self.target.join(directory).join("ferrozone"))
+        command.args(["rustc", "--locked", "--profile", profile, "--package", "ferrozone"]);
+        command.args(triple.map(|triple| format!("--target={triple}")));
+        command.args(["--bin", "ferrozone", "--"]);
+        (command, self.target.join(triple.unwrap_or_default()).join(directory).join("ferrozone"))
     }
 
     /// Builds a program of this workspace and returns its path.
     ///
     /// It asks for the whole workspace and its examples, because then cargo chooses the same
     /// features as for `cargo test --workspace`. With others it would build almost everything a
-    /// second time. For the same reason, the sim profile always builds both of its programs.
+    /// second time. For the same reason, the sim profile always builds all of its programs. Both
+    /// profiles of tests build `dev/variants` beside the server.
     pub fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
-        let targets = match profile {
-            Profile::Sim => ["--package", "sim", "--package", "cli"],
-            _ => ["--workspace", "--examples", "--bin", name],
+        let targets: &[&str] = match (profile, name) {
+            (Profile::Sim, _) => &["-p", "sim", "-p", "ferrozone", "-p", "variants"],
+            (Profile::Dev, "ferrozone") => &["--workspace", "--examples", "--bin", "ferrozone*"],
+            _ => &["--workspace", "--examples", "--bin", name],
         };
         let (profile, directory) = profile.names();
         let mut command = self.cargo();

@@ -85,11 +85,16 @@ pub(super) struct KeyScope {
     region: String,
     service: &'static str,
     token: Option<Secret>,
+    /// With a token, the number of retired cluster keys. A rotation changes no row, so OM would never
+    /// call the cached key outdated.
+    retired_keys: usize,
 }
 
 impl KeyScope {
-    fn of(presented: &SignatureV4, token: Option<Secret>) -> Self {
+    fn of(gateway: &Gateway, presented: &SignatureV4, token: Option<Secret>) -> Self {
+        let cluster_key = token.as_ref().and(gateway.config.cluster_key.as_ref());
         Self {
+            retired_keys: cluster_key.map_or(0, |key| key.retired_count()),
             access_key: presented.access_key().to_owned(),
             day: presented.day().to_owned(),
             region: presented.region().to_owned(),
@@ -306,7 +311,7 @@ pub(crate) async fn authenticate(
         UnverifiedSignature::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
         UnverifiedSignature::V4(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
-            let scope = KeyScope::of(&presented, token);
+            let scope = KeyScope::of(gateway, &presented, token);
 
             let verify = |key: &SigningKey| match signed {
                 SignedContent::Head(parts, _) | SignedContent::Form(_, parts, _) => {
@@ -401,7 +406,7 @@ pub(crate) async fn claimed_account(
         UnverifiedSignature::V4(presented) if is_throttled(presented.access_key()) => Ok(None),
         UnverifiedSignature::V2(presented) if is_throttled(presented.access_key()) => Ok(None),
         UnverifiedSignature::V4(presented) => {
-            let scope = KeyScope::of(presented, token);
+            let scope = KeyScope::of(gateway, presented, token);
             let key = match gateway.keys.cached.get(&scope) {
                 Some(cached) => Ok(Some(cached)),
                 None => fetch_signing_key(gateway, &scope).await,

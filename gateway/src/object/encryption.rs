@@ -97,16 +97,18 @@ pub(crate) async fn seal(
     let holder = requested.holder();
     check_caller(context, &holder)?;
 
-    let key = match requested {
+    let (key, bucket_owner) = match requested {
         RequestedEncryption::Customer(key) => {
             let sealed = seal_data_key(&key.0, data_key);
             return Ok(Encryption { holder, sealed });
         }
-        RequestedEncryption::Cluster => CLUSTER_ENCRYPTION_KEY,
-        RequestedEncryption::Named { key, .. } => key,
+        RequestedEncryption::Cluster => (CLUSTER_ENCRYPTION_KEY, None),
+        RequestedEncryption::Named { key, .. } => {
+            (key.as_str(), Some(context.current_bucket().await?.info.owner.id.clone()))
+        }
     };
-    let sealed = context.gateway.encryption_keys.seal(key, data_key).await.map_err(refusal)?;
-    Ok(Encryption { holder, sealed })
+    let sealed = context.gateway.encryption_keys.seal(key, data_key, bucket_owner).await;
+    Ok(Encryption { holder, sealed: sealed.map_err(refusal)? })
 }
 
 /// Opens the data key of an object or upload. `known` is what the customer's key has opened

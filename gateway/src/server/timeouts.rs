@@ -16,7 +16,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use client::http::tls::MaybeTlsStream;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
@@ -254,18 +253,14 @@ impl AsyncWrite for TimeoutStream {
 }
 
 /// Sets how many bytes may wait in a socket to be sent.
-#[cfg(target_os = "linux")]
 fn limit_unsent(stream: &MaybeTlsStream, bytes: u32) {
     let connection = match stream {
         MaybeTlsStream::Plain(connection) => connection,
         MaybeTlsStream::Secure(stream) => stream.get_ref().0,
     };
     if let Some(socket) = platform::net::socket_of(connection)
-        && let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes)
+        && let Err(error) = platform::system::limit_unsent(socket, bytes)
     {
         tracing::debug!(%error, "the unsent bytes of a connection could not be limited");
     }
 }
-
-#[cfg(not(target_os = "linux"))]
-fn limit_unsent(_: &MaybeTlsStream, _: u32) {}

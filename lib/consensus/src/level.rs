@@ -47,12 +47,12 @@ mod tests {
     fn a_level_only_rises_and_only_as_far_as_this_program_goes() {
         let mut level = FeatureLevel::BASELINE;
         assert!(!apply(&mut level, 1, b"\0level").unwrap());
-        for new in [FeatureLevel::NEWEST, FeatureLevel::BASELINE] {
+        for new in [FeatureLevel::newest(), FeatureLevel::BASELINE] {
             assert!(apply(&mut level, 2, &encode(new)).unwrap());
-            assert_eq!(level, FeatureLevel::NEWEST);
+            assert_eq!(level, FeatureLevel::newest());
         }
 
-        let unknown = encode(FeatureLevel(FeatureLevel::NEWEST.0 + 1));
+        let unknown = encode(FeatureLevel(FeatureLevel::newest().0 + 1));
         let error = apply(&mut level, 7, &unknown).unwrap_err();
         assert!(error.to_string().contains("entry 7 of the log needs a newer"), "{error}");
     }

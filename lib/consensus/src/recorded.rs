@@ -68,11 +68,11 @@ impl RecordedLogs {
         let path = |level: u32| format!("testdata/level-{level}.log");
         if let Some(dir) = std::env::var_os(VARIABLE) {
             let bytes = message_pack::encode(&Self::choose::<M>(dir.as_ref(), describe));
-            std::fs::write(path(FeatureLevel::NEWEST.0), bytes).expect("testdata exists");
+            std::fs::write(path(FeatureLevel::newest().0), bytes).expect("testdata exists");
         }
 
         let mut cases = BTreeSet::new();
-        for release in FeatureLevel::BASELINE.0..=FeatureLevel::NEWEST.0 {
+        for release in FeatureLevel::BASELINE.0..=FeatureLevel::newest().0 {
             let file = std::fs::read(path(release)).expect("each release has recorded logs");
             let logs: Self = message_pack::decode(&file).expect("the file holds logs");
             cases = logs.replay_all::<M>(describe);
@@ -102,14 +102,15 @@ impl RecordedLogs {
 
         let (mut covered, mut chosen) = (BTreeSet::new(), Vec::new());
         for mut log in logs {
-            let (_, cases) = replay::<M>(&log, FeatureLevel::NEWEST, describe);
+            let (_, cases) = replay::<M>(&log, FeatureLevel::newest(), describe);
             let is_new = |cases: &Vec<String>| cases.iter().any(|case| !covered.contains(case));
             let Some(last) = cases.iter().rposition(is_new) else { continue };
             covered.extend(cases.into_iter().flatten());
             log.truncate(last + 1);
 
             let digest = |level| replay::<M>(&log, FeatureLevel(level), describe).0;
-            let digests = (FeatureLevel::BASELINE.0..=FeatureLevel::NEWEST.0).map(digest).collect();
+            let digests =
+                (FeatureLevel::BASELINE.0..=FeatureLevel::newest().0).map(digest).collect();
             chosen.push((log, digests));
         }
         Self(chosen)

@@ -37,7 +37,7 @@ pub trait Dial: std::fmt::Debug + Send + Sync {
 }
 
 /// The settings of a [`Pool`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PoolConfig {
     /// TLS for `https` URLs, which are refused without it.
     pub tls: Option<Arc<dyn ClientTls>>,
@@ -71,7 +71,6 @@ impl Pool {
         // hyper-util divides this among a name's addresses, but does not count the look-up.
         tcp.set_connect_timeout(Some(config.connect_timeout));
         if config.tcp_timeout.is_some() {
-            tcp.set_tcp_user_timeout(config.tcp_timeout);
             tcp.set_keepalive(config.tcp_timeout);
             tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
             tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
@@ -136,7 +135,12 @@ impl Connector {
         let stream = match Machine::current().hardware() {
             None => {
                 let stream = timeout(self.connect_timeout, self.tcp.call(uri.clone())).await?;
-                net::Connection::Left(stream.map_err(|error| io_cause(&error))?.into_inner())
+                let socket = stream.map_err(|error| io_cause(&error))?.into_inner();
+                if let Some(limit) = self.tcp_timeout {
+                    // Some kernels lack the option. The deadlines of calls still hold there.
+                    let _ = platform::system::set_user_timeout(&socket, limit);
+                }
+                net::Connection::Left(socket)
             }
             Some(hardware) => {
                 let port = uri.port_u16().unwrap_or(HTTP_PORT);

@@ -13,17 +13,20 @@
 
 use std::fmt::Debug;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, fallocate, seek};
-use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+use rustix::fs::FlockOperation;
+use rustix::io::Errno;
 
 use crate::scope::check_running;
+pub use crate::system::is_process_error;
+#[cfg(target_os = "linux")]
+use crate::system::linux;
+use crate::system::{self, HINT_BYTES, return_on_linux};
 use crate::task;
 
 /// Size and free space of a disk, in bytes.
@@ -188,31 +191,10 @@ pub fn read_in_place(file: &dyn BlockFile, offset: u64, out: &mut [u8]) -> io::R
 
 /// Returns whether the file system of an empty file, which is open for writing, can punch holes.
 /// This needs no free space. Other errors are left to the calls that meet them again.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux can"))]
 pub fn can_punch(empty: &File) -> bool {
-    let punched = retry_on_intr(|| fallocate(empty, PUNCH_FLAGS, 0, DIRECT_ALIGNMENT as u64));
-    !matches!(punched, Err(Errno::OPNOTSUPP | Errno::NOSYS))
-}
-
-/// The flags that make `fallocate` punch a hole.
-const PUNCH_FLAGS: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
-
-/// Whether an error is a problem of this process and says nothing about the disk or peer where it
-/// occurred: too many open files, too little memory, a signal. The same call succeeds once that has
-/// passed.
-///
-/// Code that draws a lasting conclusion from an error (a disk leaves service, a replica is damaged,
-/// a peer has failed) must check this first. Otherwise a client that uses up the open files takes
-/// every disk out of service at once.
-///
-/// An error of a sync is the exception. Whatever its number, written data may be
-/// lost, and a second sync hides that.
-pub fn is_process_error(error: &io::Error) -> bool {
-    matches!(
-        Errno::from_io_error(error),
-        Some(
-            Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::INTR | Errno::AGAIN
-        )
-    )
+    return_on_linux!(linux::can_punch(empty));
+    false
 }
 
 /// Permissions of directories. Containers hold most objects unencrypted, so no other user may read
@@ -349,7 +331,7 @@ impl DiskIo for Directory {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        self.handle.sync_all()
+        system::sync_all(&self.handle)
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
@@ -367,19 +349,14 @@ impl DiskIo for Directory {
         // The processes and containers of a machine share its boot id and its device numbers. The
         // id of the file system itself would not do, because clones of a machine have the same.
         static MACHINE: LazyLock<String> = LazyLock::new(|| {
-            let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-            boot_id.map_or_else(|_| wire::random::u64().to_string(), |id| id.trim().to_owned())
+            let boot_id = system::kernel_text("/proc/sys/kernel/random/boot_id");
+            boot_id.map_or_else(|| wire::random::u64().to_string(), |id| id.trim().to_owned())
         });
         Some(format!("{}/{}", *MACHINE, self.device))
     }
 
     fn is_rotating(&self) -> bool {
-        let (major, minor) = (rustix::fs::major(self.device), rustix::fs::minor(self.device));
-        // A partition has the queue of its drive.
-        ["queue", "../queue"].iter().any(|queue| {
-            let flag = std::fs::read(format!("/sys/dev/block/{major}:{minor}/{queue}/rotational"));
-            flag.is_ok_and(|flag| flag.starts_with(b"1"))
-        })
+        system::is_rotating(self.device)
     }
 }
 
@@ -391,10 +368,6 @@ fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> DiskSpa
     DiskSpace { capacity: bytes(used.saturating_add(available)), available: bytes(available) }
 }
 
-/// Bytes that one hint asks the system to read. Linux cuts a longer one to the device's read-ahead,
-/// which is this long by default.
-const HINT_BYTES: u64 = 128 << 10;
-
 /// Returns a file of the operating system as one that is used at offsets.
 pub fn block_file(file: File) -> Arc<dyn BlockFile> {
     Arc::new(SystemFile { file })
@@ -405,44 +378,7 @@ struct SystemFile {
     file: File,
 }
 
-impl SystemFile {
-    /// Reads with `O_DIRECT`. Returns None if the system does not offer that for this file.
-    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
-        // The flag would also apply to other users of this handle, so the file is opened again. Its
-        // name may belong to another file by now.
-        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-        let direct = match rustix::fs::open(path, flags, Mode::empty()).map_err(io::Error::from) {
-            Ok(direct) => direct,
-            Err(error) if is_process_error(&error) => return Err(error),
-            Err(_) => return Ok(None),
-        };
-
-        // Offset, length and the address in memory must all be aligned.
-        let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
-        let span = (skipped + length).next_multiple_of(DIRECT_ALIGNMENT);
-        let mut buffer = vec![0; span + DIRECT_ALIGNMENT];
-        let address = buffer.as_ptr().addr();
-        let start = address.next_multiple_of(DIRECT_ALIGNMENT) - address;
-
-        let mut done = 0;
-        while done < span && done.is_multiple_of(DIRECT_ALIGNMENT) {
-            let position = offset - skipped as u64 + done as u64;
-            match rustix::io::pread(&direct, &mut buffer[start + done..start + span], position) {
-                Ok(0) => break,
-                Ok(count) => done += count,
-                Err(Errno::INTR) => {}
-                Err(Errno::INVAL) => return Ok(None),
-                Err(error) => return Err(error.into()),
-            }
-        }
-
-        buffer.truncate(start + done.clamp(skipped, skipped + length));
-        buffer.drain(..start + skipped);
-        Ok(Some(buffer))
-    }
-}
-
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux takes hints"))]
 impl BlockFile for SystemFile {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut buffer = Vec::with_capacity(length);
@@ -476,55 +412,30 @@ impl BlockFile for SystemFile {
     }
 
     fn read_cached(&self, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
-        let mut buffer = vec![0; length];
-        let got = rustix::io::preadv2(
-            &self.file,
-            &mut [IoSliceMut::new(&mut buffer)],
-            offset,
-            ReadWriteFlags::NOWAIT,
-        );
-
-        match got {
-            Ok(count) if count == length => Ok(Some(buffer)),
-            // It is only partly in memory, or the file system lacks the flag. The
-            // caller reads on a blocking thread.
-            Ok(_)
-            | Err(Errno::AGAIN | Errno::INTR | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
-                Ok(None)
-            }
-            Err(error) => Err(error.into()),
-        }
+        return_on_linux!(linux::read_cached(&self.file, offset, length));
+        Ok(None)
     }
 
     fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        if let Some(bytes) = self.read_direct(offset, length)? {
-            return Ok(bytes);
-        }
-
-        // Drop the folios of just this range from the cache instead.
-        let start = offset - offset % FOLIO_BYTES_MAX;
-        let end = (offset + length as u64 + 1).next_multiple_of(FOLIO_BYTES_MAX);
-        let span = std::num::NonZeroU64::new(end - start);
-        rustix::fs::fadvise(&self.file, start, span, Advice::DontNeed)?;
+        return_on_linux!(match linux::read_direct(&self.file, offset, length)? {
+            Some(bytes) => Ok(bytes),
+            None => {
+                linux::drop_cached(&self.file, offset..offset + length as u64 + 1)?;
+                self.read_at(offset, length)
+            }
+        });
         self.read_at(offset, length)
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
-        // This moves the file's position, which no other call uses.
-        match seek(&self.file, SeekFrom::Data(offset)) {
-            Ok(start) => Ok(Some(start..seek(&self.file, SeekFrom::Hole(start))?)),
-            Err(Errno::NXIO) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        return_on_linux!(linux::next_data(&self.file, offset));
+        Ok(None)
     }
 
     fn prefetch(&self, offset: u64, length: u64) -> io::Result<()> {
         // The hints queue all reads at once, so that the disk takes them in one sweep.
         let end = offset + length;
-        for start in (offset..end).step_by(HINT_BYTES as usize) {
-            let span = std::num::NonZeroU64::new(HINT_BYTES.min(end - start));
-            rustix::fs::fadvise(&self.file, start, span, Advice::WillNeed)?;
-        }
+        self.start_reading(offset..end);
 
         // Linux first evicts pages that were read only once, so a stream of objects leaves these.
         let mut buffer = vec![0; HINT_BYTES as usize];
@@ -567,65 +478,47 @@ impl BlockFile for SystemFile {
     }
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
-        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), offset, length)) {
-            Ok(()) => Ok(()),
-            // Some file systems cannot allocate space. The best they can do is a longer sparse
-            // file.
-            Err(Errno::OPNOTSUPP) => {
-                let end = offset + length;
-                if self.length()? < end { self.file.set_len(end) } else { Ok(()) }
-            }
-            Err(error) => Err(error.into()),
-        }
+        // Some file systems cannot allocate space. The best they can do is a longer sparse file.
+        let extend = || {
+            let end = offset + length;
+            if self.length()? < end { self.file.set_len(end) } else { Ok(()) }
+        };
+        return_on_linux!(linux::allocate(&self.file, offset, length).unwrap_or_else(extend));
+        extend()
     }
 
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
-        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::KEEP_SIZE, offset, length)) {
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        return_on_linux!(linux::reserve(&self.file, offset, length).unwrap_or(Ok(())));
+        Ok(())
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        match retry_on_intr(|| fallocate(&self.file, PUNCH_FLAGS, offset, length)) {
-            Ok(()) => Ok(()),
-            // Without holes the data must go all the same, so it is overwritten.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(self, offset, length),
-            Err(error) => Err(error.into()),
-        }
+        // Without holes the data must go all the same, so it is overwritten.
+        let overwrite = || write_zeros(self, offset, length);
+        return_on_linux!(linux::punch(&self.file, offset, length).unwrap_or_else(overwrite));
+        overwrite()
     }
 
     fn start_reading(&self, range: Range<u64>) {
-        // Reads that find their pages start no read-ahead of their own. This is only a hint, so errors
-        // do not matter.
-        for start in range.clone().step_by(HINT_BYTES as usize) {
-            let length = std::num::NonZeroU64::new(HINT_BYTES.min(range.end - start));
-            let _ = rustix::fs::fadvise(&self.file, start, length, Advice::WillNeed);
-        }
+        return_on_linux!(linux::start_reading(&self.file, range));
     }
 
     fn start_writeback(&self, offset: u64, length: u64) {
-        // Linux then begins to write the dirty pages of the range, without waiting. It drops only
-        // clean pages, and a range just written has none. This is only a hint, so errors do not
-        // matter.
-        let length = std::num::NonZeroU64::new(length);
-        let _ = rustix::fs::fadvise(&self.file, offset, length, Advice::DontNeed);
+        return_on_linux!(linux::start_writeback(&self.file, offset, length));
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        return_on_linux!(Ok(rustix::fs::fdatasync(&self.file)?));
+        self.sync_all()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        Ok(rustix::fs::fsync(&self.file)?)
+        system::sync_all(&self.file)
     }
 
     fn drop_cached(&self, end: u64) -> io::Result<()> {
-        // Drops only clean pages, and only folios that lie wholly in the range. A length of None
-        // means the whole file. A file system that lives in memory (tmpfs) keeps its pages.
-        let length =
-            end.checked_next_multiple_of(FOLIO_BYTES_MAX).and_then(std::num::NonZeroU64::new);
-        Ok(rustix::fs::fadvise(&self.file, 0, length, Advice::DontNeed)?)
+        return_on_linux!(linux::drop_cached(&self.file, 0..end));
+        Ok(())
     }
 
     fn length(&self) -> io::Result<u64> {
@@ -636,12 +529,6 @@ impl BlockFile for SystemFile {
         self.file.set_len(length)
     }
 }
-
-/// Maximum size of a folio, the unit in which Linux caches files.
-const FOLIO_BYTES_MAX: u64 = 4 << 20;
-
-/// The alignment in bytes that direct reads need on disks with the largest usual sectors.
-const DIRECT_ALIGNMENT: usize = 4096;
 
 /// Number of zeros written at once.
 const ZEROS_BYTES: usize = 256 << 10;

@@ -1,16 +1,18 @@
 //! Finds the drives below a directory, through partitions, logical volumes, encryption and arrays.
 //!
-//! It reads Linux's sysfs. A simulated machine and a file system without a device have no drives.
+//! It reads Linux's sysfs. Other systems, a simulated machine and a file system without a device have
+//! no drives.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::{major, makedev, minor};
+use rustix::fs::makedev;
 use wire::domain::Drive;
 
 use crate::machine::Machine;
+use crate::system::{device_entry, device_numbers, kernel_text};
 
 /// Maximum number of devices that are followed, each lying on the next.
 const DEPTH_MAX: u32 = 16;
@@ -25,11 +27,12 @@ pub fn describe(dir: &Path) -> Drive {
 }
 
 /// Returns the number of the first drive below a path, or else that of its file system.
+#[allow(clippy::unnecessary_cast, reason = "systems differ in the type of a device")]
 pub(crate) fn number(path: &Path) -> io::Result<u64> {
     let of_entry = |entry: &PathBuf| {
         let number = text(entry, "dev")?;
         let (major, minor) = number.split_once(':')?;
-        Some(makedev(major.parse().ok()?, minor.parse().ok()?))
+        Some(makedev(major.parse().ok()?, minor.parse().ok()?) as u64)
     };
     Ok(entries_of(path)?.first().and_then(of_entry).unwrap_or(path.metadata()?.dev()))
 }
@@ -38,12 +41,11 @@ pub(crate) fn number(path: &Path) -> io::Result<u64> {
 fn entries_of(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let mut device = path.metadata()?.dev();
     // Btrfs and FUSE have a number of their own, but their mounts name a device.
-    if major(device) == 0 {
+    if device_numbers(device).0 == 0 {
         let source = mount_of(path).map(|(_, source)| source).filter(|it| it.starts_with("/dev/"));
         device = source.and_then(|it| fs::metadata(it).ok()).map_or(device, |it| it.rdev());
     }
-    let entry = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-    Ok(lowest(entry.as_ref(), DEPTH_MAX))
+    Ok(device_entry(device).map(|entry| lowest(&entry, DEPTH_MAX)).unwrap_or_default())
 }
 
 fn lowest(entry: &Path, depth: u32) -> BTreeSet<PathBuf> {
@@ -76,13 +78,13 @@ fn describe_entries(entries: &BTreeSet<PathBuf>) -> Drive {
 
 /// Returns the mount point and the source of the file system that holds a path.
 fn mount_of(path: &Path) -> Option<(String, String)> {
-    let (real, mounts) = (path.canonicalize().ok()?, fs::read("/proc/self/mounts").ok()?);
+    let (real, mounts) = (path.canonicalize().ok()?, kernel_text("/proc/self/mounts")?);
     let parse = |line: &str| {
         let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
         let (source, point) = (fields.next()?, fields.next()?);
         real.starts_with(&point).then_some((point, source))
     };
-    String::from_utf8_lossy(&mounts).lines().filter_map(parse).max_by_key(|(point, _)| point.len())
+    mounts.lines().filter_map(parse).max_by_key(|(point, _)| point.len())
 }
 
 fn text(entry: &Path, name: &str) -> Option<String> {

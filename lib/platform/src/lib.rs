@@ -9,6 +9,7 @@
 //! | `machine`, `hardware` | the real or simulated machine on which a task runs, and what it offers |
 //! | `fs`, `net` | the paths, ports and connections of that machine |
 //! | `disk` | a daemon's directory and its files as traits; the operating system's |
+//! | `system`, `systemd` | the calls that differ between operating systems; the service manager |
 //! | `memory` | gives freed memory back to the system |
 //! | `open_files` | how many files the process may open, and who gets them |
 //! | `simulated`, `disk_time` | a disk in memory that takes time and forgets what was not synced |
@@ -46,6 +47,8 @@ pub mod read_ahead;
 pub mod scan;
 mod scope;
 pub mod simulated;
+pub mod system;
+pub mod systemd;
 pub mod task;
 pub mod usage;
 pub mod watch;

@@ -158,6 +158,11 @@ pub fn is_simulated() -> bool {
     Machine::current().0.is_some()
 }
 
+/// Returns the name of this machine. A simulated one has none.
+pub fn host_name() -> Option<String> {
+    (!is_simulated()).then(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
+}
+
 /// A future that runs on a machine. See [`Machine::run`].
 pub struct MachineFuture<F: Future> {
     machine: Machine,

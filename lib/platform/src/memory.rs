@@ -7,7 +7,6 @@
 //!
 //! Not here: limits on memory (the gateway has one for bodies, and one for connections).
 
-use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,9 +73,7 @@ fn resident_bytes() -> u64 {
     if is_simulated() {
         return 0;
     }
-    let pages =
-        || fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse::<u64>().ok();
-    pages().unwrap_or(0) * rustix::param::page_size() as u64
+    crate::system::ProcessUsage::own().map_or(0, |usage| usage.resident_bytes)
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -19,13 +19,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::machine::is_simulated;
 
+/// The number of files that every Mac grants. macOS names no maximum, although it has one.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
 /// Raises the limit as far as the process itself may. Returns the limit before and after. The usual
 /// soft limit of 1,024 is meant for programs that use `select`.
 pub fn raise_limit() -> (usize, usize) {
     let before = getrlimit(Resource::Nofile);
     // If this fails, the old limit stays, and the shares are parts of that.
-    let _ =
-        setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });
+    let current = before.maximum.or(Some(MACOS_OPEN_MAX));
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
     (number(before.current), limit())
 }
 

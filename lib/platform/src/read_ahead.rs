@@ -25,8 +25,9 @@ use crate::machine::is_simulated;
 const STEP_BYTES: u64 = 8 << 20;
 
 /// Bytes of memory that this process can use, or 0 if that is not known.
-pub(crate) static MEMORY: LazyLock<u64> =
-    LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(0));
+pub(crate) static MEMORY: LazyLock<u64> = LazyLock::new(|| {
+    (!crate::system::is_portable()).then(|| memory_bytes(Path::new("/"))).flatten().unwrap_or(0)
+});
 
 /// Bytes that this process may still read ahead.
 static BUDGET: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(*MEMORY / 2));

@@ -1,7 +1,6 @@
 //! How busy the machine's processors, drives and network interfaces are, as Linux counts it.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
 use wire::clock::steady_ns;
@@ -9,6 +8,7 @@ use wire::domain::Drive;
 use wire::load::NodeLoad;
 
 use crate::machine::Machine;
+use crate::system::{ProcessUsage, kernel_text};
 
 /// The counters of the system at one moment. A simulated machine has none.
 #[derive(Debug, Default)]
@@ -31,10 +31,8 @@ impl Usage {
             return Self::default();
         }
 
-        // proc_stat(5), proc_pid_stat(5) and the kernel's iostats.rst give the fields.
+        // proc_stat(5) and the kernel's iostats.rst give the fields.
         let all = numbers(read("/proc/stat").lines().next().unwrap_or_default());
-        let own = numbers(read("/proc/self/stat").rsplit(") ").next().unwrap_or_default());
-        let own_ticks: u64 = own.iter().skip(11).take(2).sum();
         let of_device = |line: &str| {
             let fields: [u64; 14] = *numbers(line).first_chunk()?;
             let counters = [fields[12], fields[13], fields[3] + fields[7]];
@@ -51,7 +49,7 @@ impl Usage {
             time_ms: steady_ns() / 1_000_000,
             ticks: all.iter().take(9).sum(),
             idle_ticks: all.iter().skip(4).take(2).sum(),
-            own_cpu_ms: own_ticks * 1000 / rustix::param::clock_ticks_per_second(),
+            own_cpu_ms: ProcessUsage::own().map_or(0, |usage| usage.cpu_ms),
             device_ms: read("/proc/diskstats").lines().filter_map(of_device).collect(),
             interface_ms: read("/proc/self/net/dev").lines().filter_map(of_interface).collect(),
         }
@@ -91,7 +89,7 @@ impl Usage {
 }
 
 fn read(file: impl AsRef<Path>) -> String {
-    fs::read_to_string(file).unwrap_or_default()
+    kernel_text(file).unwrap_or_default()
 }
 
 /// Returns the words of a text as numbers. Any other word counts as 0.

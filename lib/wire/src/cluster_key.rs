@@ -7,9 +7,11 @@
 //!   signature.
 //! * The secret never appears in logs.
 //!
-//! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta).
+//! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta), the
+//! steps of a rotation ([`crate::key_rotation`]).
 
 use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
@@ -19,39 +21,71 @@ use crate::ids::ClusterId;
 /// The length of the secret, of a signature and of a digest, in bytes.
 pub const SECRET_BYTES: usize = 32;
 
-/// The id and the secret of a cluster.
-#[derive(Clone, PartialEq, Eq)]
+/// The secrets that a process knows. A cluster whose key was never rotated has only one.
+#[derive(Clone, Default)]
+pub struct KeyRing {
+    /// The secret that signs and encrypts.
+    pub current: [u8; SECRET_BYTES],
+    /// During a rotation, the secret that other nodes may use already.
+    pub next: Option<[u8; SECRET_BYTES]>,
+    /// During a rotation, the secret that other nodes may still use.
+    pub previous: Option<[u8; SECRET_BYTES]>,
+    /// The secrets that only decrypt what was stored earlier, the newest first. `previous` is one.
+    pub former: Vec<[u8; SECRET_BYTES]>,
+}
+
+/// The id and the secrets of a cluster. All clones share one [`KeyRing`], so they follow a rotation.
+#[derive(Clone)]
 pub struct ClusterKey {
     /// The cluster's id.
     pub id: ClusterId,
-    secret: [u8; SECRET_BYTES],
+    ring: Arc<RwLock<KeyRing>>,
 }
 
 impl ClusterKey {
-    /// Creates a key from its parts.
-    pub const fn new(id: ClusterId, secret: [u8; SECRET_BYTES]) -> Self {
-        Self { id, secret }
+    /// Creates a key with one secret.
+    pub fn new(id: ClusterId, secret: [u8; SECRET_BYTES]) -> Self {
+        Self::with_ring(id, KeyRing { current: secret, ..KeyRing::default() })
     }
 
-    /// Returns the secret. Other keys are derived from it.
-    pub const fn secret(&self) -> &[u8; SECRET_BYTES] {
-        &self.secret
+    /// Creates a key with several secrets.
+    pub fn with_ring(id: ClusterId, ring: KeyRing) -> Self {
+        Self { id, ring: Arc::new(RwLock::new(ring)) }
+    }
+
+    /// Returns the secrets. Other keys are derived from them. A rotation waits for the guard.
+    pub fn ring(&self) -> RwLockReadGuard<'_, KeyRing> {
+        self.ring.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the secrets of this key and of all its clones.
+    pub fn set_ring(&self, ring: KeyRing) {
+        *self.ring.write().unwrap_or_else(PoisonError::into_inner) = ring;
+    }
+
+    /// Returns the number of secrets whose signatures are no longer accepted. It never falls.
+    pub fn retired_count(&self) -> usize {
+        let ring = self.ring();
+        ring.former.iter().filter(|secret| Some(**secret) != ring.previous).count()
     }
 
     /// Returns a signature: the HMAC-SHA256 of the cluster id, `purpose` and `parts`.
     pub fn mac(&self, purpose: &str, parts: &[&[u8]]) -> [u8; SECRET_BYTES] {
-        self.keyed(purpose, parts).finalize().into_bytes().into()
+        let secret = self.ring().current;
+        self.keyed(&secret, purpose, parts).finalize().into_bytes().into()
     }
 
-    /// Returns whether `mac` is what [`Self::mac`] returns for the same arguments. Takes constant
-    /// time.
+    /// Returns whether `mac` is what [`Self::mac`] returns for the same arguments, here or on a node
+    /// that is one step further or behind in a rotation. Each comparison takes constant time.
     pub fn verify(&self, purpose: &str, parts: &[&[u8]], mac: &[u8; SECRET_BYTES]) -> bool {
-        self.keyed(purpose, parts).verify_slice(mac).is_ok()
+        let KeyRing { current, next, previous, .. } = *self.ring();
+        let mut accepted = [Some(current), next, previous].into_iter().flatten();
+        accepted.any(|secret| self.keyed(&secret, purpose, parts).verify_slice(mac).is_ok())
     }
 
-    fn keyed(&self, purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
+    fn keyed(&self, secret: &[u8], purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac =
-            Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC takes keys of any length");
+            Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes keys of any length");
         mac.update(self.id.0.as_bytes());
         for part in std::iter::once(&purpose.as_bytes()).chain(parts) {
             mac.update(&(part.len() as u64).to_be_bytes());
@@ -87,6 +121,28 @@ mod tests {
         assert!(!ClusterKey::new(id, [8; 32]).verify("call", &[b"ab", b"c"], &mac));
         let other = ClusterId(uuid::Uuid::from_u128(2));
         assert!(!ClusterKey::new(other, [7; 32]).verify("call", &[b"ab", b"c"], &mac));
+    }
+
+    #[test]
+    fn nodes_that_are_one_step_apart_accept_each_other() {
+        let (old, new) = ([1; 32], [2; 32]);
+        let steps = [
+            KeyRing { current: old, ..KeyRing::default() },
+            KeyRing { current: old, next: Some(new), ..KeyRing::default() },
+            KeyRing { current: new, previous: Some(old), former: vec![old], next: None },
+            KeyRing { current: new, former: vec![old], ..KeyRing::default() },
+        ];
+        let keys = steps.map(|ring| ClusterKey::with_ring(ClusterId::default(), ring));
+        let accepts = |receiver: usize, sender: usize| {
+            keys[receiver].verify("call", &[], &keys[sender].mac("call", &[]))
+        };
+
+        assert!((0..3).all(|step| accepts(step, step + 1) && accepts(step + 1, step)));
+        assert!(!accepts(3, 0) && !accepts(3, 1) && !accepts(0, 2));
+        assert_eq!(keys.each_ref().map(ClusterKey::retired_count), [0, 0, 0, 1]);
+
+        keys[0].clone().set_ring(keys[3].ring().clone());
+        assert!(accepts(0, 3), "clones share their secrets");
     }
 
     #[test]

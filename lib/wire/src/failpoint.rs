@@ -60,6 +60,10 @@ pub const NAMES: &[&str] = &[
     "om_after_reserve_name",
     "om_before_correct_directory",
     "om_after_correct_directory",
+    // A step of the rotation of the cluster key: before it, on one disk, and on all disks.
+    "key_step_received",
+    "key_step_on_disk",
+    "key_step_durable",
 ];
 
 /// The environment variable that names the step.

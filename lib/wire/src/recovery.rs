@@ -14,6 +14,7 @@ use crate::clock::UnixMs;
 use crate::group::{GroupInfo, ProtectionState};
 use crate::host::HostPort;
 use crate::ids::{ClusterId, OmGroupId};
+use crate::key_rotation::{AdvanceKey, GetKeyState, KeyState};
 use crate::load::{MeasureNode, NodeLoad};
 use crate::status::{Failure, Status};
 
@@ -265,6 +266,8 @@ service_calls! {
     read ListBackupFiles => Vec<String>,
     read ReadBackupFile => ByteBuf,
     read MeasureNode => NodeLoad,
+    read GetKeyState => KeyState,
+    once AdvanceKey => (),
 }
 
 /// Asks a node what it holds of the metadata.

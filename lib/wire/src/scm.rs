@@ -110,7 +110,7 @@ pub struct SyncLeases {
     #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
     pub group: OmGroupId,
     /// Whether the group's lists may lack live blocks, because its metadata awaits a confirmation.
-    /// Group 0 never sets this, because SCM is recovered and confirmed with it.
+    /// Group 0 sets this only for a doubt, because SCM is recovered and confirmed with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
 }

@@ -6,6 +6,7 @@
 //! Not here: the reasons (docs/design/0041), how a level is logged (`consensus`).
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::domain::NodeHardware;
 use crate::host::HostPort;
 use crate::worker::ReportWorkers;
+
+/// See [`FeatureLevel::add_test_level`].
+static HAS_TEST_LEVEL: AtomicBool = AtomicBool::new(false);
 
 /// Says which formats and which rules of `apply` are in use. A release that changes one of them
 /// adds a level.
@@ -26,14 +30,23 @@ impl FeatureLevel {
     /// The level of 0.3.0, which is the oldest that this program supports. Every replica begins
     /// with it.
     pub const BASELINE: Self = Self(4);
-    /// The level of the first published release. All changes after 0.3.0 share it.
+    /// The level of 0.4.0, the first published release. All changes after 0.3.0 share it.
     pub const FIRST_RELEASE: Self = Self(5);
-    /// The highest level that this program supports.
-    pub const NEWEST: Self = Self::FIRST_RELEASE;
+
+    /// Returns the highest level that this program supports.
+    pub fn newest() -> Self {
+        Self(Self::FIRST_RELEASE.0 + u32::from(HAS_TEST_LEVEL.load(Ordering::Relaxed)))
+    }
+
+    /// Makes this program support one more level, like the next release. Only the program for tests
+    /// of upgrades calls it, before anything else.
+    pub fn add_test_level() {
+        HAS_TEST_LEVEL.store(true, Ordering::Relaxed);
+    }
 
     /// Returns whether this program can run at this level.
     pub fn is_supported(self) -> bool {
-        (Self::BASELINE..=Self::NEWEST).contains(&self)
+        (Self::BASELINE..=Self::newest()).contains(&self)
     }
 }
 
@@ -61,7 +74,7 @@ pub struct ProgramVersion {
 impl ProgramVersion {
     /// Returns that of this process.
     pub fn own() -> Self {
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), level: FeatureLevel::NEWEST }
+        Self { version: env!("CARGO_PKG_VERSION").to_owned(), level: FeatureLevel::newest() }
     }
 }
 
@@ -74,6 +87,8 @@ pub struct ReportProcess {
     pub program: ProgramVersion,
     /// Its rack and its disks.
     pub hardware: NodeHardware,
+    /// Whether it accepts two cluster keys, because a rotation has not ended.
+    pub is_rotating_key: bool,
 }
 
 /// Asks SCM for the processes that have reported in the last seconds.
@@ -91,6 +106,8 @@ pub struct ProcessInfo {
     pub program: ProgramVersion,
     /// Its rack and its disks.
     pub hardware: NodeHardware,
+    /// See [`ReportProcess::is_rotating_key`].
+    pub is_rotating_key: bool,
 }
 
 /// Asks OM or SCM for the level of its group.

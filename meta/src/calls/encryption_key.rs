@@ -8,7 +8,7 @@ use client::service::CallError;
 use serde_bytes::ByteBuf;
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, ChangeEncryptionKey, DataKey, EncryptionKeyChange, EncryptionKeyInfo,
-    ListEncryptionKeys, OpenDataKey, Rejection, SealDataKey,
+    ListEncryptionKeys, OpenDataKey, Rejection, SealDataKey, account_id,
 };
 use wire::status::{Failure, Status};
 
@@ -21,23 +21,27 @@ use crate::state::schema::{EncryptionKeyRow, EncryptionKeyVersion};
 
 impl Handle for SealDataKey {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<ByteBuf, CallError> {
-        let Self { key, data_key } = self;
-        let row = match om.encryption_key(&key).await {
+        let Self { key, data_key, .. } = &self;
+        let read = || om.read(|view| encryption_key::for_sealing(view, &self));
+        let row = match read().await {
             Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(_)))
                 if key == CLUSTER_ENCRYPTION_KEY =>
             {
-                let create =
-                    ChangeEncryptionKey { key: key.clone(), change: EncryptionKeyChange::Create };
+                let create = ChangeEncryptionKey {
+                    key: key.clone(),
+                    change: EncryptionKeyChange::Create,
+                    owner: None,
+                };
                 match create.handle(om, memory).await {
                     // Another request may have been faster.
                     Ok(()) | Err(CallError::Rejected(Rejection::EncryptionKeyExists(_))) => {}
                     Err(error) => return Err(error),
                 }
-                om.encryption_key(&key).await?
+                read().await?
             }
             row => row?,
         };
-        seal(om, &key, &row, &data_key)
+        seal(om, key, &row, data_key)
     }
 }
 
@@ -60,7 +64,7 @@ pub(super) fn seal(
 
 impl Handle for OpenDataKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<DataKey, CallError> {
-        open(om, &self, &om.encryption_key(&self.key).await?)
+        open(om, &self, &om.read(|view| encryption_key::get(view, &self.key)).await?)
     }
 }
 
@@ -81,14 +85,14 @@ pub(super) fn open(
 
 impl Handle for ChangeEncryptionKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        let Self { key, change } = self;
+        let Self { key, change, owner } = self;
         let sealed = match change {
             EncryptionKeyChange::Create | EncryptionKeyChange::Rotate => {
                 om.sealer().seal_material(&key, &wire::random::array(), wire::random::array())
             }
             EncryptionKeyChange::Disable | EncryptionKeyChange::Enable => ByteBuf::new(),
         };
-        om.propose(SetEncryptionKey { key, change, sealed }).await
+        om.propose(SetEncryptionKey { key, change, sealed, owner }).await
     }
 }
 
@@ -101,6 +105,7 @@ impl Handle for ListEncryptionKeys {
         };
         let info = |(key, row): (String, EncryptionKeyRow)| EncryptionKeyInfo {
             created_ms: created_ms(row.versions.first()),
+            account: row.owner.as_ref().map(|owner| account_id(&owner.0)),
             is_enabled: row.is_enabled,
             versions: row.versions.len() as u32,
             rotated_ms: created_ms(row.versions.last()),
@@ -108,12 +113,6 @@ impl Handle for ListEncryptionKeys {
             key,
         };
         Ok(rows.into_iter().map(info).collect())
-    }
-}
-
-impl Om {
-    async fn encryption_key(&self, name: &str) -> Result<EncryptionKeyRow, CallError> {
-        self.read(|view| encryption_key::get(view, name)).await
     }
 }
 

@@ -144,11 +144,11 @@ impl Handle for BatchCalls {
             |name: &str| encryption_key::get(view, name).map_err(|error| om.state_error(error));
         let answer = |call| async move {
             let outcome = match call {
-                BatchedCall::Seal(call) => match key(&call.key) {
+                BatchedCall::Seal(call) => match encryption_key::for_sealing(view, &call) {
                     Ok(row) => seal(om, &call.key, &row, &call.data_key),
                     // The cluster's key is made at its first use.
                     Err(_) if call.key == CLUSTER_ENCRYPTION_KEY => call.handle(om, memory).await,
-                    Err(error) => Err(error),
+                    Err(error) => Err(om.state_error(error)),
                 }
                 .map(BatchedReply::Sealed),
                 BatchedCall::Open(call) => {

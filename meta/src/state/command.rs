@@ -344,6 +344,9 @@ pub(crate) struct SetEncryptionKey {
     pub(crate) change: EncryptionKeyChange,
     /// The material of its new version, sealed under the cluster key. Empty if there is none.
     pub(crate) sealed: ByteBuf,
+    /// The account of a new key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<wire::om::UserId>,
 }
 
 /// Create or replace a target.

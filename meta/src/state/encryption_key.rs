@@ -6,7 +6,7 @@
 //! Not here: their material, which is sealed before the command is logged (see `seal`).
 
 use consensus::StoreError;
-use wire::om::{EncryptionKeyChange, Rejection};
+use wire::om::{EncryptionKeyChange, Rejection, SealDataKey};
 
 use crate::state::command::{Apply, SetEncryptionKey};
 use crate::state::schema::{
@@ -19,10 +19,22 @@ const VERSIONS_MAX: usize = 1000;
 /// Maximum number of keys that are listed.
 const LISTED_MAX: usize = 10_000;
 
-/// Returns an encryption key that may be used.
+/// Returns an encryption key that may open data keys. Its objects stay readable in every bucket.
 pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, StateError> {
+    usable(name, rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?)
+}
+
+/// Returns the encryption key that may seal a data key.
+pub(crate) fn for_sealing(
+    rows: &impl RowsExt,
+    call: &SealDataKey,
+) -> Result<EncryptionKeyRow, StateError> {
     let row: Option<EncryptionKeyRow> =
-        rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?;
+        rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, &call.key))?;
+    usable(&call.key, row.filter(|row| row.owner.is_none() || row.owner == call.bucket_owner))
+}
+
+fn usable(name: &str, row: Option<EncryptionKeyRow>) -> Result<EncryptionKeyRow, StateError> {
     match row {
         None => Err(Rejection::NoSuchEncryptionKey(name.to_owned()).into()),
         Some(row) if !row.is_enabled => {
@@ -51,7 +63,7 @@ impl Apply for SetEncryptionKey {
 
         let row = match (self.change, known) {
             (EncryptionKeyChange::Create, None) => {
-                EncryptionKeyRow { is_enabled: true, versions: vec![version] }
+                EncryptionKeyRow { is_enabled: true, versions: vec![version], owner: self.owner }
             }
             (EncryptionKeyChange::Create, Some(_)) => {
                 return Err(Rejection::EncryptionKeyExists(self.key).into());
@@ -97,7 +109,12 @@ mod tests {
     };
 
     fn change(core: &mut TestState, change: EncryptionKeyChange) -> Reply {
-        core.apply(SetEncryptionKey { key: "a".into(), change, sealed: ByteBuf::from(vec![1]) })
+        core.apply(SetEncryptionKey {
+            key: "a".into(),
+            change,
+            sealed: ByteBuf::from(vec![1]),
+            owner: None,
+        })
     }
 
     #[test]

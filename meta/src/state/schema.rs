@@ -1266,6 +1266,9 @@ pub(crate) struct EncryptionKeyRow {
     pub(crate) is_enabled: bool,
     /// Its versions, the oldest first. There is at least one.
     pub(crate) versions: Vec<EncryptionKeyVersion>,
+    /// The account in whose buckets it encrypts. Without one, all accounts share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<UserId>,
 }
 
 /// See [`EncryptionKeyRow::versions`].

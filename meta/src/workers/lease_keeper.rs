@@ -128,8 +128,11 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     returned.truncate(LEASES_AT_ONCE_MAX);
 
     let group = om.config().group;
-    let is_unconfirmed = !group.is_first()
-        && matches!(orphan_hold(om)?, Some(OrphanHold::Restore | OrphanHold::Salvage));
+    let is_unconfirmed = match orphan_hold(om)? {
+        Some(OrphanHold::Doubt) => true,
+        Some(OrphanHold::Restore | OrphanHold::Salvage) => !group.is_first(),
+        Some(OrphanHold::DamagedRows) | None => false,
+    };
     let request = SyncLeases { held, ended: returned.clone(), group, is_unconfirmed };
     let synced = memory.call(request.clone()).await?;
     if synced.is_unused && holds_unknown_blocks(om)? {

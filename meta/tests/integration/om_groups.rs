@@ -96,7 +96,7 @@ struct GroupedStore {
 
 impl GroupedStore {
     async fn open() -> Self {
-        Self::at_level(FeatureLevel::NEWEST).await
+        Self::at_level(FeatureLevel::newest()).await
     }
 
     async fn at_level(level: FeatureLevel) -> Self {
@@ -494,11 +494,11 @@ async fn a_change_of_the_whole_store_fails_if_it_misses_a_group_and_can_be_repea
         *store.links[1].fault.lock() = None;
     };
 
-    let raise = RaiseFeatureLevel { level: FeatureLevel::NEWEST };
+    let raise = RaiseFeatureLevel { level: FeatureLevel::newest() };
     miss(&store, raise.clone().into()).await;
     assert_eq!(store.call(GetFeatureLevel {}).await.unwrap(), FeatureLevel::BASELINE);
     store.call(raise).await.unwrap();
-    assert_eq!(store.call(GetFeatureLevel {}).await.unwrap(), FeatureLevel::NEWEST);
+    assert_eq!(store.call(GetFeatureLevel {}).await.unwrap(), FeatureLevel::newest());
     miss(&store, ConfirmTime {}.into()).await;
     store.call(ConfirmTime {}).await.unwrap();
 

@@ -1,15 +1,16 @@
-//! An OM group speaks to SCM only of its own containers.
+//! An OM group speaks to SCM only of its own containers, and says when its lists may lack blocks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::ScmService;
+use client::service::{ScmService, call_om};
 use meta::{Om, OmConfig};
 use tempfile::TempDir;
 use wire::block::Replication;
 use wire::ids::{ContainerId, OmGroupId};
 use wire::operator::{ContainerDetails, PAGE_MAX};
+use wire::reconcile::{ConfirmRestore, HoldDeletion};
 use wire::scm::{ContainerState, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::Failure;
 
@@ -82,4 +83,28 @@ async fn a_group_that_began_anew_says_so_and_checks_only_its_own_containers() {
             _ => {}
         }
     }
+}
+
+/// Otherwise SCM could drop the only replica of a block that the doubted metadata lacks.
+#[tokio::test]
+async fn the_first_group_tells_scm_of_a_doubt_until_it_is_confirmed() {
+    let (dir, scm) = (TempDir::new().unwrap(), Arc::new(SharedScm::default()));
+    let om = Om::open(config(&dir), scm.clone()).await.unwrap();
+    let until_scm_hears = async |is_unconfirmed| {
+        scm.requests.lock().clear();
+        let is_heard = |request: &ScmRequest| matches!(request, ScmRequest::SyncLeases(it) if it.is_unconfirmed == is_unconfirmed);
+        let wait = async {
+            while !scm.requests.lock().iter().any(is_heard) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    };
+
+    until_scm_hears(false).await;
+    call_om(&*om, HoldDeletion { doubt: "a voter has differed".to_owned() }).await.unwrap();
+    until_scm_hears(true).await;
+    call_om(&*om, ConfirmRestore {}).await.unwrap();
+    until_scm_hears(false).await;
+    om.shutdown().await;
 }

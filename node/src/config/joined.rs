@@ -8,8 +8,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::Context;
-use client::http::tls::Tls;
+use client::http::tls::{ClusterCertificates, Tls};
 use parking_lot::Mutex;
 use platform::fs;
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,8 @@ use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::join::Fingerprint;
 
-use crate::certificates::CertificateAuthority;
+use crate::certificates::{CertificateAuthority, fingerprint_of};
+use crate::cluster_identity::ClusterIdentity;
 use crate::files::{NODE_NAME, credentials_file, read_json, write_json};
 
 /// A certificate and its key, both in PEM.
@@ -38,6 +38,9 @@ pub(crate) struct NodeRecord {
     /// Every node has the authority's key, so that any of them can admit another.
     pub(crate) authority: KeyedCertificate,
     own: KeyedCertificate,
+    /// The fingerprints from before rotations. The token with which the node joined has one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former_fingerprints: Vec<Fingerprint>,
     /// The names of the nodes with voters, and some nodes with datanodes, as they were last seen.
     pub(crate) voters: BTreeMap<HostPort, String>,
     pub(crate) datanodes: BTreeSet<HostPort>,
@@ -59,6 +62,7 @@ impl NodeRecord {
             must_raise: false,
             authority,
             own: KeyedCertificate::default(),
+            former_fingerprints: Vec::new(),
             voters: BTreeMap::new(),
             datanodes: BTreeSet::new(),
         };
@@ -91,14 +95,16 @@ impl NodeRecord {
         Ok(())
     }
 
-    pub(crate) fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
-        let pem = x509_parser::pem::parse_x509_pem(self.authority.0.as_bytes()).ok();
-        Ok(Fingerprint::of(&pem.context("the authority's certificate is damaged")?.1.contents))
+    /// Returns whether this is the cluster's fingerprint, or was before a rotation.
+    pub(crate) fn knows(&self, fingerprint: Fingerprint) -> bool {
+        fingerprint_of(&self.authority.0).is_ok_and(|own| own == fingerprint)
+            || self.former_fingerprints.contains(&fingerprint)
     }
 
-    /// Returns the certificate for the internal port, or for those of operators.
-    pub(crate) fn tls(&self, is_internal: bool) -> anyhow::Result<Arc<Tls>> {
-        Ok(Tls::of_cluster([&self.own.0, &self.own.1, &self.authority.0], is_internal)?)
+    /// Returns the node's certificate, with a second authority that it accepts.
+    pub(crate) fn certificates(&self, other_authority: Option<String>) -> ClusterCertificates {
+        let ((certificate, key), authority) = (self.own.clone(), self.authority.0.clone());
+        ClusterCertificates { certificate, key, authority, other_authority }
     }
 }
 
@@ -111,8 +117,10 @@ pub(crate) struct NewKeys {
 /// A node that needs no configuration file to find its cluster.
 pub struct JoinedNode {
     pub(crate) record: Mutex<NodeRecord>,
-    /// The cluster's fingerprint.
-    pub fingerprint: Fingerprint,
+    /// The certificate of the second authority that is accepted during a rotation.
+    other_authority: Mutex<Option<String>>,
+    /// The keys that the cluster gave to this node because it had missed a rotation.
+    pub(crate) renewed: Option<ClusterIdentity>,
     /// The digest of the secret of `--peers`.
     pub(crate) shared_secret: Option<[u8; 32]>,
     /// The number of nodes that this one starts with for the first time, or 0.
@@ -126,8 +134,10 @@ impl JoinedNode {
         new_keys: Option<NewKeys>,
         shared_secret: Option<[u8; 32]>,
     ) -> anyhow::Result<Self> {
+        fingerprint_of(&record.authority.0)?;
         Ok(Self {
-            fingerprint: record.fingerprint()?,
+            other_authority: Mutex::default(),
+            renewed: None,
             record: record.into(),
             shared_secret,
             new_keys,
@@ -145,7 +155,32 @@ impl JoinedNode {
     /// # Errors
     /// If it is damaged.
     pub fn internal_tls(&self) -> anyhow::Result<Arc<Tls>> {
-        self.record.lock().tls(true)
+        Ok(Tls::of_cluster(&self.certificates(), true)?)
+    }
+
+    pub(crate) fn certificates(&self) -> ClusterCertificates {
+        self.record.lock().certificates(self.other_authority.lock().clone())
+    }
+
+    pub(crate) fn fingerprint(&self) -> anyhow::Result<Fingerprint> {
+        fingerprint_of(&self.record.lock().authority.0)
+    }
+
+    /// Takes the authorities that rotations have left in `cluster.json`, and makes a certificate if
+    /// the authority is new. That file counts, because the record is written later.
+    pub(crate) fn follow(&self, cluster: &ClusterIdentity) -> anyhow::Result<()> {
+        let mut record = self.record.lock();
+        let newer = cluster.authority.clone().filter(|new| new.0 != record.authority.0);
+        if let Some((certificate, key)) = newer {
+            let mut renewed = NodeRecord { authority: (certificate, key.0), ..record.clone() };
+            renewed.former_fingerprints.push(fingerprint_of(&record.authority.0)?);
+            renewed.move_to(record.address.clone())?;
+            *record = renewed;
+        }
+
+        let next = cluster.next.as_ref().and_then(|next| Some(next.authority.clone()?.0));
+        *self.other_authority.lock() = next.or_else(|| cluster.previous.clone()?.1);
+        Ok(())
     }
 
     /// Changes the record in memory. A worker writes it to the disks.
@@ -194,6 +229,6 @@ impl PartialEq for JoinedNode {
 
 impl fmt::Debug for JoinedNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "JoinedNode({})", self.fingerprint)
+        f.write_str("JoinedNode")
     }
 }

@@ -161,8 +161,8 @@ impl Config {
     /// Returns the node's name, or that of its machine if nobody has named it.
     pub(crate) fn name_for_people(&self) -> String {
         let is_named = self.is_cluster() || self.node.name != super::sections::Node::default().name;
-        let host = fs::read_to_string("/proc/sys/kernel/hostname".as_ref()).ok();
-        host.filter(|_| !is_named).as_ref().unwrap_or(&self.node.name).trim().to_owned()
+        let host = platform::machine::host_name();
+        host.filter(|_| !is_named).unwrap_or_else(|| self.node.name.clone())
     }
 
     /// Returns whether no other node has a copy of anything.

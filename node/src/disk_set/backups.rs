@@ -94,7 +94,7 @@ impl DiskSet {
         let follower = BackupFollower::new(BackupConfig {
             name: disk.name(),
             disk: io.clone(),
-            cluster_id: self.cluster.id.0,
+            cluster_id: self.keys.key.id.0,
             segment_bytes: role_config::segment_bytes(&self.config, group),
             free_min_bytes: GroupConfig::DISK_FREE_MIN_BYTES,
             scrub_interval: self.config.om.state_scrub_interval.0,

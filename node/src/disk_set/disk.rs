@@ -99,6 +99,7 @@ impl Disk {
             node: name.clone(),
             address: None,
             hardware: Box::new(NodeHardware::default),
+            keys: None,
         };
         let (fence, path) = (Arc::<Fence>::default(), findings.path.to_string_lossy());
         let bulkhead = Bulkhead::start("datanode", &path, fence.clone(), DATANODE_THREADS);

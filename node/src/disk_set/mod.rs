@@ -101,6 +101,7 @@ use crate::files::{
     ALERTS_NAME, NODE_NAME, check_private, read_json, write_json, write_unless_disk_full,
 };
 use crate::identity::ClusterIdentity;
+use crate::keys::NodeKeys;
 use crate::role_config;
 
 /// Time between two probes of a disk. Each costs a hard disk one seek.
@@ -129,7 +130,7 @@ pub(crate) struct DiskSetLinks {
 /// The disks of a server, and what runs on them.
 pub(crate) struct DiskSet {
     config: Config,
-    cluster: ClusterIdentity,
+    keys: Arc<NodeKeys>,
     links: DiskSetLinks,
     clock: SharedClock,
     /// The disk in each directory, or why the directory was left out.
@@ -163,7 +164,7 @@ impl DiskSet {
     /// Starts everything on the surveyed disks. It waits for a disk only if that is the only one.
     pub(crate) async fn start(
         config: &Config,
-        cluster: &ClusterIdentity,
+        keys: &Arc<NodeKeys>,
         (survey, others): (Survey, &NodeSurveys),
         links: DiskSetLinks,
         workers: &Arc<Workers>,
@@ -183,7 +184,7 @@ impl DiskSet {
         let (refuse, refusals) = mpsc::channel(1);
         let set = Arc::new(Self {
             config: config.clone(),
-            cluster: cluster.clone(),
+            keys: keys.clone(),
             links,
             clock: SharedClock::default(),
             disks: Mutex::new(left_out.into_iter().map(|(path, why)| (path, Err(why))).collect()),
@@ -415,11 +416,47 @@ impl DiskSet {
         {
             disks.extend(self.working_disks().into_iter().map(|disk| (disk.id, disk)));
         }
+        // A disk that has kept the key from an earlier voter may have missed a rotation.
+        if self.keys.identity().generation > 0 {
+            for disk in self.working_disks() {
+                let key_file = disk.path.join("cluster.json");
+                if on_disk(move || Ok(platform::fs::exists(&key_file))).await.unwrap_or(false) {
+                    disks.insert(disk.id, disk);
+                }
+            }
+        }
         for disk in disks.values().filter(|disk| disk.fault().is_none()) {
             if let Err(error) = self.share_files(disk).await {
                 tracing::warn!(disk = %disk.name(), %error, "its files may be out of date");
             }
         }
+        Ok(())
+    }
+
+    /// Replaces `cluster.json` wherever the node keeps it. Fails unless every copy on a working disk
+    /// is replaced. A disk that is out of service keeps an older one, which never counts.
+    async fn store_key(&self, identity: ClusterIdentity) -> anyhow::Result<()> {
+        let value = serde_json::to_value(&identity)?;
+        let mut shared = self.shared_files.lock().await;
+        let is_in_one_place =
+            self.config.has_one_directory() || self.config.cluster.key_file.is_some();
+        let files = match is_in_one_place {
+            true => vec![self.config.cluster_file()],
+            false => self.working_disks().iter().map(|it| it.path.join("cluster.json")).collect(),
+        };
+
+        let mut count = 0;
+        for file in files {
+            let value = value.clone();
+            let replace = move || match platform::fs::current().metadata(&file) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
+                _ => write_json(&file, &value).map(|()| 1),
+            };
+            count += on_disk(replace).await?;
+            wire::failpoint::hit("key_step_on_disk");
+        }
+        anyhow::ensure!(count > 0, "no working disk has its cluster.json");
+        shared.entry("cluster.json").and_modify(|known| *known = value);
         Ok(())
     }
 
@@ -644,7 +681,7 @@ impl DiskSet {
         at: Arc<Replica>,
         replica: ReplicaConfig,
     ) -> anyhow::Result<Service> {
-        let (config, cluster, workers) = (&self.config, &self.cluster, at.disk.workers.clone());
+        let (config, cluster, workers) = (&self.config, &self.keys.key, at.disk.workers.clone());
         let hooks = &config.hooks.0;
         match group {
             Group::Om(group) => {
@@ -678,7 +715,7 @@ impl DiskSet {
             return Ok(());
         }
         let config =
-            role_config::datanode_config(&self.config, &self.cluster, self.links.address.clone());
+            role_config::datanode_config(&self.config, &self.keys.key, self.links.address.clone());
         let (scm, set) = (self.links.scm.clone(), Arc::downgrade(self));
         let scm = Arc::new(GuardedScm { scm, set, disk: Arc::downgrade(disk) });
         disk.start_datanode(config, (self.links.clone(), scm), self.config.hooks.0.clone()).await?;

@@ -165,6 +165,20 @@ impl NodeService for NodeEndpoint {
                 }
                 NodeReply::FenceNode(())
             }
+            NodeRequest::GetKeyState(_) => NodeReply::GetKeyState(set.keys.identity().state()),
+            NodeRequest::AdvanceKey(_)
+                if set.config.is_cluster() && set.config.joined.is_none() =>
+            {
+                return Err(Failure::new(Status::Invalid, "its keys are the operator's files"));
+            }
+            NodeRequest::AdvanceKey(step) => {
+                // The step goes on if the caller disconnects.
+                let step = platform::task::spawn(async move {
+                    set.keys.advance(step, |after| set.store_key(after)).await
+                });
+                step.await.map_err(anyhow::Error::from).flatten().map_err(failed)?;
+                NodeReply::AdvanceKey(())
+            }
             NodeRequest::MeasureNode(request) => {
                 NodeReply::MeasureNode(set.measure(&request.peers).await)
             }

@@ -14,6 +14,7 @@ use platform::task;
 use tokio::time::{Instant, sleep, timeout};
 use wire::block::Replication;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::host::HostPort;
 use wire::ids::ContainerId;
 use wire::operator::{PAGE_MAX, RaiseReplication, SetDefaultReplication};
 
@@ -28,6 +29,8 @@ const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the start waits for new voters. After that it waits only for a second one that is being
 /// copied. The server then serves with fewer, and says so.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two questions to a leader about a voter that catches up.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
 
 impl DiskSet {
     /// Waits until the node can take writes, and until they survive the loss of a disk if it has
@@ -70,6 +73,48 @@ impl DiskSet {
             task::spawn_blocking(move || only_copy::mark_first_start(&dir)).await??;
         }
         Ok(())
+    }
+
+    /// Returns whether the store has no other node, and no disk from which objects can be read.
+    pub(crate) fn has_lost_all_data_disks(&self) -> bool {
+        let is_readable = |disk: &Arc<Disk>| disk.datanode().is_some_and(|it| !it.is_gone());
+        self.config.is_alone()
+            && self.config.data_disk_count() > 0
+            && !self.disks.lock().values().flatten().any(is_readable)
+    }
+
+    /// Waits until all working disks serve, and each group that counts on this node has a voter here
+    /// with all that was committed when this was called.
+    pub(crate) async fn wait_until_caught_up(&self) {
+        let Some(own) = self.links.address.as_ref().filter(|_| self.config.is_cluster()) else {
+            return;
+        };
+        let is_recovering = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
+        while self.working_disks().iter().any(is_recovering)
+            || self.links.om.refresh().await.is_err()
+        {
+            sleep(CATCH_UP_INTERVAL).await;
+        }
+
+        let is_listed = |group: &Group| {
+            let known = self.links.om.known();
+            let mut records = known.iter().filter(|it| Some(it.id) == group.added());
+            records.any(|it| it.record.members.values().any(|address| address == own))
+        };
+        let added = Group::possible().filter(is_listed);
+
+        for group in Vec::from_iter(self.config.groups().chain(added)) {
+            let mut committed = None;
+            loop {
+                let info = self.leader_info(group).await;
+                if let Some(info) = info.filter(|it| it.leader == Some(it.raft_id))
+                    && has_caught_up(&info, own, *committed.get_or_insert(info.commit_index))
+                {
+                    break;
+                }
+                sleep(CATCH_UP_INTERVAL).await;
+            }
+        }
     }
 
     async fn wait_for_roles(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
@@ -293,6 +338,18 @@ impl DiskSet {
         }
         Ok(())
     }
+}
+
+/// Returns whether a leader has no member at an address, or a voter there that has the entry `index`.
+/// A node that lost its disk has a silent member until a new one has taken its place.
+fn has_caught_up(leader: &GroupInfo, address: &HostPort, index: u64) -> bool {
+    let mut own = leader.members.iter().filter(|it| it.member.address == *address).peekable();
+    own.peek().is_none()
+        || own.any(|it| {
+            it.role == MemberRole::Voter
+                && it.is_active == Some(true)
+                && it.match_index.is_some_and(|matched| matched >= index)
+        })
 }
 
 /// Returns a line for each replica that has stopped, with the reason.

@@ -68,7 +68,7 @@ impl DiskSet {
             }
         }
 
-        let (known, cluster) = (self.list.lock().await.clone(), self.cluster.id);
+        let (known, cluster) = (self.list.lock().await.clone(), self.keys.key.id);
         let open = move || {
             let adopted = AdoptedDisk::adopt(findings, &known)?;
             let holdings = Holdings::read(&adopted.findings.path, cluster)?;
@@ -112,7 +112,10 @@ impl DiskSet {
 
         self.save_list(&mut list).await;
         drop(list);
-        if !holdings.replicas.is_empty()
+        // Its key may be from before a rotation.
+        let key_file = disk.path.join("cluster.json");
+        let has_key = on_disk(move || Ok(platform::fs::exists(&key_file))).await.unwrap_or(false);
+        if (has_key || !holdings.replicas.is_empty())
             && let Err(error) = self.share_files(&disk).await
         {
             tracing::warn!(disk = %disk.name(), %error, "its files may be out of date");
@@ -149,6 +152,8 @@ impl DiskSet {
         let others = disks.into_iter().filter(|(other, _)| *other != path);
         let in_use: Vec<_> = others.filter_map(|(_, disk)| Some(disk.ok()?.id)).collect();
 
+        let key = self.keys.identity();
+
         on_disk(move || {
             let _running = running;
             let id = ListFile::read(&path)?.context("it has no list of disks")?.disk;
@@ -156,6 +161,10 @@ impl DiskSet {
             let (findings, is_for_metadata) =
                 (Findings::of(&path)?, config.metadata_dirs.contains(&path));
             findings.check_fits(&list, is_for_metadata)?;
+            ensure!(
+                !key.is_older_than_key_in(&path),
+                "it has a newer cluster key: restart the server"
+            );
             let stamp = read_stamp(&path, list.cluster).unwrap_or_default();
             let mut floors = stamp.groups.iter().map(|(name, it)| (name, it.position.era.floor));
             let is_known = floors.all(|(name, floor)| floor <= newest.of(name).position.era.floor);

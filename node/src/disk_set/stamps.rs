@@ -383,7 +383,7 @@ impl DiskSet {
             return outcome;
         }
 
-        let mut stamp = Stamp { cluster: self.cluster.id, is_final, ..Stamp::default() };
+        let mut stamp = Stamp { cluster: self.keys.key.id, is_final, ..Stamp::default() };
         for group in &groups {
             let Acceptance { time_ms, ref verdict, .. } = accepted[group];
             let StampVerdict { mut position, lock_ms, .. } = *verdict;

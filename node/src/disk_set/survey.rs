@@ -50,7 +50,7 @@ pub(super) async fn on_disk<T: Send + 'static>(
 }
 
 /// What a directory holds.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Findings {
     pub(super) path: PathBuf,
     /// The path without links.
@@ -61,7 +61,7 @@ pub(super) struct Findings {
     /// The store that its files belong to.
     pub(super) cluster: Option<ClusterId>,
     /// Its `cluster.json`, if that is of this store.
-    key: Option<serde_json::Value>,
+    key: Option<ClusterIdentity>,
     has_credentials: bool,
     has_datanode: bool,
     /// The directories of replicas, also incomplete ones.
@@ -112,9 +112,8 @@ impl Findings {
         let key: Option<ClusterIdentity> = read_json(&config.cluster_file()).unwrap_or_default();
 
         let of_list = list.as_ref().map(|file| file.list.cluster);
-        let of_key = key.map(|key| key.id);
+        let of_key = key.as_ref().map(|key| key.id);
         let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
-        let key = read_json(&config.cluster_file()).unwrap_or_default();
         let credentials = read_json::<Credentials>(&config.credentials_file());
         let usable = foreign_data::check(&config).and_then(|()| list::refuse_old_layout(path));
         let complete: Vec<_> = replicas.iter().filter(is_complete).copied().collect();
@@ -536,12 +535,19 @@ async fn lock_all(
 
 /// Returns the directory whose key and credentials count: of those that have them, the first with
 /// the newest list. Its files are later written to the others, so most disks must agree on the key.
+/// Those that have missed a step of its rotation do not count.
 pub(super) fn key_directory(
     config: &Config,
     found: &[Findings],
     has_list: bool,
 ) -> anyhow::Result<PathBuf> {
-    let keys: Vec<_> = found.iter().filter_map(|at| at.key.as_ref()).collect();
+    let mut keys: Vec<_> = found.iter().filter_map(|at| at.key.as_ref()).collect();
+    let progress = |key: &ClusterIdentity| {
+        let state = key.state();
+        (state.generation, state.phase, state.next)
+    };
+    let newest = keys.iter().map(|key| progress(key)).max();
+    keys.retain(|key| Some(progress(key)) == newest);
     let is_agreed = |key| 2 * keys.iter().filter(|other| **other == key).count() > keys.len();
     let keepers = found.iter().rev().filter(|at| match config.cluster.key_file {
         Some(_) => !at.complete.is_empty(),

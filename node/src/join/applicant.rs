@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use client::http::tls::Tls;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use http_client::CertificatePin;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -23,7 +25,7 @@ use super::settings::{INTERNAL_PORT, common_settings, internal_address, name_of}
 use crate::config::Config;
 use crate::config::joined::{NewKeys, NodeRecord};
 use crate::error::SetupError;
-use crate::identity::RootKeyFile;
+use crate::identity::{ClusterIdentity, RootKeyFile};
 use crate::listeners::bind;
 
 /// How long a node with a token tries, and how long one answer may take. It covers an election.
@@ -47,7 +49,8 @@ impl WaitingPort {
     ) -> anyhow::Result<Self> {
         // Nobody checks this certificate.
         let record = NodeRecord::of_founder(ClusterId::random(), "new".into(), address.clone())?;
-        let (tls, nonce) = (record.tls(true)?, wire::random::u64().max(1));
+        let (tls, nonce) =
+            (Tls::of_cluster(&record.certificates(None), true)?, wire::random::u64().max(1));
         tls.admit_guests(Box::new(move |stream| {
             answer(stream, nonce, move |_| secret, |_| async { Decision::Empty }).map(drop).boxed()
         }));
@@ -83,6 +86,70 @@ struct Applicant<'a> {
     secret: [u8; 32],
     /// Without `--advertise`, it is opened when a connection has shown this machine's address.
     port: Option<WaitingPort>,
+    /// What its disks say about it, if it is a node already.
+    record: Option<&'a NodeRecord>,
+}
+
+/// Returns the keys of the cluster for a node that has missed their rotation, by a new token.
+pub(super) async fn renew_by_token(
+    config: &Config,
+    record: &NodeRecord,
+    token: JoinToken,
+) -> anyhow::Result<Option<ClusterIdentity>> {
+    let JoinToken { addresses, fingerprint, claim, secret } = token;
+    let pin = CertificatePin::Authority(Fingerprint(fingerprint));
+    let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
+    let mut applicant =
+        Applicant { config, pin, claim: Some(claim), secret, port, record: Some(record) };
+    let grant = applicant.ask_all(&addresses, false).await;
+    applicant.close().await;
+    Ok(grant?.map(|grant| grant.cluster))
+}
+
+/// Like [`renew_by_token`], for a node with `--peers`. It asks once, and only the peers with an
+/// authority that it does not know. These may be empty, or wait for this node to elect a leader.
+pub(super) async fn renew_by_peers(
+    config: &Config,
+    record: &NodeRecord,
+    peers: &[HostPort],
+    secret: [u8; 32],
+) -> anyhow::Result<Option<ClusterIdentity>> {
+    let if_unknown = async |peer: &HostPort| {
+        let (stream, _) = connect(peer, CertificatePin::Any).await.ok()?;
+        let authority = Fingerprint::of(stream.get_ref().1.peer_certificates()?.last()?);
+        (!record.knows(authority)).then(|| peer.clone())
+    };
+    let others = peers.iter().filter(|peer| **peer != record.address);
+    let unknown = Vec::from_iter(join_all(others.map(if_unknown)).await.into_iter().flatten());
+    if unknown.is_empty() {
+        return Ok(None);
+    }
+
+    // Without the secret, the port tells nobody that this node is empty.
+    let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
+    let mut applicant = Applicant {
+        config,
+        pin: CertificatePin::Any,
+        claim: None,
+        secret,
+        port,
+        record: Some(record),
+    };
+    let mut renewed = None;
+    for peer in &unknown {
+        let why = match applicant.ask(peer).await {
+            Ok(Decision::Granted(grant)) => {
+                renewed = Some(grant.cluster);
+                break;
+            }
+            Ok(Decision::Empty) => continue,
+            Ok(Decision::Deferred(why) | Decision::Refused(why)) => why,
+            Err(error) => format!("{error:#}"),
+        };
+        tracing::info!(%peer, why, "a peer has another certificate authority, and gave no keys");
+    }
+    applicant.close().await;
+    Ok(renewed)
 }
 
 /// Asks until a node decides. Returns `None` if this one `is_first` of its peers, and all the
@@ -109,7 +176,7 @@ pub(super) async fn apply(
         None => None,
     };
 
-    let mut applicant = Applicant { config, pin, claim, secret, port };
+    let mut applicant = Applicant { config, pin, claim, secret, port, record: None };
     let grant = applicant.ask_all(&nodes, is_first).await?;
     let address = applicant.port.context("no node was asked")?.close().await;
     let Some(Grant { cluster, root, authority, voters }) = grant else { return Ok(None) };
@@ -123,6 +190,13 @@ pub(super) async fn apply(
 }
 
 impl Applicant<'_> {
+    /// Returns when its port is free again.
+    async fn close(self) {
+        if let Some(port) = self.port {
+            port.close().await;
+        }
+    }
+
     async fn ask_all(
         &mut self,
         nodes: &[HostPort],
@@ -182,14 +256,17 @@ impl Applicant<'_> {
         let application = Application {
             claim: self.claim.clone(),
             proof: prover.prove(APPLICANT),
-            name: name_of(self.config, &port.address),
+            name: self
+                .record
+                .map_or_else(|| name_of(self.config, &port.address), |it| it.name.clone()),
+            cluster: self.record.map(|record| record.cluster),
             address: port.address.clone(),
             nonce: port.nonce,
             now_ms: wire::clock::now_ms(),
             settings: common_settings(self.config),
             program: ProgramVersion::own(),
         };
-        send(&mut stream, Request::Join(application)).await?;
+        send(&mut stream, Request::Join(application.into())).await?;
 
         let reply: Reply =
             timeout(JOIN_TIMEOUT, receive(&mut stream)).await.ok().context("no answer")??;

@@ -1,7 +1,8 @@
 //! Makes a machine a node of a cluster without any file: it founds one, or joins with a secret.
 //!
 //! ```text
-//!   the disks have a node's file  ->  it is that node, and a token is ignored
+//!   the disks have a node's file  ->  it is that node. A token counts only if the node has missed
+//!                                     a rotation of the cluster key
 //!   --advertise                   ->  it founds a cluster, with the store that is there
 //!   --join TOKEN                  ->  it asks the nodes that the token names
 //!   --join SECRET --peers A,B,C   ->  it asks these; A founds if all others are empty
@@ -29,7 +30,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use platform::fs;
 use wire::host::HostPort;
-use wire::join::JoinToken;
+use wire::join::{Fingerprint, JoinToken};
 
 pub(crate) use self::settings::common_settings;
 use self::settings::{Found, INTERNAL_PORT, configure};
@@ -43,6 +44,10 @@ use crate::identity::ClusterIdentity;
 
 /// Minimum number of characters in a shared secret. Who poses as a peer can try guesses offline.
 const SECRET_LENGTH_MIN: usize = 32;
+
+/// What is wrong with disks that hold another store than a token names.
+const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. Only empty disks \
+                             can join. To keep its objects, copy them first: ferrozone mirror";
 
 /// What the command line says about the node's cluster.
 #[derive(Debug, Clone, Default)]
@@ -63,6 +68,10 @@ impl JoinOptions {
         let read = |file| fs::read_to_string(file).context("read the file of --join-file");
         let of_file = self.secret_file.as_deref().map(read).transpose()?;
         Ok(of_file.or(self.secret.clone().map(|it| it.0)).map(|text| text.trim().to_owned()))
+    }
+
+    fn token(&self) -> Option<JoinToken> {
+        JoinToken::decode(&self.read_secret().ok()??)
     }
 
     fn shared_secret(&self) -> anyhow::Result<Option<[u8; 32]>> {
@@ -117,14 +126,25 @@ pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Resu
     }
 
     let found = Found::on_disks(config).await;
-    if found.record.is_none() && !is_asked {
+    let is_node = found.record.is_some();
+    if !is_node && !is_asked {
         return Ok(());
     }
     let (record, new_keys) =
         decide(config, options, found, shared_secret).await.context(SetupError)?;
     let new_peers = if new_keys.is_some() { options.peers.len() } else { 0 };
+    let renewed = match (is_node, shared_secret, options.token()) {
+        (true, Some(secret), _) => {
+            applicant::renew_by_peers(config, &record, &options.peers, secret).await
+        }
+        (true, None, Some(token)) if !record.knows(Fingerprint(token.fingerprint)) => {
+            applicant::renew_by_token(config, &record, token).await
+        }
+        _ => Ok(None),
+    };
+
     let mut node = JoinedNode::new(record, new_keys, shared_secret).context(SetupError)?;
-    node.new_peers = new_peers;
+    (node.new_peers, node.renewed) = (new_peers, renewed.context(SetupError)?);
     configure(config, node);
     Ok(())
 }
@@ -141,20 +161,11 @@ async fn decide(
         "--advertise and --join cannot be combined with [[meta]], internal.tls, cluster.key_file \
          or cluster.credentials_file. A cluster that was made from files keeps starting from them"
     );
-    let foreign = |dir: &PathBuf| {
-        format!(
-            "{} belongs to another store, and nothing was changed. Only empty disks can join. To \
-             keep its objects, copy them first: ferrozone mirror",
-            dir.display()
-        )
-    };
+    let foreign = |dir: &PathBuf| format!("{} {FOREIGN_STORE}", dir.display());
 
-    if let Some((dir, mut record)) = found.record {
-        let token = options.read_secret().ok().flatten().and_then(|it| JoinToken::decode(&it));
-        let own = record.fingerprint()?;
-        ensure!(token.as_ref().is_none_or(|token| token.fingerprint == own.0), foreign(&dir));
+    if let Some((_, mut record)) = found.record {
         // All nodes that it knows may have been replaced while it was away.
-        for address in token.into_iter().flat_map(|token| token.addresses) {
+        for address in options.token().into_iter().flat_map(|token| token.addresses) {
             record.voters.entry(address).or_default();
         }
         if let Some(address) = options.advertise.clone().filter(|it| *it != record.address) {

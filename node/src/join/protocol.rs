@@ -37,8 +37,10 @@ use wire::upgrade::ProgramVersion;
 use crate::config::joined::KeyedCertificate;
 use crate::identity::ClusterIdentity;
 
-/// Maximum length of a message in bytes.
-const MESSAGE_BYTES_MAX: u16 = 16 << 10;
+/// Maximum length of a request in bytes.
+const REQUEST_BYTES_MAX: u32 = 16 << 10;
+/// Maximum length of an answer in bytes. A grant has 66 for each earlier cluster key.
+const ANSWER_BYTES_MAX: u32 = 16 << 20;
 /// How long a connection may take to open. The internal port gives a guest ten seconds in all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -51,7 +53,7 @@ pub(super) enum Request {
     /// Asks who listens here. The answer is the nonce of an applicant, or 0.
     Identify,
     /// The answer is a [`Reply`].
-    Join(Application),
+    Join(Box<Application>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,6 +67,8 @@ pub(super) struct Application {
     pub(super) now_ms: UnixMs,
     pub(super) program: ProgramVersion,
     pub(super) settings: BTreeMap<String, String>,
+    /// The cluster of its disks, if it is a node that has missed a rotation of the key.
+    pub(super) cluster: Option<ClusterId>,
 }
 
 /// The sponsor's proof and its decision. `None` if the applicant's proof was wrong.
@@ -117,16 +121,24 @@ pub(super) async fn send(
     message: impl Serialize,
 ) -> anyhow::Result<()> {
     let bytes = message_pack::encode(&message);
-    stream.write_all(&[&u16::try_from(bytes.len())?.to_be_bytes()[..], &bytes].concat()).await?;
+    stream.write_all(&[&u32::try_from(bytes.len())?.to_be_bytes()[..], &bytes].concat()).await?;
     Ok(stream.flush().await?)
 }
 
+/// Reads the answer to a request.
 pub(super) async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> anyhow::Result<T> {
-    let length = stream.read_u16().await.context("it has not answered")?;
-    ensure!(length <= MESSAGE_BYTES_MAX, "it is not the internal port of a node");
-    let mut bytes = vec![0; length.into()];
+    receive_at_most(stream, ANSWER_BYTES_MAX).await
+}
+
+async fn receive_at_most<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: u32,
+) -> anyhow::Result<T> {
+    let length = stream.read_u32().await.context("it has not answered")?;
+    ensure!(length <= bytes_max, "it is not the internal port of a node");
+    let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await?;
     Ok(message_pack::decode(&bytes)?)
 }
@@ -149,7 +161,8 @@ pub(super) async fn connect(
 pub(super) async fn call_back(address: &HostPort, nonce: u64) -> anyhow::Result<()> {
     let (mut stream, _) = connect(address, CertificatePin::Any).await?;
     send(&mut stream, Request::Identify).await?;
-    let found = timeout(CONNECT_TIMEOUT, receive::<u64>(&mut stream)).await;
+    let found =
+        timeout(CONNECT_TIMEOUT, receive_at_most::<u64>(&mut stream, REQUEST_BYTES_MAX)).await;
     ensure!(found.ok().context("no answer")?? == nonce, "another node answers there");
     Ok(())
 }
@@ -162,9 +175,9 @@ pub(super) async fn answer<F: Future<Output = Decision>>(
     secret_of: impl FnOnce(Option<&TokenClaim>) -> Option<[u8; 32]>,
     decide: impl FnOnce(Application) -> F,
 ) -> anyhow::Result<()> {
-    let application = match receive(&mut stream).await? {
+    let application = match receive_at_most(&mut stream, REQUEST_BYTES_MAX).await? {
         Request::Identify => return send(&mut stream, nonce).await,
-        Request::Join(application) => application,
+        Request::Join(application) => *application,
     };
     let secret = secret_of(application.claim.as_ref());
     let prover = secret.map(|secret| Prover::new(secret, stream.get_ref().1)).transpose()?;

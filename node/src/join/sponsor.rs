@@ -10,16 +10,17 @@ use client::router::OmRouter;
 use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
-use wire::cluster_key::ClusterKey;
 use wire::join::TokenClaim;
 use wire::om::{ListJoinTokens, RootKey};
 use wire::operator::{GetGroup, ListDatanodes};
 use wire::upgrade::GetFeatureLevel;
 
+use super::FOREIGN_STORE;
 use super::protocol::{Application, Decision, Grant, answer, call_back};
 use crate::config::joined::JoinedNode;
 use crate::contacts::{node_of, voters_of};
 use crate::identity::ClusterIdentity;
+use crate::keys::NodeKeys;
 
 /// Maximum difference between the clocks in milliseconds. Voters distrust a clock at twice as much.
 const SKEW_MAX_MS: u64 = 15_000;
@@ -29,7 +30,7 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
 /// A node of the cluster, as applicants meet it.
 pub(crate) struct Sponsor {
     pub(crate) node: Arc<JoinedNode>,
-    pub(crate) cluster: ClusterIdentity,
+    pub(crate) keys: Arc<NodeKeys>,
     pub(crate) root: Arc<RwLock<RootKey>>,
     pub(crate) om: Arc<OmRouter>,
     pub(crate) scm: Arc<ScmClient>,
@@ -39,25 +40,28 @@ pub(crate) struct Sponsor {
 
 impl Sponsor {
     /// Returns what serves the guests of the internal port, for as long as the sponsor lives.
-    pub(crate) fn handler(self: &Arc<Self>) -> anyhow::Result<GuestHandler> {
-        let (key, sponsor) =
-            (ClusterKey::new(self.cluster.id, self.cluster.key()?), Arc::downgrade(self));
-        Ok(Box::new(move |stream| {
-            let (key, sponsor) = (key.clone(), sponsor.upgrade());
+    pub(crate) fn handler(self: &Arc<Self>) -> GuestHandler {
+        let sponsor = Arc::downgrade(self);
+        Box::new(move |stream| {
+            let sponsor = sponsor.upgrade();
             Box::pin(async move {
                 let Some(sponsor) = sponsor else { return };
+                // A guest gets only the key that has made its token, however long the join takes.
+                let cluster = sponsor.keys.identity();
+                let Ok(key) = cluster.key() else { return };
                 let shared = sponsor.node.shared_secret;
                 let secret_of =
                     |claim: Option<&TokenClaim>| claim.map(|it| it.secret(&key)).or(shared);
-                if let Err(error) = answer(stream, 0, secret_of, |it| sponsor.decide(it)).await {
+                let decide = |application| sponsor.decide(application, cluster);
+                if let Err(error) = answer(stream, 0, secret_of, decide).await {
                     tracing::debug!(%error, "a client without a certificate was dropped");
                 }
             })
-        }))
+        })
     }
 
-    async fn decide(&self, application: Application) -> Decision {
-        let decision = match timeout(DECISION_TIMEOUT, self.check(&application)).await {
+    async fn decide(&self, application: Application, cluster: ClusterIdentity) -> Decision {
+        let decision = match timeout(DECISION_TIMEOUT, self.check(&application, cluster)).await {
             Ok(checked) => checked.unwrap_or_else(|error| Decision::Deferred(format!("{error:#}"))),
             Err(_) => Decision::Deferred("the cluster has no leader: ferrozone status".to_owned()),
         };
@@ -72,7 +76,11 @@ impl Sponsor {
         decision
     }
 
-    async fn check(&self, application: &Application) -> anyhow::Result<Decision> {
+    async fn check(
+        &self,
+        application: &Application,
+        cluster: ClusterIdentity,
+    ) -> anyhow::Result<Decision> {
         let Application { claim, name, address, nonce, program, .. } = application;
         let (now_ms, refuse) = (wire::clock::now_ms(), |why: String| Ok(Decision::Refused(why)));
         if let Some(claim) = claim {
@@ -86,6 +94,9 @@ impl Sponsor {
         }
 
         // Check that it could work as a node.
+        if application.cluster.is_some_and(|id| id != cluster.id) {
+            return refuse(format!("its data {FOREIGN_STORE}"));
+        }
         let skew_ms = now_ms.abs_diff(application.now_ms);
         if skew_ms > SKEW_MAX_MS {
             return refuse(format!("the clocks differ by {} s: run NTP on both", skew_ms / 1000));
@@ -118,7 +129,15 @@ impl Sponsor {
         voters.extend(voters_of(&call_scm(&*self.scm, GetGroup {}).await?));
         let own = self.node.record.lock().clone();
         voters.insert(own.address, own.name);
-        let (cluster, root) = (self.cluster.clone(), self.root.read().clone());
+        let root = self.root.read().clone();
+
+        // The authority and root's secret may be newer than the key that has admitted the guest.
+        let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
+        if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {
+            let why = "the cluster key is being rotated. If that has stopped, run `ferrozone \
+                       cluster rotate-key` again, and make another token";
+            return Ok(Decision::Deferred(why.to_owned()));
+        }
         Ok(Decision::Granted(Box::new(Grant { cluster, root, authority: own.authority, voters })))
     }
 }

@@ -70,6 +70,7 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   changes_undelivered: ["targets", "events#when-a-target-fails"],
   events_dropped: ["targets", "events#when-a-target-fails"],
   upgrade_required: ["metadata", "operations#upgrade-the-program"],
+  key_rotation_unfinished: ["metadata", "key-rotation"],
   access_log_failing: ["workers", "operations#requests-of-the-last-day"],
   alerts_failing: ["targets", "watching#tell-me-when-something-breaks"],
   unknown: ["datanodes", "admin-codes#problems"],

@@ -1,11 +1,7 @@
-//! The metrics of the process that all Prometheus clients have, read from `/proc`.
+//! The metrics of the process that all Prometheus clients have.
 
-#![expect(clippy::disallowed_methods, reason = "these are the metrics of the real process")]
-
-use std::fs;
-
-use rustix::param::{clock_ticks_per_second, page_size};
-use rustix::process::{Resource, getrlimit};
+use platform::open_files;
+use platform::system::{ProcessUsage, open_file_count};
 use wire::clock::UnixMs;
 
 use super::text::Samples;
@@ -14,26 +10,18 @@ use super::text::Samples;
 pub(super) fn collect(started_ms: UnixMs) -> Samples {
     let mut samples = Samples::default();
     samples.set("process_start_time_seconds", &[], started_ms / 1000);
-    if let Some(limit) = getrlimit(Resource::Nofile).current {
-        samples.set("process_max_fds", &[], limit);
+    if open_files::limit() < usize::MAX {
+        samples.set("process_max_fds", &[], open_files::limit() as u64);
     }
-    if let Ok(files) = fs::read_dir("/proc/self/fd") {
-        samples.set("process_open_fds", &[], files.count() as u64);
+    if let Some(count) = open_file_count() {
+        samples.set("process_open_fds", &[], count as u64);
     }
 
-    // The fields have the numbers of proc_pid_stat(5). The second is the program's name in
-    // parentheses, which may contain spaces.
-    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let (_, after_name) = stat.rsplit_once(") ").unwrap_or_default();
-    let field = |number: usize| after_name.split(' ').nth(number - 3)?.parse::<u64>().ok();
-    if let [Some(user), Some(system), Some(threads), Some(virtual_bytes), Some(resident_pages)] =
-        [14, 15, 20, 23, 24].map(field)
-    {
-        let cpu_seconds = (user + system) as f64 / clock_ticks_per_second() as f64;
-        samples.set("process_cpu_seconds_total", &[], cpu_seconds);
-        samples.set("process_threads", &[], threads);
-        samples.set("process_virtual_memory_bytes", &[], virtual_bytes);
-        samples.set("process_resident_memory_bytes", &[], resident_pages * page_size() as u64);
+    if let Some(usage) = ProcessUsage::own() {
+        samples.set("process_cpu_seconds_total", &[], usage.cpu_ms as f64 / 1000.0);
+        samples.set("process_threads", &[], usage.threads);
+        samples.set("process_virtual_memory_bytes", &[], usage.virtual_bytes);
+        samples.set("process_resident_memory_bytes", &[], usage.resident_bytes);
     }
     samples
 }

@@ -65,13 +65,6 @@
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $setName }}
-{{- $image := (first .spec.template.spec.containers).image }}
-{{- $hasPods := or .spec.replicas .status.replicas }}
-{{- if and $isCluster $hasPods (ne $image (include "ferrozone.image" $)) }}
-{{- fail (print "the chart cannot change the image of running pods yet. Upgrade with the image "
-  $image " and cluster.stopped=true, wait until all pods have ended, and then change the image") }}
-{{- end }}
-
 {{- /*
 Kubernetes restarts the pods from the highest number down, even while a lower one is down. If only
 the highest are down, as after a bad setting, they restart first and the change is safe.

@@ -32,7 +32,7 @@ spec:
   # Pods wait for one another by themselves, and one that fails must not keep the others down.
   podManagementPolicy: Parallel
   {{- if $isCluster }}
-  # A restarted pod needs a moment to catch up before the next one stops.
+  # Load balancers need a moment to find a restarted pod before the next one stops.
   minReadySeconds: 10
   {{- end }}
   selector:
@@ -130,7 +130,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /healthz/ready, port: admin, scheme: {{ $scheme }} }
+            # A restart or an eviction of the next pod waits until this one's voters have caught up.
+            httpGet: { path: {{ ternary "/healthz/caught-up" "/healthz/ready" $isCluster }}, port: admin, scheme: {{ $scheme }} }
             {{- if $isCluster }}
             # Many versions of Kubernetes ignore minReadySeconds for Parallel (kubernetes#119234).
             initialDelaySeconds: 10

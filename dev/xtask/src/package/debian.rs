@@ -6,7 +6,12 @@ use std::process::Command;
 use anyhow::Result;
 use xtask::process;
 
-use super::{Packer, VERSION};
+use super::{NOTICES, Packer, VERSION};
+
+/// The variable with the name and the mail address of the package's maintainer.
+pub(crate) const MAINTAINER: &str = "PACKAGE_MAINTAINER";
+/// The maintainer of a package that somebody has built for themselves.
+const NOBODY: &str = "The Ferrozone authors <ferrozone@localhost>";
 
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/ferrozone"),
@@ -33,23 +38,22 @@ pub(super) fn pack(packer: &Packer<'_>) -> Result<String> {
         tree.copy(to, &workspace.path(from), 0o644)?;
     }
 
+    tree.write(&format!("usr/share/doc/ferrozone/{NOTICES}"), &packer.notices, 0o644)?;
+
     // The program writes its completions and its manual itself.
     for (shell, name) in COMPLETIONS {
-        let script = process::output(Command::new(binary).args(["completions", shell]))?;
+        let script = process::output(platform.processor.run(binary).args(["completions", shell]))?;
         tree.write(name, script, 0o644)?;
     }
     let pages = tree.root.join("usr/share/man/man1");
     fs::create_dir_all(&pages)?;
-    process::output(Command::new(binary).args(["man", "--dir"]).arg(pages))?;
+    process::output(platform.processor.run(binary).args(["man", "--dir"]).arg(pages))?;
 
-    let architecture = match platform.architecture {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let architecture = platform.processor.debian_name();
     let kib = fs::metadata(binary)?.len().div_ceil(1024);
     let control = packer
         .template("control")?
+        .replace("@MAINTAINER@", &std::env::var(MAINTAINER).unwrap_or_else(|_| NOBODY.to_owned()))
         .replace("@ARCHITECTURE@", architecture)
         .replace("@GLIBC@", &platform.glibc.to_string())
         .replace("@KIB@", &kib.to_string());

@@ -12,6 +12,9 @@ use anyhow::{Context, Result, bail, ensure};
 use xtask::process;
 use xtask::workspace::{Profile, Workspace};
 
+use super::Processor;
+use crate::tools;
+
 /// The version of glibc that the build links against: that of CentOS 7 and of `manylinux2014`.
 const OLDEST_GLIBC: Version = Version(2, 17);
 
@@ -41,15 +44,31 @@ pub(super) struct Version(u32, u32);
 /// The systems on which a binary runs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Platform {
-    /// As `uname -m` prints it.
-    pub(super) architecture: &'static str,
+    pub(super) processor: Processor,
     /// The oldest version of glibc.
     pub(super) glibc: Version,
 }
 
 /// Builds the server against the oldest glibc, and returns its path.
-pub(super) fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> {
-    let sysroot = sysroot(workspace)?;
+pub(crate) fn build(
+    workspace: &Workspace,
+    profile: Profile,
+    processor: Processor,
+) -> Result<PathBuf> {
+    let triple = processor.foreign_triple();
+    let (mut command, binary) = workspace.server_build(profile, triple.as_deref());
+    if let Some(triple) = &triple {
+        let compiler = processor.tool("gcc");
+        process::output(Command::new(&compiler).arg("--version"))
+            .context("a build for another processor needs its C compiler")?;
+        tools::rust_target(triple)?;
+        command.env(
+            format!("CARGO_TARGET_{}_LINKER", triple.replace('-', "_").to_uppercase()),
+            compiler,
+        );
+    }
+
+    let sysroot = sysroot(workspace, processor)?;
     let sysroot = sysroot.display();
     // The C compiler knows the machine's own libraries by absolute paths, whatever the sysroot is.
     // `-B` and `-L` put the old start files and libraries before those.
@@ -60,7 +79,7 @@ pub(super) fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> 
         // The machine's libgcc_s needs the machine's glibc, but each system brings its own.
         "-Clink-arg=-Wl,--allow-shlib-undefined".to_owned(),
     ];
-    let binary = workspace.build_server_with(profile, &flags)?;
+    process::run(command.args(flags)).context("build ferrozone")?;
 
     let glibc = Platform::of(&binary)?.glibc;
     ensure!(glibc == OLDEST_GLIBC, "the binary needs glibc {glibc}: the linker ignored {sysroot}");
@@ -68,26 +87,14 @@ pub(super) fn build(workspace: &Workspace, profile: Profile) -> Result<PathBuf> 
 }
 
 /// Returns the folder with the oldest glibc. Installs it from conda-forge at its first use.
-fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
-    let architecture = std::env::consts::ARCH;
-    let system = if architecture == "x86_64" { "64" } else { architecture };
-    let prefix = workspace.target(&format!("sysroot/{OLDEST_GLIBC}"));
-
-    let marker = prefix.join("complete");
-    if !marker.exists() {
-        if prefix.exists() {
-            std::fs::remove_dir_all(&prefix).context("remove a half-made sysroot")?;
-        }
-        let mut install = Command::new("micromamba");
-        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        install.arg(&prefix).arg(format!("sysroot_linux-{system}={OLDEST_GLIBC}"));
-        process::run(&mut install).context(
-            "a portable build needs micromamba, which fetches an old glibc to link against. \
-             Without it, build with cargo and pack that binary with --binary",
-        )?;
-        std::fs::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
-    }
-    Ok(prefix.join(format!("{architecture}-conda-linux-gnu/sysroot")))
+fn sysroot(workspace: &Workspace, processor: Processor) -> Result<PathBuf> {
+    let system = if processor == Processor::X86_64 { "64" } else { processor.name() };
+    let prefix = tools::conda_package(workspace, &format!("sysroot_linux-{system}={OLDEST_GLIBC}"));
+    let prefix = prefix.context(
+        "a portable build links against an old glibc. Without it, build with cargo and pack that \
+         binary with --binary",
+    )?;
+    Ok(prefix.join(format!("{}-conda-linux-gnu/sysroot", processor.name())))
 }
 
 impl Platform {
@@ -108,11 +115,18 @@ impl Platform {
             })
         };
 
-        let architecture = match values("Machine:").next() {
-            Some("Advanced Micro Devices X86-64") => "x86_64",
-            Some("AArch64") => "aarch64",
+        let processor = match values("Machine:").next() {
+            Some("Advanced Micro Devices X86-64") => Processor::X86_64,
+            Some("AArch64") => Processor::Aarch64,
             other => bail!("its processor is {}", other.unwrap_or("unknown")),
         };
+
+        // Kernels for ARM have pages of 4, 16 or 64 KiB, and load only segments that are aligned so.
+        for segment in values("  LOAD ").filter(|_| processor == Processor::Aarch64) {
+            let alignment =
+                segment.rsplit(" 0x").next().and_then(|it| u64::from_str_radix(it, 16).ok());
+            ensure!(alignment >= Some(64 << 10), "it needs pages below 64 KiB");
+        }
 
         for loader in values("program interpreter:") {
             ensure!(LOADERS.contains(&loader), "it needs the loader {loader}");
@@ -135,19 +149,19 @@ impl Platform {
                 _ => bail!("it needs symbols of the version {name}"),
             }
         }
-        Ok(Platform { architecture, glibc })
+        Ok(Platform { processor, glibc })
     }
 
     /// Returns the platform tag of a wheel with this binary (PEP 600).
     pub(super) fn wheel_tag(&self) -> String {
         let Version(major, minor) = self.glibc;
-        format!("manylinux_{major}_{minor}_{}", self.architecture)
+        format!("manylinux_{major}_{minor}_{}", self.processor.name())
     }
 }
 
 impl fmt::Display for Platform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} Linux with glibc {} or newer", self.architecture, self.glibc)
+        write!(f, "{} Linux with glibc {} or newer", self.processor.name(), self.glibc)
     }
 }
 
@@ -188,6 +202,15 @@ mod tests {
             let platform = Platform::parse(&READELF.replace("GLIBC_2.2.5", version)).unwrap();
             assert_eq!(platform.wheel_tag(), tag);
         }
+    }
+
+    #[test]
+    fn a_binary_for_arm_must_load_with_large_pages() {
+        let arm = READELF.replace("Advanced Micro Devices X86-64", "AArch64");
+        let with =
+            |align| Platform::parse(&format!("{arm}  LOAD   0x0 0x0 0x0 0x8 0x8 R E {align}\n"));
+        assert_eq!(with("0x10000").unwrap().wheel_tag(), "manylinux_2_17_aarch64");
+        assert!(with("0x1000").is_err());
     }
 
     #[test]

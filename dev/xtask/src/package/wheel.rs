@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use xtask::process;
 use xtask::venv::Venv;
 
-use super::{Packer, VERSION};
+use super::{NOTICES, Packer, VERSION};
 
 /// The tool that packs a wheel and writes the list of its files.
 const WHEEL: &str = "wheel==0.48.0";
@@ -30,6 +30,7 @@ pub(super) fn pack(packer: &Packer<'_>) -> Result<String> {
         tree.write(&format!("{info}/{name}"), text, 0o644)?;
     }
     tree.copy(&format!("{info}/licenses/LICENSE"), &workspace.path("LICENSE"), 0o644)?;
+    tree.write(&format!("{info}/licenses/{NOTICES}"), &packer.notices, 0o644)?;
 
     tree.open_to_all()?;
     let mut pack = Venv::ready(workspace, &[], &[WHEEL])?.command();

@@ -65,7 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "cli",
+        "ferrozone",
         &[
             "wire",
             "platform",
@@ -116,13 +116,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("xtask", &[]),
+    ("variants", &["wire", "platform", "ferrozone"]),
     ("harness", &["wire", "client", "http-client", "s3-client"]),
     ("bench", &["wire", "checker", "client", "consensus", "scm", "s3-client", "harness", "xtask"]),
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.
 const ALLOWED_TEST_DEPENDENCIES: &[(&str, &str)] =
-    &[("gateway", "meta"), ("node", "s3-client"), ("cli", "harness")];
+    &[("gateway", "meta"), ("node", "s3-client"), ("ferrozone", "harness")];
 
 /// Packages whose library has another name, with that name.
 const LIBRARY_NAMES: &[(&str, &str)] = &[("md-5", "md5")];

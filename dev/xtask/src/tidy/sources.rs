@@ -21,6 +21,9 @@ const BANNED: &[(&str, &str)] = &[
     ("crossbeam_channel::unbounded", "every queue has a named limit"),
 ];
 
+/// Text that ties a file to one operating system. Only `platform` may have it.
+const OF_ONE_SYSTEM: [&str; 5] = ["target_os", "target_vendor", "os::linux", "\"/proc/", "\"/sys/"];
+
 /// The one file with a call that the compiler cannot check.
 const UNSAFE_FILE: &str = "lib/platform/src/memory.rs";
 
@@ -73,6 +76,11 @@ fn check_text(shown: &str, text: &str) -> Findings {
     if is_simulated && code.split("select! {").skip(1).any(|it| !it.trim().starts_with("biased;")) {
         findings
             .push(format!("{shown}: begin each `select!` with `biased;`, so that seeds repeat"));
+    }
+    let is_product = !shown.starts_with("dev/") && !shown.contains("/examples/");
+    if is_product && !shown.starts_with("lib/platform/") {
+        let found = OF_ONE_SYSTEM.iter().filter(|word| text.contains(**word));
+        findings.extend(found.map(|word| format!("{shown}: `{word}`: use platform::system")));
     }
     for (number, line) in code.lines().enumerate() {
         if line.contains("unsafe_code") && shown != UNSAFE_FILE {

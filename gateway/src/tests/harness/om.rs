@@ -61,7 +61,7 @@ impl TestOm {
         let disk = Arc::new(SimulatedDisk::new(DISK_BYTES));
         let config = OmConfig {
             log_segment_bytes: 1 << 20,
-            ..OmConfig::new(disk, ClusterId::default(), [3; 32])
+            ..OmConfig::new(disk, wire::cluster_key::ClusterKey::new(ClusterId::default(), [3; 32]))
         };
         let om = Om::open(config, Arc::new(GrantingScm)).await.unwrap();
         om.wait_ready().await.unwrap();

@@ -192,7 +192,7 @@ pub(crate) fn sign(key: &ClusterKey, call: CallHead<'_>) -> HeaderMap {
         (DIGEST, hex::encode(call.digest)),
         (MAC, hex::encode(mac)),
         (PROTOCOL_HEADER, PROTOCOL.to_string()),
-        (LEVEL, FeatureLevel::NEWEST.to_string()),
+        (LEVEL, FeatureLevel::newest().to_string()),
     ])
 }
 
@@ -367,7 +367,7 @@ impl Verifier {
         }
 
         let theirs = text(LEVEL)?.parse().map(FeatureLevel).unwrap_or_default();
-        if theirs < FeatureLevel::NEWEST
+        if theirs < FeatureLevel::newest()
             && let Some(own) = self.level.get().map(|level| level()).filter(|own| theirs < *own)
         {
             return Err(RpcAuthError::OlderProgram { theirs, own });
@@ -533,7 +533,7 @@ mod tests {
         let mut old = signed(&key(1), "om1:9002", NOW_MS, 4);
         old.insert(LEVEL, FeatureLevel::BASELINE.0.into());
         let new = signed(&key(1), "om1:9002", NOW_MS, 5);
-        let (theirs, own) = (FeatureLevel::BASELINE, FeatureLevel::NEWEST);
+        let (theirs, own) = (FeatureLevel::BASELINE, FeatureLevel::newest());
 
         for (level, expected) in
             [(theirs, None), (own, Some(RpcAuthError::OlderProgram { theirs, own }))]

@@ -66,6 +66,33 @@ pub struct TlsFiles {
     pub authority: Option<PathBuf>,
 }
 
+/// The certificates that a cluster has made for one of its nodes, all in PEM.
+pub struct ClusterCertificates {
+    /// The node's certificate.
+    pub certificate: String,
+    /// The private key of that certificate.
+    pub key: String,
+    /// The authority that has signed it.
+    pub authority: String,
+    /// A second authority whose nodes are accepted, while one replaces the other.
+    pub other_authority: Option<String>,
+}
+
+impl ClusterCertificates {
+    fn configure(&self, is_internal: bool) -> Result<TlsConfigs, TlsError> {
+        let path = PathBuf::from("the node's file");
+        let unreadable = |source| TlsError::Unreadable { path: path.clone(), source };
+        let read =
+            |pem: &String| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(unreadable);
+        let chain = vec![read(&self.certificate)?, read(&self.authority)?];
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(unreadable)?;
+
+        let trusted = std::iter::once(&self.authority).chain(&self.other_authority);
+        let authorities = (&path, trusted.map(read).collect::<Result<_, _>>()?);
+        configure((&path, chain), key, is_internal.then_some(authorities), true)
+    }
+}
+
 /// Why certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -138,25 +165,27 @@ impl Tls {
         Ok(Arc::new(Self { files: Some(files), guests, current, stamps, reload_failure }))
     }
 
-    /// Takes a certificate, its key and its authority in PEM, which a cluster has made itself. The
-    /// authority is sent along, so that clients can pin it.
+    /// Takes the certificates that a cluster has made itself. The authority is sent along, so that
+    /// clients can pin it.
     ///
     /// An internal port passes clients without a certificate to [`Self::admit_guests`]. Any other
     /// port also accepts plain HTTP from loopback.
     pub fn of_cluster(
-        [certificate, key, authority]: [&str; 3],
+        certificates: &ClusterCertificates,
         is_internal: bool,
     ) -> Result<Arc<Self>, TlsError> {
-        let path = PathBuf::from("the node's file");
-        let unreadable = |source| TlsError::Unreadable { path: path.clone(), source };
-        let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(unreadable);
-        let chain = vec![read(certificate)?, read(authority)?];
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unreadable)?;
-
-        let authorities = is_internal.then_some((&path, vec![read(authority)?]));
-        let current = RwLock::new(configure((&path, chain), key, authorities, true)?);
+        let current = RwLock::new(certificates.configure(is_internal)?);
         let (guests, stamps, reload_failure) = Default::default();
         Ok(Arc::new(Self { files: None, guests, current, stamps, reload_failure }))
+    }
+
+    /// Replaces the certificates of [`Self::of_cluster`]. Those from files stay.
+    pub fn renew(&self, certificates: &ClusterCertificates) -> Result<(), TlsError> {
+        if self.files.is_none() {
+            let is_internal = self.current.read().client.is_some();
+            *self.current.write() = certificates.configure(is_internal)?;
+        }
+        Ok(())
     }
 
     /// Sets who serves clients without a certificate. Until then they are dropped. Only the first

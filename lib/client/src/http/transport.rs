@@ -22,7 +22,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyDataStream, BodyExt, Limited};
 use http_client::{ClientTls, Pool, PoolConfig};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use platform::disk::is_process_error;
 use platform::task::Spawner;
 use tokio::sync::Semaphore;
@@ -82,7 +82,9 @@ impl TransportConfig {
 
 /// Makes calls to other processes of the cluster. A process has only one, which all stubs share.
 pub struct Transport {
-    pool: Pool,
+    pool_config: PoolConfig,
+    /// The connections, and the number of retired cluster keys when they were begun.
+    pool: Mutex<(Pool, usize)>,
     /// Where it was made. Calls from a bulkhead use their connections there.
     spawner: Option<Spawner>,
     scheme: Scheme,
@@ -109,17 +111,18 @@ impl Transport {
     /// Creates a transport.
     pub fn of_node(config: TransportConfig) -> Arc<Self> {
         let scheme = if config.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
-        let pool = Pool::new(PoolConfig {
+        let pool_config = PoolConfig {
             tls: config.tls.map(|tls| tls as Arc<dyn ClientTls>),
             connect_timeout: CONNECT_DEADLINE,
             tcp_timeout: Some(TCP_TIMEOUT),
             idle_timeout: Some(IDLE_TIMEOUT),
             idle_per_host_max: IDLE_PER_PEER_MAX,
-        });
+        };
 
         let node = auth::name_in_header(&config.node);
         Arc::new(Self {
-            pool,
+            pool: Mutex::new((Pool::new(pool_config.clone()), config.key.retired_count())),
+            pool_config,
             spawner: Spawner::try_current(),
             scheme,
             key: config.key,
@@ -172,7 +175,7 @@ impl Transport {
         *request.uri_mut() = uri;
         request.headers_mut().extend(signature);
 
-        let response = self.pool.send(request);
+        let response = self.pool().0.send(request);
         let response = match self.spawner.as_ref().filter(|_| platform::bulkhead::is_inside()) {
             None => response.await,
             Some(spawner) => {
@@ -197,6 +200,15 @@ impl Transport {
             (StatusCode::OK, None) => Err(unsigned_response(peer)),
             (status, head) => Err(refused(peer, status, head.is_some(), response).await),
         }
+    }
+
+    fn pool(&self) -> MutexGuard<'_, (Pool, usize)> {
+        // A node that was locked out by a rotation would read the calls on its old connections.
+        let (retired, mut pool) = (self.key.retired_count(), self.pool.lock());
+        if pool.1 < retired {
+            *pool = (Pool::new(self.pool_config.clone()), retired);
+        }
+        pool
     }
 
     pub(super) fn key(&self) -> &ClusterKey {
@@ -378,7 +390,7 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
         status = Status::Denied;
         text = format!(
             "{text}; are both certificates from the cluster's authority, for these names, and in \
-             date?"
+             date? A node that has missed a rotation of the cluster key needs a new join token"
         );
     }
 

@@ -246,7 +246,7 @@ impl StateFile {
 
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
-        if found.level > FeatureLevel::NEWEST {
+        if found.level > FeatureLevel::newest() {
             refuse_unsupported(&*config.disk, found.level)?;
         }
         let identity = ReplicaIdentity { cluster_id: found.cluster_id, raft_id: found.raft_id };
@@ -367,7 +367,7 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
 pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
     let level = match read_own_rows(disk) {
         // A newer program may have changed the other row.
-        Ok((identity, _)) if identity.level > FeatureLevel::NEWEST => identity.level,
+        Ok((identity, _)) if identity.level > FeatureLevel::newest() => identity.level,
         Ok((identity, Some(progress))) => progress_of(progress, identity.level).level,
         _ => return Ok(()),
     };
@@ -438,7 +438,7 @@ pub(crate) fn read_all_rows(
 }
 
 fn refuse_unsupported(disk: &dyn DiskIo, level: FeatureLevel) -> Result<(), OpenError> {
-    let (dir, known) = (PathBuf::from(disk.name()), FeatureLevel::NEWEST);
+    let (dir, known) = (PathBuf::from(disk.name()), FeatureLevel::newest());
     match level {
         _ if level.is_supported() => Ok(()),
         _ if level < known => Err(OpenError::TooOld { dir }),
@@ -828,7 +828,7 @@ mod tests {
 
     #[test]
     fn a_table_is_named_only_from_its_level_on() {
-        const LATER: &[Table] = &[FRUIT, Table::new(1, "later").since(FeatureLevel::NEWEST)];
+        const LATER: &[Table] = &[FRUIT, Table::new(1, "later").since(FeatureLevel::FIRST_RELEASE)];
         let disk = SimulatedDisk::new(64 << 20);
         drop(StateFile::create(&config(&disk, LATER)).unwrap());
         drop(StateFile::open(&config(&disk, LATER)).unwrap());
@@ -840,7 +840,7 @@ mod tests {
             source.unwrap().head().tables.clone()
         };
         assert_eq!(names(&state), ["fruit"]);
-        state.write_durably(|txn| state.put_level(txn, FeatureLevel::NEWEST)).unwrap();
+        state.write_durably(|txn| state.put_level(txn, FeatureLevel::newest())).unwrap();
         assert_eq!(names(&state), ["fruit", "later"]);
         drop(state);
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
@@ -850,7 +850,7 @@ mod tests {
     fn the_state_of_a_later_level_is_refused() {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
-        let later = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
+        let later = FeatureLevel(FeatureLevel::newest().0 + 1);
         state.write_durably(|txn| state.put_level(txn, later)).unwrap();
         drop(state);
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Format { .. })));

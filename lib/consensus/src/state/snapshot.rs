@@ -151,8 +151,8 @@ impl SnapshotHead {
 
         let level =
             FeatureLevel(u32::from_le_bytes(checked[8..12].try_into().expect("four bytes")));
-        if level > FeatureLevel::NEWEST {
-            return Err(SnapshotError::Format { found: level.0, known: FeatureLevel::NEWEST.0 });
+        if level > FeatureLevel::newest() {
+            return Err(SnapshotError::Format { found: level.0, known: FeatureLevel::newest().0 });
         }
 
         let row: HeadRow = message_pack::decode(&checked[16..]).map_err(|_| damaged())?;

@@ -623,7 +623,7 @@ async fn a_deposed_leader_raises_no_alarm_about_a_newer_stamp() {
     use wire::recovery::{GroupReply, GroupRequest, ShowStamps};
 
     let net =
-        TestCluster::with(3, |config| config.first_level = wire::upgrade::FeatureLevel::NEWEST);
+        TestCluster::with(3, |config| config.first_level = wire::upgrade::FeatureLevel::newest());
     let old = net.leader().await;
     set(&net, &old, "a", "old").await.unwrap();
     let rest = others(&[1, 2, 3], id(&old));

@@ -34,7 +34,7 @@ fn config(disk: &SimulatedDisk) -> GroupConfig {
     GroupConfig {
         backup: Some(backup).filter(|dir| backup_end(dir, cluster_id).is_some()),
         stamps: Some(Arc::default()),
-        first_level: wire::upgrade::FeatureLevel::NEWEST,
+        first_level: wire::upgrade::FeatureLevel::newest(),
         log_segment_bytes: 128 << 10,
         cache_bytes: 1 << 20,
         checkpoint_interval: Duration::from_secs(3600),

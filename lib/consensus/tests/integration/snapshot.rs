@@ -124,11 +124,11 @@ async fn a_replica_that_dies_right_after_the_install_comes_back() {
 #[tokio::test]
 async fn a_raised_level_reaches_all_replicas_by_the_log_or_a_snapshot() {
     let (mut net, leader, away) = behind().await;
-    let later = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
+    let later = FeatureLevel(FeatureLevel::newest().0 + 1);
     assert!(matches!(leader.raise_level(later).await, Err(ProposeError::UnknownLevel(_))));
     assert_eq!(leader.status().level, FeatureLevel::BASELINE);
 
-    net.during(leader.raise_level(FeatureLevel::NEWEST)).await.unwrap();
+    net.during(leader.raise_level(FeatureLevel::newest())).await.unwrap();
     write_past(&net, &leader, leader.status().log_last_index).await;
     net.heal();
     net.agree(&[1, 2, 3]).await;
@@ -136,16 +136,16 @@ async fn a_raised_level_reaches_all_replicas_by_the_log_or_a_snapshot() {
 
     net.stop(away).await;
     net.start(away);
-    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::NEWEST));
+    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::newest()));
 }
 
 #[tokio::test]
 async fn only_a_group_without_commands_begins_at_the_newest_level() {
-    let newest = |config: &mut GroupConfig| config.first_level = FeatureLevel::NEWEST;
+    let newest = |config: &mut GroupConfig| config.first_level = FeatureLevel::newest();
     let net = TestCluster::with(3, newest);
     set(&net, &net.leader().await, "a", "first").await.unwrap();
     net.agree(&[1, 2, 3]).await;
-    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::NEWEST));
+    assert!(net.groups().iter().all(|group| group.status().level == FeatureLevel::newest()));
 
     let mut net = TestCluster::new(1);
     set(&net, &net.leader().await, "a", "old").await.unwrap();

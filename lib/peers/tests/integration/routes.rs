@@ -109,7 +109,7 @@ impl PeerEndpoint for CountingServices {
     }
 
     fn level(&self) -> FeatureLevel {
-        FeatureLevel::NEWEST
+        FeatureLevel::newest()
     }
 
     async fn receive(&self, _: Bytes) -> Result<(), Failure> {

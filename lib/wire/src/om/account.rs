@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use sha2::{Digest, Sha256};
 
-use super::user::{Authority, Secret, UserId, UserInfo};
+use super::user::{Authority, UserId, UserInfo};
 use crate::clock::UnixMs;
 use crate::names::BucketName;
 use crate::random;
+use crate::secret::Secret;
 
 /// Maximum number of access keys of a user, or of an account's root. AWS allows two.
 pub const KEYS_PER_USER_MAX: usize = 10;

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::UserId;
 use crate::clock::UnixMs;
 
 /// The name of the encryption key that every cluster has. It is made when it is needed first. Names
@@ -64,6 +65,9 @@ pub struct SealDataKey {
     pub key: String,
     /// The data key.
     pub data_key: DataKey,
+    /// The owner of the object's bucket. To it, the keys of other accounts do not exist. `None` for
+    /// [`CLUSTER_ENCRYPTION_KEY`].
+    pub bucket_owner: Option<UserId>,
 }
 
 /// Opens a data key that [`SealDataKey`] has sealed.
@@ -82,6 +86,8 @@ pub struct ChangeEncryptionKey {
     pub key: String,
     /// The change.
     pub change: EncryptionKeyChange,
+    /// The account that a new key belongs to. Without one, all accounts share it.
+    pub owner: Option<UserId>,
 }
 
 /// See [`ChangeEncryptionKey`].
@@ -107,6 +113,9 @@ pub struct ListEncryptionKeys {}
 pub struct EncryptionKeyInfo {
     /// Its name.
     pub key: String,
+    /// The twelve-digit id of the account in whose buckets it encrypts. `aws/s3` and the keys of
+    /// version 0.3.0 have none, and encrypt in all buckets.
+    pub account: Option<String>,
     /// When it was created.
     pub created_ms: UnixMs,
     /// Whether it can be used.

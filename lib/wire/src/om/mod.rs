@@ -53,6 +53,7 @@ pub use token::*;
 pub use user::*;
 pub use version::*;
 
+pub use crate::secret::Secret;
 pub use crate::storage_class::StorageClass;
 
 use schemars::JsonSchema;

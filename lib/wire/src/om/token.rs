@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::iam::PolicyRef;
 use super::policy::PolicyDialect;
-use super::user::{Authority, Secret, SessionTag, WebIdentity};
+use super::user::{Authority, SessionTag, WebIdentity};
 use crate::clock::UnixMs;
+use crate::secret::Secret;
 
 /// Maximum length of a session token in bytes.
 pub const SESSION_TOKEN_BYTES_MAX: usize = 8 << 10;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::PolicyDialect;
 use crate::clock::UnixMs;
+use crate::secret::Secret;
 
 /// A canonical user id, as in `<Owner><ID>`.
 #[derive(
@@ -29,17 +30,6 @@ pub struct UserInfo {
     pub display_name: String,
     /// The e-mail address, for grants by e-mail.
     pub email: Option<String>,
-}
-
-/// A string that never appears in logs.
-#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(transparent)]
-pub struct Secret(pub String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("***")
-    }
 }
 
 /// The caller's access key, for calls that are not about a bucket. A

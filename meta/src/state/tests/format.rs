@@ -304,6 +304,7 @@ fn commands() -> Vec<Command> {
             key: "reports".into(),
             change: EncryptionKeyChange::Create,
             sealed: ByteBuf::from(vec![1, 2, 3]),
+            owner: None,
         }
         .into(),
         command::PutUser {
@@ -442,6 +443,13 @@ fn all_commands() -> Vec<Command> {
         .into(),
         wire::om::PutRateLimits([("AIDA".to_owned(), Some(limit))].into()).into(),
         wire::om::NoteAlerts([("phone x".to_owned(), Some("it is full".to_owned()))].into()).into(),
+        command::SetEncryptionKey {
+            key: "owned".into(),
+            change: EncryptionKeyChange::Create,
+            sealed: ByteBuf::from(vec![1, 2, 3]),
+            owner: Some(wire::om::UserId("root".into())),
+        }
+        .into(),
         wire::om::PutJoinTokens([("a".to_owned(), Some(7)), ("b".to_owned(), None)].into()).into(),
     ];
     let of_journal = super::journal::apply_samples(&mut core);

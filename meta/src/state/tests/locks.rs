@@ -149,6 +149,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
             key: "k".into(),
             change: EncryptionKeyChange::Create,
             sealed: ByteBuf::from([1]),
+            owner: None,
         }
         .into(),
         command::RetainAccessKeys { access_keys: Vec::new() }.into(),

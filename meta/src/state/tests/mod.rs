@@ -70,7 +70,7 @@ impl TestState {
             now_ms: 1_000_000,
             stamp: believed,
             history: Vec::new(),
-            level: FeatureLevel::NEWEST,
+            level: FeatureLevel::newest(),
             written_rows: 0,
             recorder: LogRecorder::default(),
         }

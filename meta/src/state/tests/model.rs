@@ -586,7 +586,7 @@ proptest! {
 
         workload.core.level = wire::upgrade::FeatureLevel::BASELINE;
         ops_of_0_3.iter().flatten().for_each(|op| workload.step(op.clone()));
-        workload.core.level = wire::upgrade::FeatureLevel::NEWEST;
+        workload.core.level = wire::upgrade::FeatureLevel::newest();
         for op in ops {
             workload.step(op);
             workload.check();

@@ -179,7 +179,10 @@ pub(crate) fn config(dir: &TempDir) -> OmConfig {
         work_interval_ms: 10,
         retire_interval_ms: 10,
         delete_grace_ms: 50,
-        ..OmConfig::new(disk, ClusterId(uuid::Uuid::from_u128(7)), [3; 32])
+        ..OmConfig::new(
+            disk,
+            wire::cluster_key::ClusterKey::new(ClusterId(uuid::Uuid::from_u128(7)), [3; 32]),
+        )
     }
 }
 

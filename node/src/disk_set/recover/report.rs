@@ -232,9 +232,10 @@ impl Recovery {
             ));
         }
         if !is_open {
+            let only = added.map(|id| format!(" --om-group {id}")).unwrap_or_default();
             steps.push(format!(
                 "{} is closed to all but the root user. Repeat lost changes of access and \
-                 locks, then admit clients:\n     {recover} --open",
+                 locks, then admit clients:\n     {recover} --open{only}",
                 self.subject()
             ));
         }

@@ -16,7 +16,6 @@ use platform::disk::DiskIo;
 use platform::{fs, task};
 use tokio::time::{sleep, timeout};
 use wire::clock::UnixMs;
-use wire::cluster_key::ClusterKey;
 use wire::group::GroupInfo;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
@@ -324,8 +323,8 @@ impl Remote {
         config: &Config,
         cluster: &ClusterIdentity,
     ) -> anyhow::Result<Option<Self>> {
-        let (key, tls) =
-            (ClusterKey::new(cluster.id, cluster.key()?), Certificates::internal_of(config)?);
+        config.joined.iter().try_for_each(|node| node.follow(cluster))?;
+        let (key, tls) = (cluster.key()?, Certificates::internal_of(config)?);
         let Some(nodes) = OtherNodes::of(config, &key, tls.clone())? else { return Ok(None) };
 
         let listener = bind("internal.address", config.internal.address).await;

@@ -55,7 +55,7 @@ impl TestLeader {
     }
 
     fn apply(&mut self, command: Command) {
-        self.store.write(|batch| apply(batch, FeatureLevel::NEWEST, command)).unwrap();
+        self.store.write(|batch| apply(batch, FeatureLevel::newest(), command)).unwrap();
     }
 
     fn set(&mut self, number: u128, operational: OperationalState) {

@@ -34,6 +34,7 @@ struct ProcessReport {
     workers: Vec<WorkerStatus>,
     program: ProgramVersion,
     hardware: NodeHardware,
+    is_rotating_key: bool,
 }
 
 impl WorkerReports {
@@ -43,7 +44,7 @@ impl WorkerReports {
 
     /// Keeps a report that is answered with the names in `paused`.
     pub(crate) fn insert(&mut self, report: ReportProcess, paused: &BTreeSet<String>, now_ns: u64) {
-        let ReportProcess { workers, program, hardware } = report;
+        let ReportProcess { workers, program, hardware, is_rotating_key } = report;
         let ReportWorkers { node, address, mut workers } = workers;
         workers.truncate(WORKERS_MAX);
 
@@ -58,7 +59,8 @@ impl WorkerReports {
         let process = (node, address);
         self.latest.retain(|_, report| age_ms(report.received_ns, now_ns) < FORGET_MS);
         if self.latest.len() < PROCESSES_MAX || self.latest.contains_key(&process) {
-            let report = ProcessReport { received_ns: now_ns, workers, program, hardware };
+            let report =
+                ProcessReport { received_ns: now_ns, workers, program, hardware, is_rotating_key };
             self.latest.insert(process, report);
         }
     }
@@ -82,6 +84,7 @@ impl WorkerReports {
             address: address.clone(),
             program: report.program.clone(),
             hardware: report.hardware.clone(),
+            is_rotating_key: report.is_rotating_key,
         });
         processes.collect()
     }
@@ -122,7 +125,12 @@ mod tests {
         let (name, activity) = ("repair".to_owned(), WorkerActivity::Paused);
         let workers = vec![WorkerStatus { name, activity, ..WorkerStatus::default() }];
         let workers = ReportWorkers { node: node.to_string(), address: None, workers };
-        ReportProcess { workers, program: ProgramVersion::own(), hardware: NodeHardware::default() }
+        ReportProcess {
+            workers,
+            program: ProgramVersion::own(),
+            hardware: NodeHardware::default(),
+            is_rotating_key: false,
+        }
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl TestScm {
 
 pub(crate) fn config(dir: &Path) -> ScmConfig {
     let mut config = ScmConfig::new(dir.to_owned(), CLUSTER);
-    config.replica.first_level = wire::upgrade::FeatureLevel::NEWEST;
+    config.replica.first_level = wire::upgrade::FeatureLevel::newest();
     config.log_segment_bytes = 1 << 20;
     config.container_bytes_max = 16 << 20;
     // The worker must not interfere, because the test decides what happens when.

@@ -70,7 +70,7 @@ impl PeerEndpoint for FakeGroup {
     }
 
     fn level(&self) -> FeatureLevel {
-        FeatureLevel::NEWEST
+        FeatureLevel::newest()
     }
 
     async fn receive(&self, batch: Bytes) -> Result<(), Failure> {

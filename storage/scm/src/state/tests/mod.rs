@@ -46,7 +46,7 @@ impl TestScmState {
         // SCM's rows do not depend on the index.
         self.recorder.push(0, &command.encode());
         let command = Command::decode(&command.encode()).unwrap();
-        self.store.write(|batch| apply(batch, FeatureLevel::NEWEST, command)).unwrap()
+        self.store.write(|batch| apply(batch, FeatureLevel::newest(), command)).unwrap()
     }
 
     fn container(&self, id: u64) -> schema::ContainerRow {

@@ -1,0 +1,171 @@
+//! The calls that only Linux has.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::SocketAddr;
+use std::path::Path;
+
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, SeekFrom, fadvise, seek};
+use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+
+use super::{HINT_BYTES, UnsuitableFileSystem, is_process_error};
+
+/// The alignment in bytes that direct reads need on disks with the largest usual sectors. It does not
+/// depend on the size of a page.
+const DIRECT_ALIGNMENT: usize = 4096;
+
+/// Reads with `O_DIRECT`. Returns None if the system does not offer that for this file.
+pub(crate) fn read_direct(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+    // The flag would also apply to other users of this handle, so the file is opened again. Its
+    // name may belong to another file by now.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+    let direct = match rustix::fs::open(path, flags, Mode::empty()).map_err(io::Error::from) {
+        Ok(direct) => direct,
+        Err(error) if is_process_error(&error) => return Err(error),
+        Err(_) => return Ok(None),
+    };
+
+    // Offset, length and the address in memory must all be aligned.
+    let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
+    let span = (skipped + length).next_multiple_of(DIRECT_ALIGNMENT);
+    let mut buffer = vec![0; span + DIRECT_ALIGNMENT];
+    let address = buffer.as_ptr().addr();
+    let start = address.next_multiple_of(DIRECT_ALIGNMENT) - address;
+
+    let mut done = 0;
+    while done < span && done.is_multiple_of(DIRECT_ALIGNMENT) {
+        let position = offset - skipped as u64 + done as u64;
+        match rustix::io::pread(&direct, &mut buffer[start + done..start + span], position) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(Errno::INTR) => {}
+            Err(Errno::INVAL) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    buffer.truncate(start + done.clamp(skipped, skipped + length));
+    buffer.drain(..start + skipped);
+    Ok(Some(buffer))
+}
+
+/// Reads a range if all of it is in memory. Never blocks.
+pub(crate) fn read_cached(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut buffer = vec![0; length];
+    let slices = &mut [IoSliceMut::new(&mut buffer)];
+    match rustix::io::preadv2(file, slices, offset, ReadWriteFlags::NOWAIT) {
+        Ok(count) if count == length => Ok(Some(buffer)),
+        // It is only partly in memory, or the file system lacks the flag. The caller reads on a
+        // blocking thread.
+        Ok(_)
+        | Err(Errno::AGAIN | Errno::INTR | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the first range from `offset` on that is no hole.
+pub(crate) fn next_data(file: &File, offset: u64) -> io::Result<Option<Range<u64>>> {
+    // This moves the file's position, which no other call uses.
+    match seek(file, SeekFrom::Data(offset)) {
+        Ok(start) => Ok(Some(start..seek(file, SeekFrom::Hole(start))?)),
+        Err(Errno::NXIO) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Allocates a range, and moves the file's end. `None` if the file system cannot.
+pub(crate) fn allocate(file: &File, offset: u64, length: u64) -> Option<io::Result<()>> {
+    fallocate(file, FallocateFlags::empty(), offset, length)
+}
+
+/// Allocates a range, and leaves the file's end. `None` if the file system cannot.
+pub(crate) fn reserve(file: &File, offset: u64, length: u64) -> Option<io::Result<()>> {
+    fallocate(file, FallocateFlags::KEEP_SIZE, offset, length)
+}
+
+/// Frees a range. `None` if the file system cannot.
+pub(crate) fn punch(file: &File, offset: u64, length: u64) -> Option<io::Result<()>> {
+    fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
+}
+
+/// Returns whether the file system of an empty file knows holes.
+pub(crate) fn can_punch(empty: &File) -> bool {
+    punch(empty, 0, DIRECT_ALIGNMENT as u64).is_some()
+}
+
+fn fallocate(
+    file: &File,
+    flags: FallocateFlags,
+    offset: u64,
+    length: u64,
+) -> Option<io::Result<()>> {
+    match retry_on_intr(|| rustix::fs::fallocate(file, flags, offset, length)) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => None,
+        outcome => Some(outcome.map_err(io::Error::from)),
+    }
+}
+
+/// Begins to read a range into the page cache. This is only a hint, so errors do not matter.
+pub(crate) fn start_reading(file: &File, range: Range<u64>) {
+    // Reads that find their pages start no read-ahead of their own.
+    for start in range.clone().step_by(HINT_BYTES as usize) {
+        let length = NonZeroU64::new(HINT_BYTES.min(range.end - start));
+        let _ = fadvise(file, start, length, Advice::WillNeed);
+    }
+}
+
+/// Begins to write the dirty pages of a range. This is only a hint, so errors do not matter.
+pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {
+    // The advice drops only clean pages, and a range just written has none.
+    let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::DontNeed);
+}
+
+/// Drops the clean pages of a range from the cache. A file system that lives in memory keeps them.
+pub(crate) fn drop_cached(file: &File, range: Range<u64>) -> io::Result<()> {
+    // Only folios that lie wholly in the range are dropped. A length of None means all the rest.
+    let folio = folio_bytes_max(rustix::param::page_size() as u64);
+    let start = range.start - range.start % folio;
+    let end = range.end.checked_next_multiple_of(folio);
+    Ok(fadvise(file, start, end.and_then(|end| NonZeroU64::new(end - start)), Advice::DontNeed)?)
+}
+
+/// Returns a bound on the size of a folio, the unit in which Linux caches files. It has at most 2,048
+/// pages, and 512 if these have 4 KiB.
+const fn folio_bytes_max(page_bytes: u64) -> u64 {
+    page_bytes * if page_bytes > 4096 { 2048 } else { 1024 }
+}
+
+pub(super) fn unsuitable_file_system(dir: &Path) -> Option<UnsuitableFileSystem> {
+    // The numbers are those of statfs(2).
+    match rustix::fs::statfs(dir).ok()?.f_type {
+        0x0102_1994 | 0x8584_58f6 => Some(UnsuitableFileSystem::Memory),
+        0x794c_7630 => Some(UnsuitableFileSystem::Overlay),
+        0x6969 => Some(UnsuitableFileSystem::Nfs),
+        _ => None,
+    }
+}
+
+pub(super) fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
+    match name.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
+        _ => SocketAddr::from_pathname(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn folios_grow_with_the_size_of_a_page() {
+        let pages = [4 << 10, 16 << 10, 64 << 10];
+        assert_eq!(pages.map(super::folio_bytes_max), [4 << 20, 32 << 20, 128 << 20]);
+    }
+}

@@ -12,9 +12,11 @@ mod container;
 mod documents;
 mod form;
 mod input;
+mod join;
 mod pages;
 mod policy;
 mod raft_log;
+mod request;
 mod rows;
 mod server;
 mod signature;
@@ -34,6 +36,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "documents", seeds: documents::seeds, function: Direct(documents::run) },
     Target { name: "xml", seeds: xml::seeds, function: WithServer(xml::run) },
     Target { name: "form", seeds: form::seeds, function: WithServer(form::run) },
+    Target { name: "request", seeds: request::seeds, function: WithServer(request::run) },
+    Target { name: "join", seeds: join::seeds, function: Direct(join::run) },
     Target { name: "policy", seeds: policy::seeds, function: Direct(policy::run) },
     Target { name: "raft-log", seeds: raft_log::seeds, function: Direct(raft_log::run) },
     Target { name: "rows", seeds: rows::seeds, function: Direct(rows::run) },

@@ -1,21 +1,25 @@
 //! Bucket policies: parsing, evaluation, and the explanation of a verdict.
 //!
 //! An input has two sections: a policy, and a text that is the key and other values of a request.
+//! The text's length selects the dialect.
 //!
 //! Property: a request that is decided without its object is decided the same way with it.
 
 use std::mem::discriminant;
 use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Policy,
     RequestProperties, Requester, UserIdentity, VerdictReason, WriteArguments, authorize, explain,
 };
-use wire::om::KeySettings;
+use wire::om::{KeySettings, PolicyDialect};
 
 use crate::input::{SEPARATOR, split};
 use crate::signature::NOW_MS;
+
+const DIALECTS: [PolicyDialect; 3] =
+    [PolicyDialect::Minio, PolicyDialect::MinioOnly, PolicyDialect::Aws];
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let conditions = [
@@ -33,15 +37,19 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         {"Effect":"Deny","Principal":"*","Action":"s3:*","Condition":{CONDITION},
          "Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]}]}"#;
     let policies = conditions.map(|condition| policy.replace("CONDITION", condition));
-    policies.map(|policy| [policy.as_bytes(), b"home/user/a"].join(SEPARATOR)).into()
+    let of_minio = [policies[0].as_bytes(), b"home/user/ab"].join(SEPARATOR);
+    let of_aws = policies.map(|policy| [policy.as_bytes(), b"home/user/a"].join(SEPARATOR));
+    of_aws.into_iter().chain([of_minio]).collect()
 }
 
 pub(crate) fn run(input: &[u8]) -> Result<()> {
     let [document, value] = split(input);
+    let dialect = DIALECTS[value.len() % DIALECTS.len()];
     if let Ok(text) = std::str::from_utf8(document) {
-        drop((Policy::parse_identity(text), Policy::parse_trust(text)));
+        drop((Policy::parse_stored(text, dialect), Policy::parse_new_trust(text)));
     }
-    let policy = Policy::parse(document, "bucket")?;
+    let policy = Policy::parse(document, "bucket")?.in_dialect(dialect, str::from_utf8(document)?);
+    let policy = policy.context("MinIO's dialect refuses it")?;
     let rules =
         AccessRules { owner: Some("owner"), policy: Some(&policy), ..AccessRules::default() };
 

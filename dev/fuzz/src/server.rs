@@ -12,7 +12,7 @@ use http::{Request, Response, StatusCode};
 use http_client::{Body, Client};
 use md5::{Digest, Md5};
 use node::Node;
-use node::config::Config;
+use node::config::{Compat, Config};
 use node::files::write_json;
 use node::identity::{ClusterIdentity, Credentials};
 use platform::machine::Machine;
@@ -42,6 +42,7 @@ impl Server {
         config.s3.address = "127.0.0.1:0".parse()?;
         config.admin.address = config.s3.address;
         config.console.address = Some(config.s3.address);
+        config.node.compat = Compat::Minio;
         config.s3.new_buckets_open = true;
         config.om.log_segment.0 = 4 << 20;
         config.datanode.reserve.0 = 16 << 20;

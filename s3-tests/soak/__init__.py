@@ -1,0 +1,1 @@
+"""A long run of a cluster under load and faults."""

@@ -253,6 +253,7 @@ def test_an_old_root_password_ends_for_mc_admin_too(hosts):
     assert (status("old-secret"), status("new-secret")) == (403, 200)
 
 
+@pytest.mark.slow
 def test_nodes_with_fewer_roles_join_and_get_no_voters(hosts):
     first, second, third, data, gateway = hosts
     token = joined(first, second, third)

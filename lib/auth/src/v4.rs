@@ -259,11 +259,6 @@ impl SignatureV4 {
         &self.signature
     }
 
-    /// Returns whether the signature is in the query.
-    pub fn is_presigned(&self) -> bool {
-        self.scheme == SignatureScheme::QueryV4
-    }
-
     /// Checks the signature. `parts` must be the same as for `parse`.
     pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<VerifiedRequest, AuthError> {
         let mismatch = match self.verify_head(parts, key) {

@@ -84,17 +84,6 @@ impl VerifiedRequest {
         self.signature
     }
 
-    /// Returns whether the request is a presigned URL.
-    pub fn is_presigned(&self) -> bool {
-        match self.signature.scheme {
-            SignatureScheme::HeaderV4
-            | SignatureScheme::HeaderV2
-            | SignatureScheme::FormV4
-            | SignatureScheme::FormV2 => false,
-            SignatureScheme::QueryV4 | SignatureScheme::QueryV2 => true,
-        }
-    }
-
     /// Returns how the body is protected.
     pub fn payload(&self) -> &PayloadMode {
         &self.payload

@@ -134,12 +134,7 @@ pub struct ScmClient {
 }
 
 impl ScmClient {
-    /// Creates a client of these peers.
-    pub fn new(peers: Vec<(HostPort, Arc<dyn ScmService>)>) -> Arc<Self> {
-        Arc::new(Self { peers: FailoverGroup::new(peers, None) })
-    }
-
-    /// Like [`Self::new`]. `connect` makes stubs for peers that were added to the group later.
+    /// Creates a client of these peers. `connect` makes stubs for peers that are added later.
     pub fn with_connector(
         peers: Vec<(HostPort, Arc<dyn ScmService>)>,
         connect: Connector<dyn ScmService>,

@@ -1,7 +1,4 @@
-//! Shows rows and commands as text, for people who examine a damaged directory and for the tests of
-//! the formats.
-//!
-//! Not here: opening files (consensus), printing (cli).
+//! Shows rows and commands as text, for the tests of the formats and for fuzzing.
 
 use std::fmt::Debug;
 
@@ -14,11 +11,6 @@ use crate::state::Reply;
 use crate::state::command::Command;
 use crate::state::groups::{GroupRecords, UsedElsewhereRow};
 use crate::state::schema::{self, KeyRow, TABLES, decode};
-
-/// Returns the names of all tables, in their order.
-pub fn tables() -> Vec<&'static str> {
-    TABLES.iter().map(|table| table.name()).collect()
-}
 
 /// Returns a row as text. None if there is no such table, or if the row does not decode.
 pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {

@@ -77,9 +77,7 @@ pub struct OmStatus {
     pub group: GroupStatus,
     /// Buckets, counted up to 10,000.
     pub buckets: usize,
-    /// Leases that still have ids.
-    pub leases_open: usize,
-    /// Ids left in these leases.
+    /// Ids left in the leases.
     pub lease_ids_left: u64,
     /// Freed blocks that SCM has not taken over yet, counted up to 10,000.
     pub deletion_backlog_blocks: usize,
@@ -222,7 +220,6 @@ impl Om {
         Ok(OmStatus {
             group: self.group.status(),
             buckets: bucket::count(&view, COUNTED_MAX).map_err(fault)?,
-            leases_open: leases.iter().filter(|(_, row)| row.left() > 0).count(),
             lease_ids_left: leases.iter().map(|(_, row)| row.left()).sum(),
             deletion_backlog_blocks,
             deletion_oldest_ms,

@@ -95,7 +95,7 @@ impl FileSystem for Host {
         let is_dir = self.directory(path)?.exists();
         let length = if is_dir { 0 } else { self.open(path, OpenMode::Existing)?.length()? };
         let device = self.drive(path)?;
-        Ok(Metadata { is_file: !is_dir, is_dir, length, mode: 0o700, modified_s: 0, device })
+        Ok(Metadata { is_file: !is_dir, is_dir, length, mode: 0o700, device })
     }
 
     fn list_at_most(&self, dir: &Path, count: usize) -> io::Result<Vec<String>> {

@@ -96,7 +96,6 @@ impl FileSystem for System {
             is_dir: found.is_dir(),
             length: found.len(),
             mode: found.mode(),
-            modified_s: found.mtime(),
             device: found.dev(),
         })
     }

@@ -27,8 +27,6 @@ pub struct Metadata {
     pub length: u64,
     /// Its permission bits.
     pub mode: u32,
-    /// The time of its last change, in seconds since 1970.
-    pub modified_s: i64,
     /// The number of its file system's device.
     pub device: u64,
 }

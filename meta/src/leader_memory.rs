@@ -321,11 +321,6 @@ impl LeaderMemory {
         errors.get(&Some(replication)).or_else(|| errors.get(&None)).cloned()
     }
 
-    /// Returns a reason why there are no more leases, for operators.
-    pub(crate) fn lease_error(&self) -> Option<String> {
-        self.demand.lock().errors.values().next().map(Failure::to_string)
-    }
-
     /// Returns a receiver that sees every change of leases or token keys.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()

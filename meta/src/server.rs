@@ -85,8 +85,6 @@ pub struct OmStatus {
     pub deletion_oldest_ms: Option<u64>,
     /// Rows of queued work, counted up to 10,000.
     pub queued_work: usize,
-    /// Why OM cannot get more leases.
-    pub lease_error: Option<String>,
     /// Status of the background workers.
     pub workers: Vec<WorkerStatus>,
 }
@@ -211,7 +209,6 @@ impl Om {
     /// Returns the status of this replica.
     pub fn status(&self) -> Result<OmStatus, Failure> {
         let fault = |error| self.fault(&error);
-        let memory = self.memory.read().clone();
         let view = self.group.view().map_err(fault)?;
         let leases = lease::all(&view).map_err(fault)?;
         let (deletion_backlog_blocks, deletion_oldest_ms) =
@@ -224,7 +221,6 @@ impl Om {
             deletion_backlog_blocks,
             deletion_oldest_ms,
             queued_work: view.count_rows(WORK).map_err(fault)? as usize,
-            lease_error: memory.lease_error(),
             workers: self.config.workers.report().statuses(),
         })
     }

@@ -76,6 +76,9 @@ impl Index {
         loop {
             let (txn, mut outcome) = (self.begin(false)?, Ok(()));
             let stepped = walk.step(|table, finding| match finding {
+                Finding::Rows(rows) if !has_right_widths(table, &rows) => {
+                    damaged.insert(table.to_owned());
+                }
                 Finding::Rows(rows) if outcome.is_ok() => {
                     if table == BLOCK.name() {
                         add_blocks(&mut totals, &rows);
@@ -98,6 +101,27 @@ impl Index {
             }
         }
     }
+}
+
+/// Returns whether the keys and values have the lengths of their types. redb panics on others.
+fn has_right_widths(table: &str, rows: &[RawRow<'_>]) -> bool {
+    fn fits<K: Key, V: Value>(
+        definition: TableDefinition<'_, K, V>,
+        table: &str,
+        rows: &[RawRow<'_>],
+    ) -> bool {
+        definition.name() != table
+            || rows.iter().all(|(row_key, value)| {
+                K::fixed_width().is_none_or(|width| width == row_key.len())
+                    && V::fixed_width().is_none_or(|width| width == value.len())
+            })
+    }
+
+    [BLOCK, INTENT, SUSPECT].into_iter().all(|it| fits(it, table, rows))
+        && fits(CONTAINER, table, rows)
+        && fits(DELETED, table, rows)
+        && fits(TOMBSTONE, table, rows)
+        && fits(DISK, table, rows)
 }
 
 fn add_blocks(totals: &mut BTreeMap<ContainerId, BlockTotals>, rows: &[RawRow<'_>]) {
@@ -131,4 +155,20 @@ fn insert_rows(txn: &WriteTransaction, table: &str, rows: &[RawRow<'_>]) -> Resu
     insert(txn, DELETED, table, rows)?;
     insert(txn, TOMBSTONE, table, rows)?;
     insert(txn, DISK, table, rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_of_another_width_is_damage() {
+        let bytes = [0_u8; 36];
+        let fits = |table: &str, key: usize, value: usize| {
+            has_right_widths(table, &[(&bytes[..key], &bytes[..value])])
+        };
+        assert!(fits("block", 16, 36) && fits("deleted", 16, 0) && fits("tombstone", 8, 16));
+        assert!(!fits("block", 15, 36));
+        assert!(!fits("tombstone", 8, 3));
+    }
 }

@@ -278,7 +278,7 @@ impl RecoveryPlan {
     /// Returns the position at which the group continues in a new era.
     pub fn position_in(&self, era: Era) -> Position {
         let index = era.floor.saturating_mul(ENTRIES_PER_MS);
-        Position { era, leader: era.id, term: self.end.term + 1, index }
+        Position { era, leader: era.id, term: self.end.term.saturating_add(1), index }
     }
 
     /// Makes the directory of the only voter of a new era, which supersedes the eras of `known`. The

@@ -102,7 +102,11 @@ fn decode_frame(bytes: &[u8]) -> Option<(EntryFrame, &[u8])> {
     let (crc, rest) = rest.split_first_chunk::<4>()?;
     let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     let is_intact = crc_fast::crc32_iscsi(body).to_le_bytes() == *crc;
-    Some((is_intact.then(|| message_pack::decode(body).ok())??, rest))
+    let frame: EntryFrame = is_intact.then(|| message_pack::decode(body).ok())??;
+
+    // Readers count up to the index after the last entry.
+    frame.after.index.checked_add(frame.entries.len() as u64 + 1)?;
+    Some((frame, rest))
 }
 
 /// What identifies a snapshot.
@@ -282,4 +286,23 @@ pub fn backup_end(disk: &Arc<dyn DiskIo>, cluster_id: Uuid) -> Option<Position> 
 pub fn backup_files(disk: &dyn DiskIo) -> io::Result<Vec<String>> {
     let files = [BackupFile::list(disk, ENTRIES)?, BackupFile::list(disk, SNAPSHOT)?].concat();
     Ok(files.into_iter().map(|file| file.name).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_whose_indexes_overflow_is_refused() {
+        for (index, end) in [(9, Some(10)), (u64::MAX - 1, None), (u64::MAX, None)] {
+            let after = LogCursor { index, ..LogCursor::default() };
+            let entries = vec![LoggedEntry { term: 1, data: None }];
+            let frame = EntryFrame { cluster_id: Uuid::nil(), after, time_ms: 0, entries };
+            let body = message_pack::encode(&frame);
+            let header = [body.len() as u32, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes);
+
+            let bytes = [header.concat(), body].concat();
+            assert_eq!(decode_frame(&bytes).map(|(frame, _)| frame.end().index), end);
+        }
+    }
 }

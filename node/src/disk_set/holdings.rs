@@ -116,12 +116,14 @@ pub(super) fn write_stamp(dir: &Path, stamp: &Stamp) -> std::io::Result<()> {
     let io = fs::current().open_dir(&dir)?;
     let file = io.open(STAMP_NAME, OpenMode::Either)?;
     let before = file.read_at(0, 2 * PAGE_BYTES).unwrap_or_default();
-    let number = newest_page(&before).map_or(0, |(number, _)| number + 1);
+    // After the highest number, both pages begin again with 0.
+    let (number, has_wrapped) =
+        newest_page(&before).map_or((0, false), |(number, _)| number.overflowing_add(1));
 
     let mut body = message_pack::encode(&(number, stamp));
     body.resize(PAGE_BYTES - 4, 0);
     let page = [&crc_fast::crc32_iscsi(&body).to_le_bytes(), &body[..]].concat();
-    if before.len() == 2 * PAGE_BYTES {
+    if before.len() == 2 * PAGE_BYTES && !has_wrapped {
         file.write_at(number % 2 * PAGE_BYTES as u64, &[&page])?;
         return file.sync_data();
     }
@@ -203,6 +205,19 @@ mod tests {
 
         write_stamp(dir.path(), &stamp).unwrap();
         assert_eq!(read_stamp(dir.path(), cluster), Some(stamp));
+    }
+
+    #[test]
+    fn a_page_with_the_highest_number_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut body = message_pack::encode(&(u64::MAX, Stamp::default()));
+        body.resize(PAGE_BYTES - 4, 0);
+        let page = [&crc_fast::crc32_iscsi(&body).to_le_bytes()[..], &body[..]].concat();
+        std::fs::write(dir.path().join(STAMP_NAME), page.repeat(2)).unwrap();
+
+        let stamp = Stamp { is_final: true, ..Stamp::default() };
+        write_stamp(dir.path(), &stamp).unwrap();
+        assert_eq!(read_stamp(dir.path(), ClusterId::default()), Some(stamp));
     }
 
     #[test]

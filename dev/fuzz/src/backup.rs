@@ -14,7 +14,7 @@ use wire::recovery::Era;
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::input::{SEPARATOR, damage, disk, file, replace, sections, split};
+use crate::input::{SEPARATOR, damage, disk, file, length, replace, sections, split, with_crc};
 
 const GROUP: &str = "fuzz";
 const TABLE: &str = "rows";
@@ -93,14 +93,4 @@ fn row_stream(rows: &[[&[u8]; 2]]) -> (Vec<u8>, u128) {
 
 fn frame(magic: &[u8], version: u32, body: &[u8]) -> Vec<u8> {
     with_crc(&[magic, &version.to_le_bytes(), &length(body), body])
-}
-
-fn with_crc(parts: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = parts.concat();
-    bytes.extend(crc32_iscsi(&bytes).to_le_bytes());
-    bytes
-}
-
-fn length(bytes: &[u8]) -> [u8; 4] {
-    (bytes.len() as u32).to_le_bytes()
 }

@@ -60,6 +60,18 @@ pub(crate) fn words(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
+/// Encodes the length of `bytes` as little-endian.
+pub(crate) fn length(bytes: &[u8]) -> [u8; 4] {
+    (bytes.len() as u32).to_le_bytes()
+}
+
+/// Joins the parts, and appends their CRC32C.
+pub(crate) fn with_crc(parts: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = parts.concat();
+    bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
+    bytes
+}
+
 /// Damages a file whose checksums are filled in. Each edit has two bytes of offset and one of bits
 /// to flip.
 pub(crate) fn damage(file: &mut [u8], edits: &[u8]) {

@@ -13,6 +13,9 @@ mod documents;
 mod form;
 mod input;
 mod join;
+mod join_message;
+mod packet;
+mod packet_stream;
 mod pages;
 mod policy;
 mod raft_log;
@@ -44,6 +47,17 @@ pub const TARGETS: &[Target] = &[
     Target { name: "container", seeds: container::seeds, function: Direct(container::run) },
     Target { name: "pages", seeds: pages::seeds, function: Direct(pages::run) },
     Target { name: "backup", seeds: backup::seeds, function: Direct(backup::run) },
+    Target {
+        name: "join-message",
+        seeds: join_message::seeds,
+        function: Direct(join_message::run),
+    },
+    Target { name: "packet", seeds: packet::seeds, function: Direct(packet::run) },
+    Target {
+        name: "packet-stream",
+        seeds: packet_stream::seeds,
+        function: Direct(packet_stream::run),
+    },
 ];
 
 /// A function to fuzz.

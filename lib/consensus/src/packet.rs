@@ -188,6 +188,11 @@ pub fn receiver_of_snapshot(head: &[u8]) -> Option<u64> {
     receiver_of_batch(head.get(4..)?)
 }
 
+/// Returns whether the bytes are a batch of messages, or what precedes a snapshot. For fuzzing.
+pub fn is_packet(bytes: &[u8]) -> bool {
+    decode(bytes, |_| Ok(())).is_ok() || decode_call(bytes, |_| Ok(())).is_ok()
+}
+
 /// Returns a packet's head, and the bytes after it.
 fn split_head(packet: &[u8]) -> Result<(PacketHead, &[u8]), &'static str> {
     let (prefix, rest) = packet.split_first_chunk::<PREFIX_SIZE>().ok_or("it is too short")?;

@@ -32,6 +32,7 @@ use platform::fs;
 use wire::host::HostPort;
 use wire::join::{Fingerprint, JoinToken};
 
+pub use self::protocol::is_message;
 pub(crate) use self::settings::common_settings;
 use self::settings::{Found, INTERNAL_PORT, configure};
 pub(crate) use self::sponsor::Sponsor;

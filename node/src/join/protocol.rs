@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use client::http::tls::GuestStream;
+use futures_util::FutureExt;
 use http_client::CertificatePin;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -141,6 +142,17 @@ async fn receive_at_most<T: DeserializeOwned>(
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await?;
     Ok(message_pack::decode(&bytes)?)
+}
+
+/// Returns whether a stream begins with a request or a reply of a join. For fuzzing.
+pub fn is_message(stream: &[u8]) -> bool {
+    let (mut first, mut second) = (stream, stream);
+    let request = receive_at_most::<Request>(&mut first, REQUEST_BYTES_MAX).now_or_never();
+    match receive::<Reply>(&mut second).now_or_never() {
+        Some(Ok(Some((_, Decision::Granted(grant))))) => grant.cluster.key().is_ok(),
+        Some(Ok(_)) => true,
+        _ => matches!(request, Some(Ok(_))),
+    }
 }
 
 /// Opens a connection, and returns it with this machine's address on it.

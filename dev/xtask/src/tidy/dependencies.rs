@@ -111,6 +111,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "datanode",
             "gateway",
             "node",
+            "client",
         ],
     ),
     ("xtask", &[]),

@@ -50,6 +50,7 @@ pub use auth::Verifier;
 pub use block_stream::{DatanodeLookup, DatanodeStub, datanode_router, datanodes_router};
 pub use exchange::RpcExchange;
 pub use holder::Holder;
+pub use packet_stream::read_packets;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{
     GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_group_router,

@@ -279,6 +279,35 @@ impl RpcExchange {
     }
 }
 
+/// Returns the packets in the body of a stream whose id is empty. For fuzzing.
+///
+/// # Errors
+/// If a frame is malformed or forged, or a packet has more than `bytes_max` bytes.
+pub async fn read_packets(
+    key: &ClusterKey,
+    body: Vec<Bytes>,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>, Failure> {
+    let body = Body::from_stream(stream::iter(body).map(Ok::<_, std::io::Error>));
+    let delivered = parking_lot::Mutex::new(Vec::new());
+    let mut receiver = PacketReceiver {
+        frames: FrameReader::new(body.into_data_stream()),
+        checker: FrameSigner::new(key, PACKET, &Bytes::new()),
+        signer: FrameSigner::new(key, ACKNOWLEDGEMENT, &Bytes::new()),
+        packet: BytesMut::new(),
+        bytes_max,
+        deliver: |packet: Bytes| {
+            delivered.lock().push(packet);
+            async { Ok::<(), Failure>(()) }
+        },
+        news: None,
+        timer: Box::pin(sleep(BODY_IDLE_DEADLINE)),
+        stop: None,
+    };
+    while receiver.next_response(false).await?.is_some() {}
+    Ok(delivered.lock().clone())
+}
+
 /// The receiving end of a stream.
 struct PacketReceiver<D> {
     frames: FrameReader<BodyDataStream>,

@@ -1,0 +1,36 @@
+//! The messages of a join: what a stranger can send to a node, and what a false node can answer.
+//!
+//! The sections of an input are damage and a message. Its length is filled in.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use uuid::Uuid;
+use wire::message_pack::encode;
+use wire::upgrade::ProgramVersion;
+
+use crate::input::{SEPARATOR, damage, split};
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let (proof, address, cluster) = ([1_u8; 32], "node1:9100", Uuid::nil());
+    let (program, settings) = (ProgramVersion::own(), BTreeMap::from([("s3.region", "here")]));
+    let application = (("id", 9), proof, "node1", address, 7, 1000, program, settings, cluster);
+
+    let (key, voters) = ("ab".repeat(32), BTreeMap::from([(address, "node1")]));
+    let grant = ((cluster, &key, 1, [&key]), ("root", "secret", 1), ("certificate", "key"), voters);
+    let messages = [
+        encode("Identify"),
+        encode(&BTreeMap::from([("Join", application)])),
+        encode(&(proof, BTreeMap::from([("Granted", grant)]))),
+        encode(&(proof, BTreeMap::from([("Refused", "why")]))),
+    ];
+    messages.map(|message| [vec![3, 0, 0], message].join(SEPARATOR)).into()
+}
+
+pub(crate) fn run(input: &[u8]) -> Result<()> {
+    let [edits, message] = split(input);
+    let mut stream = [&(message.len() as u32).to_be_bytes()[..], message].concat();
+    damage(&mut stream, edits);
+    ensure!(node::join::is_message(&stream), "it is no message");
+    Ok(())
+}

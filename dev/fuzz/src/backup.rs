@@ -5,7 +5,8 @@
 
 use anyhow::Result;
 use consensus::{
-    Entry, GroupConfig, GroupSurvey, Restoration, StateMachine, StoreError, Table, WriteBatch,
+    Entry, GroupConfig, GroupSurvey, RecoveryPlan, Restoration, StateMachine, StoreError, Table,
+    WriteBatch,
 };
 use crc_fast::crc32_iscsi;
 use uuid::Uuid;
@@ -56,6 +57,13 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn run(input: &[u8]) -> Result<()> {
+    let (backup, mut survey) = (file_of(input), empty_survey());
+    survey.add_file("backup", file(&*disk(), "backup", &backup), 0..backup.len() as u64)?;
+    restore(&survey.plans()[0])
+}
+
+/// Returns the backup that an input describes.
+pub(crate) fn file_of(input: &[u8]) -> Vec<u8> {
     let [edits, manifest, head] = split(input);
     let rows: Vec<_> = sections(input).skip(3).collect();
     let (stream, hash) = row_stream(rows.as_chunks().0);
@@ -65,15 +73,21 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
     let mut backup =
         [&frame(b"FZBACKUP", 1, manifest)[..], &length(&head), &head, &stream].concat();
     damage(&mut backup, edits);
+    backup
+}
 
-    let mut survey = GroupSurvey::new::<OneTable>(GROUP, Uuid::nil());
-    survey.add_file("backup", file(&*disk(), "backup", &backup), 0..backup.len() as u64)?;
+pub(crate) fn empty_survey() -> GroupSurvey {
+    GroupSurvey::new::<OneTable>(GROUP, Uuid::nil())
+}
+
+/// Carries out a plan on a disk in memory.
+pub(crate) fn restore(plan: &RecoveryPlan) -> Result<()> {
     let config = GroupConfig {
         log_segment_bytes: 16 << 10,
         reserve_bytes: 64 << 10,
         ..GroupConfig::new(GROUP, disk(), Uuid::nil())
     };
-    survey.plans()[0].build(&config, Era { id: 1, floor: 1000 }, &[], Restoration::default())?;
+    plan.build(&config, Era { id: 1, floor: 1000 }, &[], Restoration::default())?;
     Ok(())
 }
 

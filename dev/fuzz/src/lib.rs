@@ -7,6 +7,7 @@
 //! Not here: the instrumented build and the limits (`cargo xtask fuzz`).
 
 mod backup;
+mod backup_log;
 mod chunked;
 mod container;
 mod documents;
@@ -23,6 +24,7 @@ mod request;
 mod rows;
 mod server;
 mod signature;
+mod stamp;
 mod xml;
 
 use std::sync::OnceLock;
@@ -58,6 +60,8 @@ pub const TARGETS: &[Target] = &[
         seeds: packet_stream::seeds,
         function: Direct(packet_stream::run),
     },
+    Target { name: "backup-log", seeds: backup_log::seeds, function: Direct(backup_log::run) },
+    Target { name: "stamp", seeds: stamp::seeds, function: Direct(stamp::run) },
 ];
 
 /// A function to fuzz.

@@ -94,7 +94,7 @@ fn stamp_dir(dir: &Path) -> PathBuf {
 }
 
 /// Returns the newer intact page of a stamp's file: its number, which counts the writes, and the stamp.
-fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
+pub fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
     let decode = |page: &[u8]| {
         let (crc, body) = page.split_first_chunk::<4>()?;
         let is_intact = crc_fast::crc32_iscsi(body).to_le_bytes() == *crc;

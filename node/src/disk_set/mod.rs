@@ -84,6 +84,7 @@ use wire::upgrade::FeatureLevel;
 
 use self::disk::Disk;
 use self::growth::GrowthKeeper;
+pub use self::holdings::newest_page as newest_stamp_page;
 use self::holdings::{FoundBackup, FoundReplica, Holdings};
 pub use self::list::allow_replacement;
 use self::list::{DiskList, LIST_NAME, ListFile, replica_dir};

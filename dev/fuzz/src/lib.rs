@@ -22,6 +22,7 @@ mod policy;
 mod raft_log;
 mod request;
 mod rows;
+mod salvage;
 mod server;
 mod signature;
 mod stamp;
@@ -62,6 +63,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "backup-log", seeds: backup_log::seeds, function: Direct(backup_log::run) },
     Target { name: "stamp", seeds: stamp::seeds, function: Direct(stamp::run) },
+    Target { name: "salvage", seeds: salvage::seeds, function: Direct(salvage::run) },
 ];
 
 /// A function to fuzz.

@@ -69,3 +69,4 @@ pub use config::DatanodeConfig;
 pub use error::OpenError;
 pub use index::Extent;
 pub use node::Datanode;
+pub use open::salvaged_containers;

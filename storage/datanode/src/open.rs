@@ -336,6 +336,14 @@ fn salvage_index(
     remove_salvage_note(&**io).map_err(failed)
 }
 
+/// Salvages the index of a disk, and returns the number of containers that it keeps. For fuzzing.
+pub fn salvaged_containers(io: &Arc<dyn DiskIo>, cache_bytes: usize) -> Option<usize> {
+    salvage_index(io, cache_bytes, false).ok()?;
+    let file = io.open(INDEX_NAME, OpenMode::Either).ok()?;
+    let index = Index::open(file, cache_bytes, &IndexHealth::new(io)).ok()?;
+    Some(index.containers().ok()?.len())
+}
+
 /// Returns the replica of a row without opening its file, if the row is settled.
 fn settled_container(
     disk: &Arc<Disk>,

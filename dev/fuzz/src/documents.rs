@@ -9,11 +9,15 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{form, xml};
 
+/// The target `xml` lacks these rules, because its server has no targets for events.
+const NOTIFICATION: &str = include_str!("../seeds/notification.xml");
+
 /// Kinds of documents, each with a valid one.
 static DOCUMENTS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
     let part = r#"Content-Disposition: form-data; name="a\"b"; filename*=utf-8''%62.txt"#;
     let xml = xml::REQUESTS.iter().map(|(_, body)| (root_name(body), *body));
-    xml.chain([("form part", part), ("form policy", form::POLICY)]).collect()
+    let rules = (root_name(NOTIFICATION), NOTIFICATION);
+    xml.chain([("form part", part), ("form policy", form::POLICY), rules]).collect()
 });
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

@@ -12,6 +12,7 @@ mod chunked;
 mod container;
 mod documents;
 mod form;
+mod identity;
 mod input;
 mod join;
 mod join_message;
@@ -64,6 +65,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "backup-log", seeds: backup_log::seeds, function: Direct(backup_log::run) },
     Target { name: "stamp", seeds: stamp::seeds, function: Direct(stamp::run) },
     Target { name: "salvage", seeds: salvage::seeds, function: Direct(salvage::run) },
+    Target { name: "identity", seeds: identity::seeds, function: WithServer(identity::run) },
 ];
 
 /// A function to fuzz.

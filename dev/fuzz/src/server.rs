@@ -93,11 +93,22 @@ impl Server {
         let digest = format!("content-md5:{}", BASE64_STANDARD.encode(Md5::digest(body)));
         let headers =
             [headers, &[&length, &digest, "x-amz-content-sha256:UNSIGNED-PAYLOAD"]].concat();
+        self.send_to("s3", request, &headers, body)
+    }
 
+    /// Signs a request for a service, and sends it. The headers must describe the body.
+    pub(crate) fn send_to(
+        &self,
+        service: &'static str,
+        request: &str,
+        headers: &[&str],
+        body: &[u8],
+    ) -> Result<Response<Bytes>> {
         let now_ms = wire::clock::now_ms();
         let now = jiff::Timestamp::from_millisecond(now_ms.try_into()?)?.strftime("%Y%m%dT%H%M%SZ");
-        let head = signature::head_v4(request, &now.to_string(), &headers);
-        let (head, _) = signature::sign(head.as_bytes(), now_ms)?;
+        let head = signature::head_v4(request, &now.to_string(), headers);
+        let head = head.replace("/s3/aws4_request", &format!("/{service}/aws4_request"));
+        let (head, _) = signature::sign_for(service, head.as_bytes(), now_ms)?;
         self.send(Request::from_parts(head, http_client::full(body.to_vec())))
     }
 

@@ -96,10 +96,17 @@ pub(crate) fn head_v4(request: &str, timestamp: &str, headers: &[&str]) -> Strin
 
 /// Signs the string that the verifier expects. Returns the signed head and its signature.
 pub(crate) fn sign(text: &[u8], now_ms: u64) -> Result<(Parts, String)> {
+    sign_for("s3", text, now_ms)
+}
+
+/// Like [`sign`], for any service.
+pub(crate) fn sign_for(service: &'static str, text: &[u8], now_ms: u64) -> Result<(Parts, String)> {
     let head = parse_head(text)?;
-    let signature = match auth::parse(&head, now_ms, &SignatureSettings::default())? {
+    let settings = SignatureSettings { service, ..SignatureSettings::default() };
+    let signature = match auth::parse(&head, now_ms, &settings)? {
         UnverifiedSignature::V4(presented) => {
-            let key = signing_key(presented.day(), presented.region())?;
+            let key = SigningKey::derive(&secret(), presented.day(), presented.region(), service)
+                .context("the day is invalid")?;
             match presented.verify(&head, &SigningKey::decoy()).expect_err("the key is wrong") {
                 AuthError::SignatureDoesNotMatch(found) => sign_v4(&key, &found.string_to_sign),
                 error => return Err(error.into()),

@@ -3,7 +3,9 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 use crate::protocol::post_policy::PostPolicy;
-use crate::protocol::{acl, cors, form, lifecycle, lock, logging, tags, website, xml};
+use crate::protocol::{
+    acl, cors, form, lifecycle, lock, logging, notification, tags, website, xml,
+};
 
 /// Returns whether `bytes` are a valid document of this kind: a part of a form, or XML by its root.
 /// XML that a handler interprets itself only has to be well-formed.
@@ -12,6 +14,8 @@ pub fn is_valid_document(kind: &str, bytes: &[u8]) -> bool {
         "form part" => form::read_disposition(bytes).is_some(),
         "form policy" => PostPolicy::parse(&BASE64_STANDARD.encode(bytes)).is_ok(),
         "AccessControlPolicy" => acl::read(bytes).is_ok(),
+        notification::ROOT => xml::read(bytes, kind, notification::ELEMENTS_MAX)
+            .is_ok_and(|root| notification::read(&root).is_ok()),
         _ => xml::read(bytes, kind, xml::ELEMENTS_MAX).is_ok_and(|root| match kind {
             "BucketLoggingStatus" => logging::read(&root).is_ok(),
             "CORSConfiguration" => cors::read(&root).is_ok(),

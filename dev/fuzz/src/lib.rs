@@ -16,6 +16,7 @@ mod identity;
 mod input;
 mod join;
 mod join_message;
+mod minio_notify;
 mod packet;
 mod packet_stream;
 mod pages;
@@ -66,6 +67,11 @@ pub const TARGETS: &[Target] = &[
     Target { name: "stamp", seeds: stamp::seeds, function: Direct(stamp::run) },
     Target { name: "salvage", seeds: salvage::seeds, function: Direct(salvage::run) },
     Target { name: "identity", seeds: identity::seeds, function: WithServer(identity::run) },
+    Target {
+        name: "minio-notify",
+        seeds: minio_notify::seeds,
+        function: Direct(minio_notify::run),
+    },
 ];
 
 /// A function to fuzz.

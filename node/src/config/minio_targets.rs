@@ -25,14 +25,14 @@ const DEFAULT_ID: &str = "_";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MinioEvents {
     /// The ARN of each enabled target, and the target without its accounts or why it cannot work.
-    pub(crate) targets: Vec<(String, Result<PutTarget, String>)>,
+    pub targets: Vec<(String, Result<PutTarget, String>)>,
     /// Whether the operator has set a region. Otherwise MinIO's records name none.
     pub(crate) has_region: bool,
 }
 
 impl MinioEvents {
     /// Reads the targets, and removes the variables that they use from `unused`.
-    pub(super) fn take(unused: &mut BTreeMap<String, String>, has_region: bool) -> Self {
+    pub fn take(unused: &mut BTreeMap<String, String>, has_region: bool) -> Self {
         let mut targets = Vec::new();
         for (kind_name, kind) in KINDS {
             let start = format!("MINIO_NOTIFY_{}_", kind_name.to_uppercase());

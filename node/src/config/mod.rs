@@ -24,6 +24,7 @@ mod validate;
 
 pub(crate) use disks::{DATANODE_NAME, STORE_NAMES};
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
+pub use minio_targets::MinioEvents;
 pub(crate) use removed::SEVERAL_DISKS_ADVICE;
 pub use sections::{
     Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,

@@ -37,6 +37,8 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
+pub use self::mc::has_mc_alias;
+
 #[derive(Debug, Parser)]
 #[command(name = "ferrozone", version, about = "An S3-compatible object service in one program")]
 #[command(after_help = format!("{}\n\n{}", connection::SERVER_ORDER, output::EXIT_CODES))]

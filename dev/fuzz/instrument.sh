@@ -2,7 +2,8 @@
 # Wraps rustc for `cargo xtask fuzz`: adds libFuzzer's coverage counters to the crates that parse
 # input. Cargo does not notice a change of this file; touch the sources of the crates after one.
 case "$CARGO_CRATE_NAME" in
-auth | client | consensus | datanode | gateway | meta | node | platform | scm | wire)
+auth | client | consensus | datanode | ferrozone | gateway | http_client | meta | \
+    node | platform | scm | wire)
     exec "$@" -Cpasses=sancov-module \
         -Cllvm-args=-sanitizer-coverage-level=3 \
         -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \

@@ -139,6 +139,15 @@ impl Alias {
     }
 }
 
+/// Returns whether a `config.json` of `mc`, or a value of `MC_HOST_NAME`, has a valid alias. For
+/// fuzzing.
+pub fn has_mc_alias(text: &str) -> bool {
+    let config: Value = serde_json::from_str(text).unwrap_or_default();
+    let stored = config["aliases"].as_object().into_iter().flat_map(|all| all.values());
+    let aliases = stored.filter_map(|alias| Alias::deserialize(alias).ok());
+    aliases.chain([Alias::of_variable(text)]).any(|alias| alias.endpoint().is_ok())
+}
+
 /// What a word of the form `ALIAS[/BUCKET[/KEY]]` names. The parts that it lacks are empty.
 pub(super) struct Target<'a> {
     pub(super) s3: S3Client,

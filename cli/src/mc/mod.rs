@@ -18,6 +18,7 @@ use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand};
 use serde_json::Value;
 
+pub use self::alias::has_mc_alias;
 use crate::output::print_result;
 
 /// This is Ferrozone, which has only these commands of MinIO's client (docs/docker.md).

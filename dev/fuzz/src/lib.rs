@@ -16,6 +16,7 @@ mod identity;
 mod input;
 mod join;
 mod join_message;
+mod mc;
 mod minio_notify;
 mod packet;
 mod packet_stream;
@@ -72,6 +73,7 @@ pub const TARGETS: &[Target] = &[
         seeds: minio_notify::seeds,
         function: Direct(minio_notify::run),
     },
+    Target { name: "mc", seeds: mc::seeds, function: Direct(mc::run) },
 ];
 
 /// A function to fuzz.

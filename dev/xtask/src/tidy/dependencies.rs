@@ -112,6 +112,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "gateway",
             "node",
             "client",
+            "ferrozone",
         ],
     ),
     ("xtask", &[]),

@@ -7,7 +7,7 @@ import urllib.parse
 import pytest
 
 from harness.clients import body_of, keys_of, pattern, put, refusal, set_versioning
-from harness.iam import DENIED, OK, Caller, allow, deny, outcome, s3_arn
+from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
 from harness.replicas import contents, listing, replicate
 from harness.running import run
 from harness.snapshots import bodies_of, set_quota
@@ -191,6 +191,27 @@ def test_a_policy_sees_the_redirect_that_moves_along(root, s3, bucket):
     has_redirect = {"Null": {"s3:x-amz-website-redirect-location": "false"}}
     user = root.new_user(allow("*"), deny("s3:PutObject", Condition=has_redirect))
     assert (rename(user.s3, bucket), rename(user.s3, bucket, "plain")) == (DENIED, OK)
+
+
+def test_a_policy_can_demand_a_redirect(root, s3, bucket):
+    put(s3, bucket, "a", b"1", WebsiteRedirectLocation="/elsewhere")
+    put(s3, bucket, "plain", b"2")
+    has_none = {"Null": {"s3:x-amz-website-redirect-location": "true"}}
+    user = root.new_user(allow("*"), deny("s3:PutObject", Condition=has_none))
+    assert (rename(user.s3, bucket), rename(user.s3, bucket, "plain")) == (OK, DENIED)
+
+
+def test_a_policy_can_demand_full_control_for_the_bucket_owner(root, s3, alt_root):
+    bucket = root.new_bucket(ObjectOwnership="ObjectWriter")
+    objects = f"arn:aws:s3:::{bucket}/*"
+    is_other = {"StringNotEquals": {"s3:x-amz-acl": "bucket-owner-full-control"}}
+    policy = document(
+        allow("s3:*", objects, Principal={"AWS": alt_root.arn}),
+        deny("s3:PutObject", objects, Principal="*", Condition=is_other),
+    )
+    s3.put_bucket_policy(Bucket=bucket, Policy=policy)
+    assert rename(alt_root.s3, bucket, "k") == DENIED, "the object would be the other account's"
+    assert rename(s3, bucket, "k") == OK
 
 
 def test_a_stranger_learns_nothing_about_the_source(s3, alt, bucket):

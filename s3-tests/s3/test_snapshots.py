@@ -647,6 +647,25 @@ def test_a_policy_sees_the_acl_that_a_rollback_brings_back(root, s3):
     assert outcomes == [OK, DENIED]
 
 
+@pytest.mark.parametrize("demanded", ["bucket-owner-full-control", "public-read"])
+def test_a_rollback_passes_a_policy_that_demands_its_acl(root, s3, demanded):
+    bucket = root.new_bucket(ObjectOwnership="ObjectWriter")
+    s3.delete_public_access_block(Bucket=bucket)
+    acls, snapshots = ("bucket-owner-full-control", "public-read"), Snapshots(root, bucket)
+    for acl in acls:
+        put(s3, bucket, acl, b"1", ACL=acl)
+    snapshots.call("create", "a")
+    for acl in acls:
+        delete(s3, bucket, acl)
+
+    is_other = {"StringNotEquals": {"s3:x-amz-acl": demanded}}
+    user = snapshots.by(root.new_user(allow("*"), deny("s3:PutObject", Condition=is_other)))
+    undo = user.call("rollback", "a")["name"]
+    for acl in acls:
+        expected = OK if acl == demanded else DENIED
+        assert user.outcome("restore", "a", key=acl, undo=undo) == expected
+
+
 def test_a_deleted_bucket_takes_only_scheduled_snapshots_along(root, s3, bucket, snapshots):
     app = root.new_user(allow("s3:*"))
     snapshots.call("schedule", **DAILY)

@@ -28,7 +28,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use auth::{
-    AccessQuery, AccessRules, AccessVerdict, Action, ActionScope, ListingArguments,
+    AccessQuery, AccessRules, AccessVerdict, AclArguments, Action, ActionScope, ListingArguments,
     ObjectAccessInfo, Ownership, Permissions, RequestProperties, Requester, ServiceCall,
     VerdictReason, WriteArguments,
 };
@@ -733,7 +733,21 @@ impl RequestContext {
             conditions: self.conditions(),
         };
 
+        // A moved object complies with a policy that demands an ACL which would change nothing.
+        let allowed_as = |name: &'static str| {
+            let acl = AclArguments { canned: Some(name), ..AclArguments::default() };
+            let writing = WriteArguments { acl: Some(&acl), ..query.writing };
+            let named = AccessQuery { writing, ..query };
+            let verdict = auth::authorize(&named, rules);
+            matches!(verdict, AccessVerdict::Allowed(_)).then_some(verdict)
+        };
+
         let verdict = match auth::authorize(&query, rules) {
+            denied @ AccessVerdict::Denied(reason)
+                if required.action == Action::PutObject && reason != VerdictReason::TooCostly =>
+            {
+                self.equivalent_acls().iter().copied().find_map(allowed_as).unwrap_or(denied)
+            }
             // MinIO needs no permission for the tags of an upload. A denial holds all the same.
             AccessVerdict::Denied(_)
                 if required.is_about_new_object()

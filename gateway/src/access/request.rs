@@ -3,7 +3,7 @@
 //! Not here: how it is made (see `service::extract`), its body (see `body`).
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use auth::{
@@ -141,6 +141,8 @@ pub(crate) struct ResolvedArguments {
     source_bucket: OnceLock<BucketName>,
     /// See [`RequestContext::resolve_acl_arguments`].
     acl: OnceLock<Box<AclArguments>>,
+    /// See [`RequestContext::resolve_owner_only`].
+    is_owner_only: AtomicBool,
 }
 
 /// An authenticated request. It is shared by reference count, so work that outlives the connection
@@ -342,6 +344,9 @@ impl RequestContext {
                 self.operation.has(Argument::Upload) || self.operation.has(Argument::AsStored);
         }
 
+        let awaits_object =
+            self.operation.has(Argument::AsStored) && self.resolved.stored.get().is_none();
+        writing.is_redirect_unknown = awaits_object;
         if let Some((redirect, _)) = self.resolved.stored.get() {
             writing.redirect = redirect.as_deref().map(str::as_bytes);
         }
@@ -349,7 +354,9 @@ impl RequestContext {
         match (self.resolved.acl.get(), &self.arguments.acl) {
             (Some(acl), _) => writing.acl = Some(acl),
             (None, Some(acl)) => writing.is_acl_unknown = matches!(acl, UnresolvedAcl::Grants(_)),
-            (None, None) => writing.is_acl_unknown = self.operation.has(Argument::AclBody),
+            (None, None) => {
+                writing.is_acl_unknown = awaits_object || self.operation.has(Argument::AclBody)
+            }
         }
 
         if let (Some((bucket, _)), Some(source)) =
@@ -391,6 +398,22 @@ impl RequestContext {
     /// looked up.
     pub(super) fn resolve_acl_arguments(&self, acl: AclArguments) {
         self.resolved.acl.get_or_init(|| Box::new(acl));
+    }
+
+    /// Tells the authorizer whether the moved object will belong to the bucket's owner and have no
+    /// ACL.
+    pub(crate) fn resolve_owner_only(&self, is_owner_only: bool) {
+        self.resolved.is_owner_only.store(is_owner_only, Ordering::Relaxed);
+    }
+
+    /// Returns the canned ACLs with which an upload would store the same object as this request,
+    /// which names none.
+    pub(super) fn equivalent_acls(&self) -> &'static [&'static str] {
+        if self.resolved.is_owner_only.load(Ordering::Relaxed) {
+            &["bucket-owner-full-control", "bucket-owner-read", "private"]
+        } else {
+            &[]
+        }
     }
 
     /// Whether [`Self::resolve_upload`] was told that the upload is not in progress.

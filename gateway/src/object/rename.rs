@@ -66,6 +66,9 @@ async fn rename(
             );
         }
 
+        let owner = context.new_object_access(&source_bucket, None)?.owner;
+        context.resolve_owner_only(acl.is_none() && owner.id == source_bucket.info.owner.id);
+
         let source_bucket = &source_bucket.reference;
         let to = |bucket: AuthorizedBucket| async move {
             // One reference must stand for the rules by which both keys were judged.

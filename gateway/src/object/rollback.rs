@@ -58,6 +58,11 @@ async fn copy_from(
         if is_rollback {
             context.resolve_restored_acl(object, &snapshot.info).await?;
         }
+        // A clone's objects lose their owners and ACLs.
+        let is_owner_only =
+            object.settings.acl.is_none() && object.head.owner == snapshot.info.owner.id;
+        context.resolve_owner_only(is_owner_only || !is_rollback);
+
         let to = |bucket: AuthorizedBucket| async move {
             // OM tells the two apart by the ids, and each has its own permission.
             if is_rollback != (bucket.info.id == snapshot.info.id) {

@@ -233,6 +233,7 @@ impl Arguments {
             storage_class: self.storage_class,
             encryption: self.key_holder.as_ref(),
             is_upload_unknown: false,
+            is_redirect_unknown: false,
         }
     }
 }

@@ -234,4 +234,6 @@ pub struct WriteArguments<'a> {
     /// Whether the storage class and the encryption are those of a multipart upload that has not
     /// been looked up.
     pub is_upload_unknown: bool,
+    /// Whether the redirect is that of a stored object that has not been looked up.
+    pub is_redirect_unknown: bool,
 }

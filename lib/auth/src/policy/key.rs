@@ -509,6 +509,10 @@ impl ConditionKey {
         matches!(self.attribute, RequestAttribute::CannedAcl | RequestAttribute::Grant(_))
     }
 
+    fn reads_redirect(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::Redirect)
+    }
+
     fn reads_upload(&self) -> bool {
         matches!(
             self.attribute,
@@ -548,6 +552,7 @@ impl ConditionKey {
         let is_missing = (question.object.is_none() && self.reads_existing_object())
             || (question.settings.is_none() && self.reads_settings())
             || (question.writing.is_upload_unknown && self.reads_upload())
+            || (question.writing.is_redirect_unknown && self.reads_redirect())
             || (question.writing.is_acl_unknown && self.reads_acl());
         is_missing && self.actions.contains(question.action)
     }

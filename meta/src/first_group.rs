@@ -43,25 +43,29 @@ fn of_first_group(error: CallError) -> CallError {
     Failure::new(status, format!("OM group 0: {failure}")).into()
 }
 
+fn key_check(authority: Authority) -> AccessCheck {
+    AccessCheck { authority: Some(authority), ..AccessCheck::default() }
+}
+
+/// Returns the check of a bucket's name and of the access key that uses it.
+pub(crate) fn bucket_check(bucket: &BucketRef) -> AccessCheck {
+    let (access_key, access_version) = (bucket.access_key.clone(), bucket.access_version);
+    let bucket = Some((bucket.name.clone(), bucket.id));
+    AccessCheck { bucket, ..key_check(Authority { access_key, access_version }) }
+}
+
 /// Returns what group 0 must confirm before a further group serves a call.
 fn checks_of(request: &OmRequest) -> Vec<AccessCheck> {
-    let of_key = |authority| AccessCheck { authority: Some(authority), ..AccessCheck::default() };
-    let of_bucket = |bucket: &BucketRef| {
-        let (access_key, access_version) = (bucket.access_key.clone(), bucket.access_version);
-        let bucket = Some((bucket.name.clone(), bucket.id));
-        AccessCheck { bucket, ..of_key(Authority { access_key, access_version }) }
-    };
-
     match (request, request.route()) {
         (OmRequest::CopyKey(call), _) => {
-            vec![of_bucket(&call.source_bucket), of_bucket(&call.bucket)]
+            vec![bucket_check(&call.source_bucket), bucket_check(&call.bucket)]
         }
         (OmRequest::RestoreKey(call), _) => {
-            vec![of_bucket(&call.snapshot), of_bucket(&call.bucket)]
+            vec![bucket_check(&call.snapshot), bucket_check(&call.bucket)]
         }
-        (_, Route::Bucket(bucket)) => vec![of_bucket(bucket)],
-        (OmRequest::GetBucket(call), _) => vec![of_key(call.authority.clone())],
-        (OmRequest::CreateBucket(call), _) => vec![of_key(call.authority.clone())],
+        (_, Route::Bucket(bucket)) => vec![bucket_check(bucket)],
+        (OmRequest::GetBucket(call), _) => vec![key_check(call.authority.clone())],
+        (OmRequest::CreateBucket(call), _) => vec![key_check(call.authority.clone())],
         // These need only current settings.
         (_, Route::Name)
         | (

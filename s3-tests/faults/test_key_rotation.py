@@ -18,6 +18,7 @@ from harness.cluster import Cluster
 from harness.disk_set import ferrozone, unmounted
 from harness.iam import OK, Caller, allow, outcome
 from harness.joining import SAFE, joined
+from harness.targets import Stream, key_of
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -121,6 +122,18 @@ def test_a_server_refuses_its_old_key_and_sessions(make_server, tmp_path):
     before.check(server)
     assert session.at(server).reads(before.bucket) == INVALID_TOKEN
     assert ferrozone("status", "--admin", server.admin, "--cluster-file", stolen).returncode == 5
+
+
+@pytest.mark.one_directory
+def test_a_rotation_ends_the_event_streams_of_sessions(make_server):
+    server = make_server().start()
+    root = Caller(server)
+    bucket, user = root.new_bucket(), root.new_user(allow("s3:*"))
+    with Stream(user, bucket) as of_user, Stream(user.session(), bucket) as of_session:
+        assert ferrozone("cluster", "rotate-key", *server.operated_by()).returncode == 0
+        assert root.writes(bucket, "after") == OK
+        assert list(map(key_of, of_user.take(1))) == ["after"]
+        assert next(of_session.records(), None) is None
 
 
 @pytest.mark.slow

@@ -486,6 +486,16 @@ def test_a_watch_sees_one_bucket_or_those_of_all_groups(store, root):
         assert set(map(key_of, every.take(3))) == set(buckets)
 
 
+def test_a_waiting_watch_gets_no_change_after_its_key_was_revoked(store, root, s3):
+    bucket, user = store.bucket_in(1), root.new_user(allow("s3:*"))
+    with Stream(user, bucket) as stream:
+        put(s3, bucket, "before", b"x")
+        assert list(map(key_of, stream.take(1))) == ["before"]
+        root.iam.delete_access_key(UserName=user.name, AccessKeyId=user.access_key)
+        put(s3, bucket, "after", b"x")
+        assert next(stream.records(), None) is None
+
+
 def test_a_bucket_is_replicated_from_and_into_a_group(store, s3, make_server):
     remote = make_server().start()
     outgoing, incoming = store.bucket_in(1), store.bucket_in(2)

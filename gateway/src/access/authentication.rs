@@ -92,9 +92,8 @@ pub(super) struct KeyScope {
 
 impl KeyScope {
     fn of(gateway: &Gateway, presented: &SignatureV4, token: Option<Secret>) -> Self {
-        let cluster_key = token.as_ref().and(gateway.config.cluster_key.as_ref());
         Self {
-            retired_keys: cluster_key.map_or(0, |key| key.retired_count()),
+            retired_keys: token.as_ref().map_or(0, |_| retired_key_count(gateway)),
             access_key: presented.access_key().to_owned(),
             day: presented.day().to_owned(),
             region: presented.region().to_owned(),
@@ -102,6 +101,11 @@ impl KeyScope {
             token,
         }
     }
+}
+
+/// Returns the number of cluster keys that rotations have retired.
+pub(super) fn retired_key_count(gateway: &Gateway) -> usize {
+    gateway.config.cluster_key.as_ref().map_or(0, |key| key.retired_count())
 }
 
 pub(super) struct CachedSigningKey {
@@ -177,6 +181,8 @@ pub(crate) struct VerifiedUser {
     pub(super) key_scope: Option<Box<KeyScope>>,
     /// The policy that was signed, if the request is a form.
     pub(super) policy: Option<Arc<SignedPolicy>>,
+    /// With a session token, the number of retired cluster keys before it was verified.
+    pub(super) retired_keys: Option<usize>,
 }
 
 impl Caller {
@@ -300,11 +306,19 @@ pub(crate) async fn authenticate(
     if token.as_ref().is_some_and(|token| token.0.len() > SESSION_TOKEN_BYTES_MAX) {
         return Err(Rejection::InvalidToken.into());
     }
+    let retired_keys = token.as_ref().map(|_| retired_key_count(gateway));
     let accept = |signer: Arc<Signer>, verified, key_scope| {
         signer.check_time(now_ms)?;
         gateway.signers.note_use(&signer, now_ms);
         let (identity, signer) = (signer.identity.clone(), Mutex::new(signer));
-        Ok(Caller::User(VerifiedUser { identity, verified, signer, key_scope, policy }))
+        Ok(Caller::User(VerifiedUser {
+            identity,
+            verified,
+            signer,
+            key_scope,
+            policy,
+            retired_keys,
+        }))
     };
 
     match presented {

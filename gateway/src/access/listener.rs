@@ -10,7 +10,9 @@ use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, SignatureScheme,
     VerdictReason,
 };
+use wire::om::Rejection;
 
+use crate::access::authentication::retired_key_count;
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;
@@ -27,6 +29,11 @@ pub(crate) enum ListenerRight {
 impl RequestContext {
     /// Fails if the credentials or the presigned URL have expired since the request arrived.
     pub(crate) fn check_expiry(&self) -> Result<(), S3Error> {
+        // A rotation of the cluster key ends all sessions, but changes no row that OM checks.
+        if self.user()?.retired_keys.is_some_and(|count| count < retired_key_count(&self.gateway)) {
+            return Err(Rejection::InvalidToken.into());
+        }
+
         let now_ms = wire::clock::now_ms();
         let scheme = self.user()?.verified.signature().scheme;
         if matches!(scheme, SignatureScheme::QueryV4 | SignatureScheme::QueryV2) {

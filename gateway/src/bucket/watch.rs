@@ -91,7 +91,11 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
         }
         read_changes(context, &bucket, prefix, from.clone().map(ByteBuf::from), true).await
     };
-    let (changes, next, is_truncated) = match context.with_bucket(read).await? {
+    let page = context.with_bucket(read).await?;
+    // The credentials may have ended during the wait.
+    context.check_expiry()?;
+
+    let (changes, next, is_truncated) = match page {
         WatchPage::Changes { changes, next, is_truncated } => (changes, next, is_truncated),
         WatchPage::WrongCursor => return Err(wrong_cursor()),
         WatchPage::Expired => {

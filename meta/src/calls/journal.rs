@@ -22,6 +22,7 @@ use wire::om::{
 use wire::status::{Failure, Status};
 
 use super::{Handle, check_bucket};
+use crate::first_group;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{KeepWatch, SetTarget};
@@ -267,7 +268,7 @@ impl Handle for ListFailures {
 }
 
 impl Handle for WatchChanges {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<WatchPage, CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<WatchPage, CallError> {
         let bucket = self.bucket.id;
         // Only the prefix can have blanks.
         let scope = format!("{} {} {}", self.bucket.name, self.watcher, self.prefix);
@@ -303,6 +304,11 @@ impl Handle for WatchChanges {
         };
         if page.has_gap {
             return Ok(WatchPage::Expired);
+        }
+
+        // A further group's rows do not show that the key was revoked during the wait.
+        if !self.is_immediate && !page.changes.is_empty() {
+            Box::pin(om.check(memory, first_group::bucket_check(&self.bucket), false)).await?;
         }
 
         let seal = |sequence| om.sealer().seal_cursor(&scope, bucket, sequence);

@@ -200,7 +200,10 @@ impl Listener {
             self.begin_round().await?;
             self.check_account()?;
         }
-        self.read_next_bucket().await
+        let lines = self.read_next_bucket().await?;
+        // The credentials may have ended during the wait.
+        self.context.check_expiry()?;
+        Ok(lines)
     }
 
     /// Finds the buckets of the next round.

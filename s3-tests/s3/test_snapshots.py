@@ -19,6 +19,7 @@ from harness.clients import (
     refusal,
     set_versioning,
 )
+from harness.disk_set import ferrozone
 from harness.forms import form, post
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
 from harness.replicas import listing, replicate
@@ -434,6 +435,23 @@ def test_rollbacks_end_at_twice_the_quota(server, s3, bucket, snapshots):
         undo = snapshots.call("rollback", "a")["name"]
         assert snapshots.outcome("restore", "a", key="k", undo=undo) == expected
     assert keys_of(s3, bucket) == []
+
+
+def test_a_rollback_stays_within_the_quota_of_the_volume(make_server):
+    root = Caller(make_server().start())
+    plain, versioned = (Snapshots(root, root.new_bucket()) for _ in range(2))
+    set_versioning(root.s3, versioned.bucket, "Enabled")
+    words = ("volume", "setquota", "/s3v", "--space-quota", "1KiB")
+    assert ferrozone("sh", *root.server.operated_by(), *words).returncode == 0
+    for each in (plain, versioned):
+        put(root.s3, each.bucket, "k", bytes(500))
+        each.call("create", "a")
+        delete(root.s3, each.bucket)
+
+    # Only a further version adds to the usage.
+    for each, expected in ((plain, OK), (versioned, EXCEEDED)):
+        undo = each.call("rollback", "a")["name"]
+        assert each.outcome("restore", "a", key="k", undo=undo) == expected
 
 
 def test_a_clone_counts_for_the_quota(server, root, bucket, snapshots):

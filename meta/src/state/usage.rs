@@ -144,7 +144,8 @@ pub(crate) fn check_quota_with(
     check_multiple(rows, bucket, delta, 1, current)
 }
 
-/// Refuses a change that would exceed `factor` times a quota.
+/// Refuses a change that would exceed `factor` times a quota. A volume's quota is never multiplied,
+/// because other accounts share it.
 fn check_multiple(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -186,7 +187,7 @@ fn check_multiple(
     if volume_bytes.is_some() {
         let now = in_all_groups(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_limit(factor, of, QuotaUnit::Bytes, volume_bytes, now, delta.charged_bytes())?;
+        check_limit(1, of, QuotaUnit::Bytes, volume_bytes, now, delta.charged_bytes())?;
     }
 
     let account_bytes = account_quota(rows, &bucket.owner)?.bytes;

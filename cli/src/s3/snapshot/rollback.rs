@@ -71,7 +71,11 @@ pub(in crate::s3) async fn run(
         .await?;
 
     report.print(selector)?;
+    let is_over_quota = report.failures_by_reason.contains_key("QuotaExceeded");
     report.outcome("restored").context(match undo {
+        Some(_) if is_over_quota => {
+            "the rollback is not complete; raise the quota first, and then run the same command"
+        }
         Some(_) => "the rollback is not complete, and the same command finishes it",
         None => "the dry run is not complete",
     })

@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 
+from cli.test_workers import wait_for
 from faults.test_disk import fill_up
 from faults.test_erasure_coding import ask, containers, stored_bytes
 from faults.test_restore import confirm, reconcile, restart_from, stored
@@ -259,6 +260,29 @@ def test_deleting_a_damaged_key_spares_the_data_that_once_had_its_name(make_serv
     snapshots.call("delete", "monday")
     purge(s3, "box")
     wait_until("the deletion of all blocks", lambda: not stored(server.data, bodies))
+
+
+def test_the_schedules_of_one_account_do_not_all_precede_anothers(make_server):
+    server = make_server().start()
+    root = Caller(server)
+    tenant = root.new_account()
+    wait_for(server, "snapshot-schedule", "idle", "busy")
+    admin(server, "workers", "pause", "snapshot-schedule")
+    wait_for(server, "snapshot-schedule", "paused")
+
+    # The other account's bucket is the last in the table, and the first that is due.
+    many = [Snapshots(tenant, tenant.new_bucket()) for _ in range(400)]
+    other = Snapshots(root, root.new_bucket())
+    for each in (other, *many):
+        each.call("schedule", every=1, keep=200)
+        assert each.caller.writes(each.bucket) == OK
+    admin(server, "workers", "resume", "snapshot-schedule")
+
+    def taken_at(each):
+        wait_until("the second snapshot", lambda: len(each.names()) == 2)
+        return max(it["created"] for it in each.call()["snapshots"])
+
+    assert taken_at(other) < taken_at(many[300])
 
 
 def test_no_snapshot_expires_before_a_recovery_is_confirmed(make_server, tmp_path):

@@ -234,6 +234,19 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
         assert not any(store.groups[1][0].data.glob("replaced-*/om1*")), "it has kept its voter"
 
 
+def test_group_0_goes_back_to_before_the_first_use_of_sse_s3(tmp_path):
+    with GroupedStore(tmp_path, (1, 1), CONFIG) as store:
+        root, bucket = Caller(store), filled_in(store, 1)
+        admin(store, "backup", tmp_path / "saved")
+        put(store.s3, bucket, "sealed", BODY, ServerSideEncryption="AES256")
+
+        store.first.kill()
+        succeeds(store.first, "--only", tmp_path / "saved", "--yes")
+        store.first.start()
+        soon("a read of the encrypted object", lambda: root.reads(bucket, "sealed") == OK)
+        assert body_of(root.s3, bucket, "sealed") == BODY
+
+
 def test_groups_that_were_recovered_separately_are_confirmed_separately(tmp_path):
     with GroupedStore(tmp_path, (1, 1, 1), CONFIG) as store:
         buckets = [filled_in(store, group) for group in (1, 2)]

@@ -27,21 +27,22 @@ impl Handle for SealDataKey {
             Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(_)))
                 if key == CLUSTER_ENCRYPTION_KEY =>
             {
-                let create = ChangeEncryptionKey {
-                    key: key.clone(),
-                    change: EncryptionKeyChange::Create,
-                    owner: None,
-                };
-                match create.handle(om, memory).await {
-                    // Another request may have been faster.
-                    Ok(()) | Err(CallError::Rejected(Rejection::EncryptionKeyExists(_))) => {}
-                    Err(error) => return Err(error),
-                }
+                create_default_key(om, memory).await?;
                 read().await?
             }
             row => row?,
         };
         seal(om, key, &row, data_key)
+    }
+}
+
+/// Creates the key `aws/s3`, unless it exists.
+pub(super) async fn create_default_key(om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+    let key = CLUSTER_ENCRYPTION_KEY.to_owned();
+    let create = ChangeEncryptionKey { key, change: EncryptionKeyChange::Create, owner: None };
+    match create.handle(om, memory).await {
+        Err(CallError::Rejected(Rejection::EncryptionKeyExists(_))) => Ok(()),
+        outcome => outcome,
     }
 }
 

@@ -17,7 +17,7 @@ use wire::om::{
 use wire::status::{Failure, Status};
 
 use super::Handle;
-use super::encryption_key::{open, seal};
+use super::encryption_key::{create_default_key, open, seal};
 use crate::directory::note_freed;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
@@ -41,7 +41,7 @@ impl Handle for ProbeOmGroup {
 }
 
 impl Handle for ChangeOmGroups {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<OmGroupId, CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmGroupId, CallError> {
         // The members of group 0 are in no row, so apply cannot check them.
         let nodes = match &self {
             Self::Add(nodes) => nodes.as_slice(),
@@ -53,6 +53,12 @@ impl Handle for ChangeOmGroups {
         if let Some(node) = nodes.iter().find(|node| members.iter().any(|it| it.member.is_on(node)))
         {
             return Err(groups::node_is_taken(node, OmGroupId::FIRST).into());
+        }
+
+        // The group's objects outlive a restore of group 0, so each backup that knows the group
+        // must have their key.
+        if matches!(self, Self::Add(_)) {
+            create_default_key(om, memory).await?;
         }
 
         let change = format!("{self:?}");

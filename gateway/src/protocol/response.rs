@@ -188,8 +188,12 @@ impl<F: FnOnce(u64) + Unpin> HttpBody for CountedBody<F> {
 
 /// A response without a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
+    /// The number of headers of a usual response about an object. A map that grows is copied.
+    const HEADERS: usize = 12;
+
     let mut response = Response::new(Bytes::new().into());
     *response.status_mut() = status;
+    response.headers_mut().reserve(HEADERS);
     response
 }
 

@@ -30,7 +30,7 @@ use crate::access::authentication::claimed_account;
 use crate::access::gateway::Gateway;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::target::{Addressing, HostBucket, split_host};
+use crate::protocol::target::{Addressing, HostBucket};
 
 /// The parameters of ListBuckets, besides those that begin with `x-`.
 const LIST_BUCKETS_PARAMETERS: [&str; 7] = [
@@ -49,17 +49,13 @@ const UPLOAD_HEADERS: [&str; 4] =
 /// long tags.
 const CREATE_BUCKET_BYTES: std::ops::Range<usize> = "<CreateBucketConfiguration/>".len()..32 << 10;
 
-/// Notes in the request what its host means, if that is `NAME.localhost`.
+/// Notes in the request what its host `NAME.localhost` means. `name` is in lower case.
 pub(crate) async fn resolve_bucket(
     gateway: &Gateway,
     sender: ClientOrigin,
+    name: String,
     parts: &mut Parts,
 ) -> Result<(), S3Error> {
-    let Some((name, "localhost")) = split_host(&parts.headers, &gateway.config.domains) else {
-        return Ok(());
-    };
-    let name = name.to_ascii_lowercase();
-
     let front = name.rsplit_once('.').map_or("", |(front, _)| front);
 
     let bucket = if let Some(bucket) = name.strip_suffix(".s3") {

@@ -19,10 +19,9 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::middleware::from_fn;
 use axum::response::IntoResponse;
 use futures_util::future::{self, Either};
-use tower::{ServiceBuilder, service_fn};
+use tower::{Service, ServiceBuilder, service_fn};
 
 use crate::access::gateway::Gateway;
 use crate::service::layers::HttpService;
@@ -39,8 +38,8 @@ pub(crate) fn new(gateway: Arc<Gateway>) -> impl HttpService {
         .layer_fn(layers::logs::layer)
         .layer_fn(layers::metrics::layer)
         .layer_fn(layers::request_body::layer)
-        .layer(from_fn(layers::host::resolve))
-        .layer(from_fn(layers::cors::add_headers))
+        .layer_fn(layers::host::layer)
+        .layer_fn(layers::cors::layer)
         .layer_fn(layers::response_body::layer)
         .layer_fn(layers::response_limit::layer)
         .layer_fn(layers::errors::layer)
@@ -48,14 +47,14 @@ pub(crate) fn new(gateway: Arc<Gateway>) -> impl HttpService {
 }
 
 /// Chooses the router. A request to the host of a website never becomes an S3 operation.
-fn route_by_host(s3: Router, website: Router) -> impl HttpService {
+fn route_by_host(mut s3: Router, mut website: Router) -> impl HttpService {
     service_fn(move |mut request: Request| {
         if let Some(InvalidHost(error)) = request.extensions_mut().remove() {
             return Either::Left(future::ok(error.into_response()));
         }
 
         let is_website = request.extensions().get::<WebsiteBucket>().is_some();
-        let router = if is_website { &website } else { &s3 };
-        Either::Right(router.handle(request))
+        let router = if is_website { &mut website } else { &mut s3 };
+        Either::Right(router.call(request))
     })
 }

@@ -2,33 +2,28 @@
 //!
 //! Not here: the rules, and preflight requests (`bucket::config::cors`).
 
-use std::convert::Infallible;
-
-use axum::extract::{OptionalFromRequestParts, Request};
-use axum::middleware::Next;
-use axum::response::Response;
-use http::request::Parts;
+use axum::extract::Request;
+use futures_util::FutureExt;
+use futures_util::future::Either;
+use tower::service_fn;
 
 use crate::bucket::config::cors::CrossOrigin;
 use crate::service::exchange::Exchange;
+use crate::service::layers::HttpService;
 
-pub(crate) async fn add_headers(
-    cross_origin: Option<CrossOrigin>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let mut response = next.run(request).await;
-    if let Some(cross_origin) = cross_origin {
-        // In a box, because all requests would otherwise carry the room that this needs.
-        Box::pin(cross_origin.allow(response.headers_mut())).await;
-    }
-    response
-}
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
+    service_fn(move |request: Request| {
+        let (parts, body) = request.into_parts();
+        let cross_origin = CrossOrigin::of(&Exchange::of(&parts.extensions).gateway, &parts);
+        let response = inner.call(Request::from_parts(parts, body));
+        let Some(cross_origin) = cross_origin else { return Either::Left(response) };
 
-impl<S: Sync> OptionalFromRequestParts<S> for CrossOrigin {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Option<Self>, Infallible> {
-        Ok(Self::of(&Exchange::of(&parts.extensions).gateway, parts))
-    }
+        let with_headers = async move {
+            let Ok(mut response) = response.await;
+            // In a box, because a request that waits would otherwise hold the room for this.
+            Box::pin(cross_origin.allow(response.headers_mut())).await;
+            Ok(response)
+        };
+        Either::Right(with_headers.boxed())
+    })
 }

@@ -17,12 +17,12 @@ use crate::service::layers::HttpService;
 use crate::service::layers::host::WebsiteBucket;
 use crate::service::reply::OperationResponse;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
         let exchange = Exchange::of(request.extensions());
         let is_website = request.extensions().get::<WebsiteBucket>().is_some();
 
-        inner.handle(request).map_ok(move |mut response| {
+        inner.call(request).map_ok(move |mut response| {
             if let Some(error) = response.extensions_mut().remove() {
                 return render(&exchange, error, is_website);
             }

@@ -21,11 +21,11 @@ use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
         let guard = LogGuard(Exchange::of(request.extensions()));
 
-        inner.handle(request).map_ok(move |mut response| {
+        inner.call(request).map_ok(move |mut response| {
             guard.log(&mut response);
             response
         })

@@ -7,11 +7,11 @@ use tower::service_fn;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
         let exchange = Exchange::of(request.extensions());
 
-        inner.handle(request).map_ok(move |response| {
+        inner.call(request).map_ok(move |response| {
             let metrics = &exchange.gateway.metrics;
             metrics.count(exchange.operation(), response.status(), exchange.elapsed_ns());
             response

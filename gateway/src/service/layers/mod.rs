@@ -1,7 +1,7 @@
 //! The tower layers that all requests pass. `service::new` shows their order.
 //!
-//! A layer that has to wait for something is an `async fn` for `axum::middleware::from_fn`. The
-//! others are functions from a service to a service, whose futures need no allocation.
+//! Each layer is a function from a service to a service. Its future needs no allocation, unless the
+//! request is one of the few for which it has to wait.
 
 pub(super) mod cors;
 pub(super) mod errors;
@@ -27,7 +27,7 @@ pub(crate) trait HttpService:
     + Sync
     + 'static
 {
-    /// Calls the service. Unlike `oneshot`, the future needs no room for the request.
+    /// Calls a clone of the service. Unlike `oneshot`, the future needs no room for the request.
     fn handle(&self, request: Request) -> Self::Future {
         self.clone().call(request)
     }

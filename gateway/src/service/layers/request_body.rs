@@ -36,7 +36,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// this many nanoseconds a client is taken to be sending.
 const CONTINUE_WAIT_NS: u64 = 2_000_000_000;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |mut request: Request| {
         let exchange = Exchange::of(request.extensions());
         let expect = request.headers().get(EXPECT);
@@ -52,7 +52,7 @@ pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
             });
         }
 
-        inner.handle(request).map_ok(move |mut response| {
+        inner.call(request).map_ok(move |mut response| {
             if expects_continue && !exchange.is_body_polled.load(Ordering::Acquire) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }

@@ -13,7 +13,7 @@ use crate::protocol::response;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
-pub(crate) fn layer(gateway: Arc<Gateway>, inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(gateway: Arc<Gateway>, mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |mut request: Request| {
         let connection = request.extensions_mut().remove::<ConnectionInfo>().unwrap_or_default();
         let exchange = Arc::new(Exchange::new(gateway.clone(), &request, connection));
@@ -26,7 +26,7 @@ pub(crate) fn layer(gateway: Arc<Gateway>, inner: impl HttpService) -> impl Http
             method = %request.method(),
             path = request.uri().path(),
         );
-        inner.handle(request).instrument(span).map_ok(move |mut response| {
+        inner.call(request).instrument(span).map_ok(move |mut response| {
             response::stamp(response.headers_mut(), id);
             response
         })

@@ -24,11 +24,11 @@ const FRAME_BYTES_MAX: usize = 64 << 10;
 
 type NextFrame = Option<Result<Frame<Bytes>, axum::Error>>;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
         let exchange = Exchange::of(request.extensions());
 
-        inner.handle(request).map_ok(move |response| {
+        inner.call(request).map_ok(move |response| {
             let left = response.body().size_hint().exact();
             let is_long = left > Some(LONG_BODY_BYTES);
             let counter = is_long.then(|| exchange.traffic_counter());

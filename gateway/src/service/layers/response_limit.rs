@@ -18,11 +18,11 @@ use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 use crate::service::reply::LargeBody;
 
-pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {
         let exchange = Exchange::of(request.extensions());
 
-        inner.handle(request).map_ok(move |mut response| {
+        inner.call(request).map_ok(move |mut response| {
             let Err(error) = charge(&exchange, &mut response) else { return response };
 
             exchange.state().error = Some(error.code);

@@ -3,8 +3,8 @@
 //! Not here: MD5 (`limits::shared_md5`), which digests a request asks for (`protocol::checksum`),
 //! CRCs of chunks (client).
 
+use auth::Sha256;
 use crc_fast::{CrcAlgorithm, Digest as Crc};
-use sha2::{Digest, Sha256};
 use wire::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 
 /// The digests to compute in addition to CRC64NVME.
@@ -58,7 +58,7 @@ impl BodyHasher {
         Self {
             crc64: Crc::new(CrcAlgorithm::Crc64Nvme),
             sha256: (plan.sha256 || plan.algorithm == Some(ChecksumAlgorithm::Sha256))
-                .then(Sha256::new),
+                .then(Sha256::default),
             other: plan.algorithm.filter(is_other).map(Hasher::new),
             length: 0,
         }
@@ -78,7 +78,7 @@ impl BodyHasher {
     /// Returns the digests with the body's MD5. SHA-256 becomes a stored checksum only if
     /// `plan.algorithm` names it.
     pub(crate) fn finish(self, plan: DigestPlan, md5: [u8; 16]) -> DigestValues {
-        let sha256: Option<[u8; 32]> = self.sha256.map(|sha256| sha256.finalize().into());
+        let sha256 = self.sha256.map(Sha256::finish);
         let mut checksums =
             vec![Checksum::full(ChecksumAlgorithm::Crc64Nvme, self.crc64.finalize().to_be_bytes())];
 

@@ -27,14 +27,13 @@
 //! Not here: checksums named by trailers (the gateway computes them).
 
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
-use sha2::{Digest, Sha256};
 use std::fmt;
 
 use crate::error::{AuthError, clip};
 use crate::key::{SigningKey, same_signature};
 use crate::payload::PayloadMode;
+use crate::sha256::{Sha256, hmac};
 
 /// Maximum length of a chunk's size line, in bytes. The longest valid one has 16 + 17 + 64.
 pub const CHUNK_LINE_BYTES_MAX: usize = 128;
@@ -102,18 +101,11 @@ impl ChunkSigner {
         digest: [u8; 32],
         provided: &[u8],
     ) -> bool {
-        let mut mac = Hmac::<Sha256>::new_from_slice(self.key.as_bytes())
-            .expect("HMAC takes keys of any size");
-        mac.update(algorithm.as_bytes());
-        mac.update(self.context.as_bytes());
-        mac.update(&self.previous);
-        mac.update(b"\n");
-        for part in middle {
-            mac.update(part);
-        }
-        mac.update(&hex_digits(&digest));
+        let head = [algorithm.as_bytes(), self.context.as_bytes(), &self.previous, b"\n"];
+        let digest = hex_digits(&digest);
+        let parts = head.into_iter().chain(middle.iter().copied()).chain([&digest[..]]);
 
-        let computed = hex_digits(&mac.finalize().into_bytes().into());
+        let computed = hex_digits(&hmac(self.key.as_bytes(), parts));
         let accepted = same_signature(&computed, provided);
         if accepted {
             self.previous = computed;
@@ -207,7 +199,7 @@ impl ChunkDecoder {
             received: 0,
             state: DecoderState::Size,
             line: Vec::new(),
-            hasher: Sha256::new(),
+            hasher: Sha256::default(),
             chunk_signature: [0; 64],
             chunk_index: 0,
             trailers: Vec::new(),
@@ -378,7 +370,7 @@ impl ChunkDecoder {
         let index = self.chunk_index;
         self.chunk_index += 1;
         let Some(signer) = &mut self.signer else { return Ok(()) };
-        let digest = self.hasher.finalize_reset().into();
+        let digest = std::mem::take(&mut self.hasher).finish();
         if signer.accepts_chunk(digest, &self.chunk_signature) {
             return Ok(());
         }
@@ -439,14 +431,14 @@ impl ChunkDecoder {
             return Err(malformed_trailer("a signature in a mode without signatures"));
         };
 
-        let mut hasher = Sha256::new();
+        let mut hasher = Sha256::default();
         for trailer in &self.trailers {
             for part in [trailer.name.as_str(), ":", &trailer.value, "\n"] {
                 hasher.update(part.as_bytes());
             }
         }
 
-        if !signer.accepts_trailer(hasher.finalize().into(), signature.as_bytes()) {
+        if !signer.accepts_trailer(hasher.finish(), signature.as_bytes()) {
             return Err(AuthError::ChunkSignatureDoesNotMatch {
                 what: "the body's trailer".to_owned(),
             });

@@ -9,13 +9,12 @@
 use aws_sigv4::sign::v4::generate_signing_key;
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
-use sha2::Sha256;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use crate::date;
+use crate::{date, sha256};
 
 /// A secret access key.
 #[derive(Clone)]
@@ -72,11 +71,8 @@ impl SigningKey {
 
     /// Returns the HMAC-SHA256 of `message` with this key, in lower-case hex.
     pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(&self.0[..]).expect("HMAC takes keys of any size");
-        mac.update(message);
         let mut text = [0; 64];
-        hex::encode_to_slice(mac.finalize().into_bytes(), &mut text)
+        hex::encode_to_slice(sha256::hmac(self.as_bytes(), [message]), &mut text)
             .expect("64 digits hold 32 bytes");
         text
     }

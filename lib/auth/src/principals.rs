@@ -13,12 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use wire::om::{
     FindPrincipals, FoundPrincipal, PolicyDocument, PrincipalBinding, PrincipalLookup, id_of_bytes,
 };
 
 use crate::policy::{PolicyError, is_member_name, session_of};
+use crate::sha256::Sha256;
 
 /// Maximum size in bytes of the ARNs that a policy remembers for ids. Without it, each version of
 /// a policy could add more.
@@ -197,5 +197,5 @@ fn shown_id(binding: &PrincipalBinding) -> String {
 /// Returns an id for a user or role that was deleted before the upgrade. No entity has it.
 fn id_of_nobody(arn: &str) -> String {
     let prefix = if arn.contains(":user/") { "AIDA" } else { "AROA" };
-    id_of_bytes(prefix, &Sha256::digest(arn.to_ascii_lowercase())[..17])
+    id_of_bytes(prefix, &Sha256::digest(arn.to_ascii_lowercase().as_bytes())[..17])
 }

@@ -15,7 +15,6 @@ use std::borrow::Cow;
 
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING};
 use http::request::Parts;
-use sha2::{Digest, Sha256};
 
 use crate::canonical::{UriForm, canonical_request};
 use crate::chunk::ChunkSigner;
@@ -26,6 +25,7 @@ use crate::parse::{self, X_AMZ_CONTENT_SHA256};
 use crate::payload::PayloadMode;
 use crate::redact::{self, REDACTED};
 use crate::settings::{PRESIGN_EXPIRES_S_MAX, SignatureSettings};
+use crate::sha256::Sha256;
 use crate::uri;
 use crate::verified::{SignatureInfo, SignatureScheme, VerifiedRequest};
 
@@ -294,7 +294,7 @@ impl SignatureV4 {
     fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
         let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
             || matches!(&self.payload, PayloadMode::Signed(hash)
-                if hash.matches(&Sha256::digest(b"").into()));
+                if hash.matches(&Sha256::digest(b"")));
         is_empty
             && !parts.headers.contains_key(CONTENT_LENGTH)
             && self.signed_headers.split(';').any(|name| name == "content-length")

@@ -277,6 +277,9 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     wait_until("the replication", is_replicated, DEADLINE_S, 2)
     wait_until("the expiry", lambda: not keys_of(root.s3, "expiring"), DEADLINE_S, 2)
     assert any(it["replication"].startswith("rs-") for it in cluster.listed()), "nothing is coded"
+    damaged = sum(node.log().count("stored block is damaged") for node in cluster.nodes)
+    print(f"{damaged} blocks were found damaged")
+    assert damaged, "the rot has hit no live block"
     cluster.scrub()
 
     usage.check()

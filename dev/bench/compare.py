@@ -678,60 +678,30 @@ def plot(results, names):
     )
 
 
-def aims(results, baselines, payload):
-    """Returns the performance goals, each with the result of this run."""
-    digests = 1 / baselines["md5"] + (1 / baselines["sha256"] if payload == "signed" else 0)
-    hashing, disk = 1 / digests, min(baselines["disk_before"], baselines["disk_after"])
-    bound = min(hashing, disk)
+CPU, RATE = "server_cpu_ms_per_operation", "operations_per_s"
+# Each has a cell, another server, a figure, and the wanted ratio of ours to that server's.
+AIMS = [
+    (("put", 4096, 64), "nginx", CPU, 2.0),
+    (("get", 4096, 64), "nginx", CPU, 2.0),
+    (("put", 4096, 1), "minio", RATE, 2.0),
+    (("put", 64 * MIB, 1), "minio", RATE, 1.2),
+]
 
-    def figure(operation, size, connections, server, field):
-        row = results.get((operation, size, connections), {}).get(server)
-        return None if row is None or "error" in row else row.get(field)
 
-    def share(numerator, denominator):
-        return None if not numerator or not denominator else numerator / denominator
-
-    cpu, rate, flow = "server_cpu_ms_per_operation", "operations_per_s", "mib_per_s"
-    big = 256 * MIB
-    rows = [
-        (
-            "server CPU per 4 KiB PUT, 64 connections",
-            figure("put", 4096, 64, "ferrozone", cpu),
-            "ms",
-            0.20,
-            False,
-        ),
-        (
-            "server CPU per 4 KiB GET, 64 connections",
-            figure("get", 4096, 64, "ferrozone", cpu),
-            "ms",
-            0.08,
-            False,
-        ),
-        ("4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", rate), "/s", 3000, True),
-    ]
-
-    for connections in sorted({key[2] for key in results if key[1] == big}):
-        ours = figure("get", big, connections, "ferrozone", flow)
-        theirs = figure("get", big, connections, "nginx", flow)
-        rows.append((f"256 MiB GET to nginx, x{connections}", share(ours, theirs), "", 0.6, True))
-    for connections in sorted({key[2] for key in results if key[1] == big}):
-        ours = figure("put", big, connections, "ferrozone", flow)
-        title = (
-            f"256 MiB PUT to the lower of hashing ({hashing:,.0f} MiB/s) and disk ({disk:,.0f} "
-            f"MiB/s), x{connections}"
-        )
-        rows.append((title, share(ours, bound), "", 0.8, True))
-
+def aims(results):
+    """Returns a table of the aims that this run has measured."""
     lines = ["| aim | wanted | measured | |", "| --- | ---: | ---: | --- |"]
-    for title, value, unit, wanted, at_least in rows:
-        if value is None:
+    for cell, other, field, wanted in AIMS:
+        ours, theirs = (results.get(cell, {}).get(name, {}) for name in ("ferrozone", other))
+        if any("error" in row or not row.get(field) for row in (ours, theirs)):
             continue
-        met = value >= wanted if at_least else value <= wanted
-        shown = f"{value:,.0f}" if value >= 100 else f"{value:.3f}"
-        sign = "at least" if at_least else "at most"
+
+        (operation, size, connections), ratio = cell, ours[field] / theirs[field]
+        figure, sign = ("CPU", "at most") if field == CPU else ("rate", "at least")
+        is_met = ratio <= wanted if field == CPU else ratio >= wanted
+        title = f"{operation.upper()} {show_size(size)} x{connections}: {figure} to {other}'s"
         lines.append(
-            f"| {title} | {sign} {wanted:g}{unit} | {shown}{unit} | {'met' if met else 'MISSED'} |"
+            f"| {title} | {sign} {wanted} | {ratio:.2f} | {'met' if is_met else 'MISSED'} |"
         )
     return lines if len(lines) > 2 else []
 
@@ -763,7 +733,7 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     )
 
     lines += ["", *cell_table(results, names)]
-    table = aims(results, baselines, arguments.payload) if "ferrozone" in names else []
+    table = aims(results)
     if table:
         lines += ["", *table]
 
@@ -817,7 +787,7 @@ def main():
             f"--{name}", type=pathlib.Path, metavar="PATH", help="measure this program too"
         )
     parser.add_argument("--plot", type=pathlib.Path, help="write a picture of the rates (SVG) here")
-    parser.add_argument("--sizes", default="4KiB,64KiB,1MiB,256MiB")
+    parser.add_argument("--sizes", default="4KiB,64KiB,1MiB,64MiB")
     parser.add_argument("--connections", default="1,64")
     parser.add_argument("--duration", default="10s")
     parser.add_argument("--rounds", type=int, default=1, help="repeat all cells; the median counts")

@@ -53,8 +53,8 @@ pub struct ContainerScan {
     pub suspects: Vec<(LocalId, Extent)>,
     /// Number of pages or extents that the disk could not read.
     pub unreadable: u64,
-    /// Offset at which the last page that is not zero ends, and at least the end of the known
-    /// extents.
+    /// Offset at which the last page that is not zero ends, and at least the end of the known and
+    /// the suspect extents. A suspect is punched whole, so nothing else may be written into it.
     pub end: u64,
 }
 
@@ -143,7 +143,7 @@ pub fn scan(
                 offset += PAGE_BYTES;
             }
         }
-        scan.end = scan.end.max(offset);
+        scan.end = scan.end.max(offset).max(suspect_end);
     }
     Ok(scan)
 }

@@ -223,6 +223,15 @@ fn every_torn_page_of_an_extent_is_noticed() {
 }
 
 #[test]
+fn the_unwritten_rest_of_a_torn_extent_is_not_free() {
+    let mut image = build(&[(150_000, 0)]);
+    let (offset, size, _) = image.blocks[&10];
+    image.bytes[offset + PAGE_BYTES as usize..].fill(0);
+    let scanned = scan_bytes(&image.bytes, &header(1));
+    assert_eq!((scanned.suspects.len(), scanned.end as usize), (1, offset + size));
+}
+
+#[test]
 fn bytes_of_a_former_file_or_of_another_place_do_not_pass() {
     // The same container and generation with another salt, as left by an earlier file on the disk.
     let image = build(&[(5000, 0), (100_000, 0)]);

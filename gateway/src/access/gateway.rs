@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use client::key_reader::KeyReader;
-use client::key_writer::KeyWriter;
+use client::key_writer::{KeyWriter, LoanReturn};
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use delivery::minio::EventOrigin;
@@ -105,6 +105,7 @@ impl Gateway {
     ) -> Result<Arc<Self>, CallError> {
         let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
         let writer = KeyWriter::new(config.writer, session.clone(), datanodes.clone());
+        config.workers.start(&writer, LoanReturn);
         let reader = KeyReader::new(session.clone(), datanodes);
         let keys = SigningKeyCache::new(&config);
         let signers = Signers::new(config.policy_dialect());

@@ -10,25 +10,27 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use platform::task;
-use tokio::time::{Instant, sleep, timeout};
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use wire::block::{BlockEntry, Replication};
 use wire::chunk::ChunkRun;
 use wire::erasure::{ErasureCode, GetWriteCoding, WriteCoding};
 use wire::health::{PROGRESS_TIMEOUT, STALL_TIMEOUT};
 use wire::ids::{BlockId, BucketId, OmGroupId, WriteId};
-use wire::limits::{BUCKET_CACHE_TTL, LOAN_IDS_MAX};
+use wire::limits::BUCKET_CACHE_TTL;
 use wire::names::KeyName;
-use wire::om::{ReleaseBlocks, StageBlocks, WriteContext};
+use wire::om::{StageBlocks, WriteContext};
 use wire::status::{Failure, Status};
 
 use crate::block_write::BlockWrite;
 use crate::error::failure_of;
 use crate::loans::{LentBlock, Loans};
-use crate::service::{CallError, Datanodes};
+use crate::service::Datanodes;
 use crate::session::Session;
 use crate::stripe::{length_of, slice_runs};
 
@@ -253,6 +255,24 @@ impl KeySink {
     }
 }
 
+/// Returns the loans that a gateway no longer uses, so that OM can retire their containers.
+pub struct LoanReturn;
+
+impl Worker for LoanReturn {
+    type Owner = KeyWriter;
+
+    fn spec(&self, _: &KeyWriter) -> Spec {
+        let spec = Spec::new("loan-return", "loans", Duration::from_secs(60));
+        Spec { rests_first: true, ..spec }
+    }
+
+    async fn turn(&mut self, writer: &Arc<KeyWriter>) -> Result<Progress, Failure> {
+        let further = writer.further_loans.lock();
+        let all = further.values().chain([&writer.loans]);
+        Ok(Progress::done(all.map(|loans| loans.return_idle() as u64).sum()))
+    }
+}
+
 /// Durable blocks that no key refers to yet. Dropping this releases them, unless
 /// [`Self::committed`] was called.
 pub struct WrittenBlocks {
@@ -310,25 +330,7 @@ impl Drop for TakenBlocks {
         let ids = std::mem::take(self.ids.get_mut());
         let has_any = !ids.lent.is_empty() || ids.staged.is_some();
         if has_any && tokio::runtime::Handle::try_current().is_ok() {
-            task::spawn(release(self.loans.session().clone(), ids));
-        }
-    }
-}
-
-/// Releases blocks. OM ignores those that the session does not have.
-async fn release(session: Arc<Session>, TakenIds { lent, staged }: TakenIds) {
-    // The ids go first, so that a late call can no longer stage them.
-    let calls = lent.chunks(usize::from(LOAN_IDS_MAX)).map(|blocks| (blocks, None));
-    for (blocks, staged) in calls.chain(staged.map(|staged| (&[][..], Some(staged)))) {
-        let make = |context| ReleaseBlocks { context, blocks: blocks.to_vec(), loan: None, staged };
-        while let Err(error) = session.command(make).await {
-            tracing::debug!(%error, "blocks could not be released");
-            // A loan expires by itself, but staged blocks stay for as long as their session.
-            let is_needed = staged.is_some_and(|staged| staged.session == session.id());
-            if !is_needed || matches!(error, CallError::Rejected(_)) {
-                break;
-            }
-            sleep(STALL_TIMEOUT).await;
+            task::spawn(self.loans.session().clone().release(ids.lent, ids.staged));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The block ids that OM has lent to this gateway. Writers take them one by one.
 //!
 //! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan
-//! up when its token is about to expire, when a datanode refused its container, or when its session
-//! has ended. The unused ids go back to OM. A loan whose pipeline has a datanode that is suspected or
-//! full rests, and is used again when that is over.
+//! up when its token is about to expire, when a datanode refused its container, when its session
+//! has ended, or when it lies idle. The unused ids go back to OM. A loan whose pipeline has a datanode
+//! that is suspected or full rests, and is used again when that is over.
 //!
 //! A block goes to the first loan whose datanodes are idle, so a store with one writer fills one
 //! container, and short blocks share syncs. If all are busy, the block goes to those with the least
@@ -30,7 +30,7 @@ use wire::clock;
 use wire::health::STALL_TIMEOUT;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{LOAN_IDS_MAX, LOAN_USE_MS};
-use wire::om::{Loan, ReleaseBlocks, TakeLoan};
+use wire::om::{Loan, TakeLoan};
 use wire::status::{Failure, Status};
 
 use crate::error::failure_of;
@@ -55,6 +55,9 @@ const LOANS_MAX: usize = CONTAINERS_MAX + 2 * USELESS_LOANS_MAX;
 const SHARED_BYTES: u64 = 1 << 20;
 /// How long a datanode that lacked space is avoided. SCM knows of it by then.
 const FULL_DATANODE_TTL: Duration = Duration::from_secs(10);
+/// How long a loan is kept without use, unless no other was used since. Its container may have
+/// closed, and cannot be retired while the loan lasts.
+const IDLE_LOAN_TTL: Duration = Duration::from_secs(300);
 
 /// A block to write: its id, its datanodes, and the token that permits the write.
 #[derive(Debug)]
@@ -122,6 +125,8 @@ struct OpenLoan {
     session: SessionId,
     used: u16,
     taken_ms: u64,
+    /// When it arrived, or when its last id was handed out.
+    used_at: Instant,
     /// See [`Pipeline::redundancy`].
     redundancy: (bool, usize),
     /// The bytes under way in this loan, and then on each of its datanodes.
@@ -308,6 +313,24 @@ impl Loans {
         }
     }
 
+    /// Gives up the loans that have expired or lie idle. Returns how many.
+    pub(crate) fn return_idle(&self) -> usize {
+        let (session, now_ms, mut left) = (self.session.id(), clock::now_ms(), Vec::new());
+        for pool in self.pools.lock().values_mut() {
+            let last = pool.loans.iter().map(|open| open.used_at).max();
+            let (keep, leave): (VecDeque<_>, _) = pool.loans.drain(..).partition(|open| {
+                let is_idle = Some(open.used_at) != last && open.used_at.elapsed() >= IDLE_LOAN_TTL;
+                open.is_usable(session, now_ms) && !is_idle
+            });
+            pool.loans = keep;
+            left.extend(leave.into_iter().filter(|open| open.session == session));
+        }
+
+        let count = left.len();
+        self.return_loans(left);
+        count
+    }
+
     fn take_cached(
         self: &Arc<Self>,
         replication: Replication,
@@ -331,7 +354,7 @@ impl Loans {
         let taken = chosen.map(|(at, _)| {
             let open = &mut pool.loans[at];
             let local = LocalId(open.loan.first.0 + u64::from(open.used));
-            open.used += 1;
+            (open.used, open.used_at) = (open.used + 1, Instant::now());
             LentBlock {
                 block: BlockId { container: open.loan.container, local },
                 token: open.loan.token.clone(),
@@ -445,7 +468,8 @@ impl Loans {
         let of_members = pipeline.members.iter().map(|member| self.loads.of(member.id));
         let loads = std::iter::once(LoadCounter::default()).chain(of_members).collect();
         let redundancy = pipeline.redundancy();
-        let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms, redundancy, loads };
+        let (used, used_at) = (0, Instant::now());
+        let open = OpenLoan { loan, pipeline, session, used, taken_ms, used_at, redundancy, loads };
 
         // The container may have been given up while OM answered. But if OM lends it although it
         // was asked to avoid it, there is no other.
@@ -469,31 +493,16 @@ impl Loans {
         Ok(avoids)
     }
 
-    fn return_loans(self: &Arc<Self>, loans: Vec<OpenLoan>) {
-        if loans.is_empty() {
-            return;
+    /// Returns only ids that were never handed out, because a writer may still commit the others.
+    fn return_loans(&self, loans: Vec<OpenLoan>) {
+        let unused = |OpenLoan { loan, used, .. }| {
+            let Loan { container, first, count, .. } = loan;
+            (used..count)
+                .map(move |at| BlockId { container, local: LocalId(first.0 + u64::from(at)) })
+        };
+        let ids: Vec<BlockId> = loans.into_iter().flat_map(unused).collect();
+        if !ids.is_empty() {
+            platform::task::spawn(self.session.clone().release(ids, None));
         }
-        let session = self.session.clone();
-        platform::task::spawn(async move {
-            for open in loans {
-                // Return only ids that were never handed out, because a writer may still commit the
-                // others. If this fails, OM takes the ids back when the loan expires or the session
-                // ends.
-                let unused = open.loan.first.0 + u64::from(open.used)
-                    ..open.loan.first.0 + u64::from(open.loan.count);
-                let blocks: Vec<BlockId> = unused
-                    .map(|local| BlockId { container: open.loan.container, local: LocalId(local) })
-                    .collect();
-                let make = |context| ReleaseBlocks {
-                    context,
-                    blocks: blocks.clone(),
-                    loan: None,
-                    staged: None,
-                };
-                if let Err(error) = session.command(make).await {
-                    tracing::debug!(loan = %open.loan.id, %error, "a loan could not be returned");
-                }
-            }
-        });
     }
 }

@@ -28,12 +28,14 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use platform::worker::{Progress, Spec, Worker, Workers};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use wire::health::STALL_TIMEOUT;
 use wire::host::HostPort;
-use wire::ids::{OmGroupId, SessionId};
+use wire::ids::{BlockId, OmGroupId, SessionId, WriteId};
+use wire::limits::LOAN_IDS_MAX;
 use wire::om::{
-    EndSession, OmCall, OmRequest, OpenGroupSession, OpenSession, Rejection, RenewSession, Route,
-    WriteContext,
+    EndSession, OmCall, OmRequest, OpenGroupSession, OpenSession, Rejection, ReleaseBlocks,
+    RenewSession, Route, WriteContext,
 };
 use wire::status::{Failure, Status};
 
@@ -63,7 +65,7 @@ pub struct Session {
     group: OmGroupId,
     /// The sessions with the other groups. Only that with group 0 has any.
     further: Mutex<BTreeMap<OmGroupId, Arc<Session>>>,
-    /// Stops the renewal, which would open ended sessions again while `close` waits for others.
+    /// Stops the renewal and the releases, which would open ended sessions again.
     is_closed: AtomicBool,
 }
 
@@ -186,6 +188,31 @@ impl Session {
         }
     }
 
+    /// Gives back block ids, and then staged blocks. OM ignores what the session does not have.
+    ///
+    /// It tries for as long as the session lasts. Ids that stayed on loan would keep their blocks'
+    /// space for days, and their container from being converted or retired.
+    pub(crate) async fn release(self: Arc<Self>, ids: Vec<BlockId>, staged: Option<WriteId>) {
+        let owner = self.id();
+
+        // The ids go first, so that a late call can no longer stage them.
+        let calls = ids.chunks(usize::from(LOAN_IDS_MAX)).map(|blocks| (blocks, None));
+        for (blocks, staged) in calls.chain(staged.map(|staged| (&[][..], Some(staged)))) {
+            let make =
+                |context| ReleaseBlocks { context, blocks: blocks.to_vec(), loan: None, staged };
+            while let Err(error) = self.command(make).await {
+                tracing::debug!(%error, "blocks could not be released");
+                if matches!(error, CallError::Rejected(_)) {
+                    break;
+                }
+                sleep(STALL_TIMEOUT).await;
+                if self.id() != owner || self.is_closed.load(Ordering::Relaxed) {
+                    return;
+                }
+            }
+        }
+    }
+
     async fn reopen(&self, ended: SessionId) -> Result<(), CallError> {
         let _one_at_a_time = self.reopening.lock().await;
         if self.id() != ended {
@@ -205,6 +232,7 @@ impl Session {
     /// Ends the session, so that OM takes its loans back at once.
     pub async fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
+        self.further.lock().values().for_each(|it| it.is_closed.store(true, Ordering::Relaxed));
         join(self.end(), join_all(self.further().iter().map(|session| session.end()))).await;
     }
 
@@ -318,7 +346,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
     use async_trait::async_trait;
-    use wire::om::{OmReply, OmRequest, ReleaseBlocks};
+    use wire::ids::{ContainerId, LocalId};
+    use wire::om::{OmReply, OmRequest};
 
     use super::*;
     use crate::failover::OmClient;
@@ -386,6 +415,15 @@ mod tests {
         let seen: Vec<(u64, u64)> =
             om.seen.lock().iter().map(|c| (c.sequence, c.acknowledged)).collect();
         assert_eq!(seen, [(1, 1), (1, 1), (1, 1), (2, 2)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ids_are_released_once_om_answers_again() {
+        let om = flaky_om(3);
+        // Without a client that repeats calls, each failure reaches the session.
+        let session = Session::open(om.clone()).await.unwrap();
+        session.release(vec![BlockId { container: ContainerId(1), local: LocalId(1) }], None).await;
+        assert_eq!(om.seen.lock().len(), 4);
     }
 
     #[tokio::test]

@@ -1,8 +1,13 @@
 //! Writes bodies of all sizes as blocks, reads them back, and checks that blocks that nobody
 //! commits are released.
 
-use crate::cluster::{BLOCK_BYTES, BLOCK_MAX, Cluster, bucket, page_of, pattern};
+use std::time::Duration;
+
+use crate::cluster::{BLOCK_BYTES, BLOCK_MAX, Cluster, LOAN_IDS, bucket, page_of, pattern};
 use client::key_reader::KeyReader;
+use client::key_writer::LoanReturn;
+use platform::worker::Workers;
+use tokio::time::sleep;
 use wire::block::{
     BlockEntry,
     Replication::{One, Three},
@@ -89,7 +94,24 @@ async fn abandoned_blocks_are_released_whether_they_were_staged_or_not() {
     let finished = cluster.begin(One, &pattern(3 * BLOCK_BYTES)).await.unwrap().finish().await;
     drop(finished.unwrap());
 
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     let (state, stored) = (cluster.om.state.lock(), cluster.nodes[0].blocks.lock());
     assert!(state.staged.is_empty() && stored.keys().all(|id| state.released.contains(id)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_loans_are_returned_except_the_one_in_use() {
+    let cluster = Cluster::of(1).await;
+    Workers::default().start(&cluster.writer, LoanReturn);
+    // The first body has a second loan fetched ahead.
+    for _ in 0..2 {
+        cluster.put(One, &pattern(5)).await.0.unwrap();
+        sleep(Duration::from_secs(100)).await;
+    }
+    assert!(cluster.om.state.lock().released.is_empty());
+
+    sleep(Duration::from_secs(600)).await;
+    assert_eq!(cluster.om.state.lock().released.len(), usize::from(LOAN_IDS));
+    let next = cluster.put(One, &pattern(5)).await.0.unwrap()[0].block;
+    assert_eq!(next.local.0, 2);
 }

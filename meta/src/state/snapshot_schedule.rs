@@ -23,7 +23,7 @@ pub(crate) struct DueSteps {
     pub(crate) takes: bool,
     /// The oldest snapshot that has expired.
     pub(crate) expired: Option<SnapshotEntry>,
-    /// The number of the bucket's scheduled snapshots.
+    /// The number of the bucket's snapshots of all kinds. Each costs the read of a row.
     pub(crate) count: usize,
 }
 
@@ -39,6 +39,7 @@ pub(crate) fn due(
     };
     let every_ms = u64::from(schedule.every_seconds) * 1000;
     let mut scheduled = snapshot::list(rows, bucket.id)?;
+    let count = scheduled.len();
     scheduled.retain(|(_, row)| row.info.kind == SnapshotKind::Scheduled);
 
     // A date in the future, from a wrong clock, must not stop the schedule.
@@ -56,8 +57,7 @@ pub(crate) fn due(
         expired = None;
     }
 
-    let count = scheduled.len();
-    let has_place = expired.is_some() || count < SnapshotKind::Scheduled.count_max();
+    let has_place = expired.is_some() || scheduled.len() < SnapshotKind::Scheduled.count_max();
     Ok(DueSteps { takes: takes && has_place, expired, count })
 }
 

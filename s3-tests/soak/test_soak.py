@@ -3,6 +3,7 @@
 `FERROZONE_SOAK_MINUTES` changes the duration. Each fault happens at least once.
 """
 
+import collections
 import concurrent.futures
 import contextlib
 import itertools
@@ -10,6 +11,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import statistics
@@ -29,9 +31,13 @@ from soak.loads import CheckedLoad, Rclone, Restic, differences
 
 SECONDS = 60 * float(os.environ.get("FERROZONE_SOAK_MINUTES", 60))
 DEADLINE_S = 600
+# What a killed gateway has written stays until its session ends, after at most 12 minutes.
+SPACE_DEADLINE_S = 1000
 MIB = 1 << 20
 # Its header, its seal, and the file system's own pages.
 EMPTY_CONTAINER_BYTES = 16 << 10
+# `open_files_max` of a node's datanodes together.
+CACHED_FILES_MAX = 513
 DISKS = ["data", "d2", "d3"]
 SETTINGS = {
     "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
@@ -128,29 +134,64 @@ class Cluster:
             self.wait_until_safe()
 
 
+def kind_of(descriptor):
+    """Returns a word such as `socket` or `.container (deleted)`."""
+    try:
+        target = descriptor.readlink()
+    except FileNotFoundError:
+        return "closed"
+    return target.suffix or re.sub(r"[-:\d].*", "", target.name)
+
+
 class Usage:
     """Samples the resident bytes and the descriptors of a node's process."""
 
     def __init__(self, node):
         self.node, self.samples = node, {}
 
+    def folder(self):
+        return pathlib.Path(f"/proc/{self.node.processes[-1].pid}")
+
+    def sample(self):
+        pages = int((self.folder() / "statm").read_text().split()[1])
+        kinds = collections.Counter(map(kind_of, (self.folder() / "fd").iterdir()))
+        others = kinds.total() - kinds[".container"]
+        return pages * os.sysconf("SC_PAGE_SIZE"), others, kinds
+
     def run(self, ended):
         while not ended.wait(2):
-            folder = pathlib.Path(f"/proc/{self.node.processes[-1].pid}")
             with contextlib.suppress(OSError):
-                pages = int((folder / "statm").read_text().split()[1])
-                sample = (pages * os.sysconf("SC_PAGE_SIZE"), len(os.listdir(folder / "fd")))
-                self.samples.setdefault(folder, []).append(sample)
+                self.samples.setdefault(self.folder(), []).append(self.sample())
 
     def check(self):
-        """Compares the last quarter of the last process's life with the second one."""
+        """Compares the last quarter of the last process's life with the second one.
+
+        The files of containers stay open in a cache, and each fault makes more containers. So they
+        are compared with the cache's size, and again by `check_at_rest`.
+        """
         *_, samples = self.samples.values()
         quarter = len(samples) // 4
-        for at, (what, slack) in enumerate([("bytes", 32 * MIB), ("descriptors", 32)]):
+        for resident, _, kinds in samples[:: max(1, quarter // 2)]:
+            print(f"{resident // MIB} MiB, descriptors: {dict(kinds.most_common())}")
+
+        for at, (what, slack) in enumerate([("bytes", 32 * MIB), ("other descriptors", 32)]):
             values = [sample[at] for sample in samples]
             early, late = map(statistics.median, (values[quarter:][:quarter], values[-quarter:]))
             print(f"{what}: {early:.0f} in the second quarter, {late:.0f} in the last")
             assert late <= 1.25 * early + slack, f"its {what} do not level off"
+        assert max(kinds[".container"] for *_, kinds in samples) <= CACHED_FILES_MAX
+
+    def check_at_rest(self):
+        """Waits until the emptied node has no more descriptors than in the first quarter."""
+        *_, samples = self.samples.values()
+        early = statistics.median(kinds.total() for *_, kinds in samples[: len(samples) // 4])
+
+        def has_as_few():
+            *_, kinds = self.sample()
+            print(f"{kinds.total()} descriptors at rest, {early:.0f} in the first quarter")
+            return kinds.total() <= early
+
+        wait_until("as few descriptors as at first", has_as_few, SPACE_DEADLINE_S, 10)
 
 
 def make_buckets(cluster, remote):
@@ -235,7 +276,13 @@ def check_that_space_returns(cluster, s3):
             print(f"{len(used)} container files take {sum(used)} bytes", flush=True)
             return all(it <= EMPTY_CONTAINER_BYTES for it in used)
 
-    wait_until("containers without data", is_free, DEADLINE_S, 10)
+    try:
+        wait_until("containers without data", is_free, SPACE_DEADLINE_S, 10)
+    except AssertionError:
+        sizes = {str(file): file.stat().st_blocks * 512 for file in cluster.containers()}
+        left = {file: size for file, size in sizes.items() if size > EMPTY_CONTAINER_BYTES}
+        print(json.dumps(cluster.listed()), cluster.first.run("ferrozone status").stdout)
+        pytest.fail(f"these files keep their space: {left}")
 
 
 def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
@@ -282,6 +329,9 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     assert damaged, "the rot has hit no live block"
     cluster.scrub()
 
-    usage.check()
-    check_that_space_returns(cluster, root.s3)
+    try:
+        usage.check()
+    finally:
+        check_that_space_returns(cluster, root.s3)
+    usage.check_at_rest()
     assert not [node.ip for node in cluster.nodes if "panicked" in node.log()]

@@ -75,7 +75,12 @@ class Cluster:
             pytest.fail(self.first.run("ferrozone status").stdout)
 
     def listed(self):
-        return json.loads(self.first("ferrozone admin container list --json"))["items"]
+        """Returns all containers. After an hour, the first pages have only deleted ones."""
+        items, after = [], "0"
+        while after:
+            page = json.loads(self.first(f"ferrozone admin container list --json --after {after}"))
+            items, after = items + page["items"], page.get("next")
+        return items
 
     def containers(self):
         return [file for node in self.nodes for file in node.home.rglob("*.container")]

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use client::service::call_scm;
 use scm::{Scm, ScmConfig};
@@ -21,9 +22,12 @@ use wire::scm::{
     RegistrationReply, ReplicaCondition, ReplicaReport, SyncLeases,
 };
 use wire::status::Failure;
+use wire::worker::WorkerActivity::Idle;
+use wire::worker::WorkerStatus;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(77));
-pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+const HOUR_MS: u64 = 60 * 60 * 1000;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// A clock that only the test moves.
 #[derive(Default)]
@@ -57,8 +61,19 @@ impl TestScm {
     }
 
     pub(crate) async fn open_with(config: ScmConfig, clock: Arc<ManualClock>) -> Self {
+        let (workers, is_manual) =
+            (config.workers.clone(), config.heartbeat_interval_ms == HOUR_MS);
         let scm = Scm::open_with(config, clock.clone()).await.unwrap();
         scm.wait_ready().await.unwrap();
+
+        // A new leader's workers take a turn at once, which must not fall into the test.
+        let are_resting = |statuses: Vec<WorkerStatus>| {
+            let rests = |it: &WorkerStatus| it.last_turn_ms.is_some() && it.activity == Idle;
+            statuses.iter().any(|it| it.name == "container-monitor") && statuses.iter().all(rests)
+        };
+        while is_manual && !are_resting(workers.report().statuses()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         Self { scm, clock }
     }
 
@@ -174,7 +189,7 @@ pub(crate) fn config(dir: &Path) -> ScmConfig {
     config.log_segment_bytes = 1 << 20;
     config.container_bytes_max = 16 << 20;
     // The worker must not interfere, because the test decides what happens when.
-    config.heartbeat_interval_ms = 3_600_000;
+    config.heartbeat_interval_ms = HOUR_MS;
     config
 }
 

@@ -298,8 +298,7 @@ impl Container {
     fn check_file(self: &Arc<Self>, file: &dyn BlockFile) -> Result<(), BlockError> {
         let length =
             file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
-        let page = file.read_at(0, PAGE_BYTES as usize).unwrap_or_default();
-        let is_another = ContainerHeader::decode(&page).is_some_and(|found| found != self.header);
+        let is_another = self.is_another_file(file);
 
         let mut state = self.state.lock();
         state.is_unchecked = false;
@@ -315,6 +314,12 @@ impl Container {
             self.record_damage("its file is not the one that the index describes");
         }
         Ok(())
+    }
+
+    /// Returns whether a file has an intact header that is not this replica's. Blocking.
+    pub(crate) fn is_another_file(&self, file: &dyn BlockFile) -> bool {
+        let page = file.read_at(0, PAGE_BYTES as usize).unwrap_or_default();
+        ContainerHeader::decode(&page).is_some_and(|found| found != self.header)
     }
 
     /// Checks that the file still has its name. An open file stays readable without one, so no read

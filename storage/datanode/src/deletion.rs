@@ -10,6 +10,8 @@
 //!
 //! Invariants:
 //! * An extent is punched only if its header or trailer names the block, or if it begins with zeros.
+//! * One that is torn or begins with zeros is punched only in the replica's own file, and only up to
+//!   the next header.
 //! * Repeating a deletion transaction changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,8 +154,9 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
 
     let file = container.file()?;
     for (local, extent) in &due {
-        if is_punchable(container, *local, extent)? {
-            let punched = file.punch(extent.offset, extent.size);
+        let size = punchable_bytes(container, *local, extent)?;
+        if size > 0 {
+            let punched = file.punch(extent.offset, size);
             punched.map_err(|error| disk.io_failed("punch a block", error))?;
         }
     }
@@ -171,20 +174,24 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     disk.flush_index_with(batch, false, &[])
 }
 
-/// Checks that an extent belongs to the deleted block, so that a wrong index cannot destroy another
-/// block.
-fn is_punchable(
+/// Returns how many bytes from its start may be punched of a deleted block's extent, so that a wrong
+/// index cannot destroy another block.
+fn punchable_bytes(
     container: &Arc<Container>,
     local: LocalId,
     extent: &Extent,
-) -> Result<bool, BlockError> {
+) -> Result<u64, BlockError> {
     let reader = ExtentReader::new(container, local, *extent)?;
     if reader.has_header()? || reader.has_trailer()? {
-        return Ok(true);
+        // 0.3.0 may have put a repaired block into the unwritten rest of a torn extent.
+        let is_torn = extent.length == 0;
+        return if is_torn { reader.bytes_before_next_header() } else { Ok(extent.size) };
     }
+    // A crash may have interrupted its punch.
     let head = reader.read(0, container.layout.header_bytes() as u64)?;
     if head.as_ref().is_some_and(|head| head.iter().all(|byte| *byte == 0)) {
-        return Ok(true);
+        let is_another = container.is_another_file(&*container.file()?);
+        return if is_another { Ok(0) } else { reader.bytes_before_next_header() };
     }
 
     // A bad sector takes both ends of a small block. That costs its space, and nothing else.
@@ -194,7 +201,7 @@ fn is_punchable(
     } else {
         tracing::info!(block = %container.block(local), "kept the space of a damaged extent");
     }
-    Ok(false)
+    Ok(0)
 }
 
 /// Stops taking blocks and seals the container durably once no write is under way. Call it again

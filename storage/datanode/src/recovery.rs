@@ -15,6 +15,7 @@
 //!
 //! Invariants:
 //! * A block is accepted only if every byte is right.
+//! * No suspect extent overlaps a block that is found.
 //! * Nothing is punched or overwritten here.
 //!
 //! Not here: sealing open containers and resuming deletions (`open`).
@@ -32,7 +33,7 @@ use crate::layout::ContainerLayout;
 use platform::disk::{BlockFile, is_process_error};
 
 /// Number of bytes examined per read.
-const WINDOW_BYTES: usize = 1 << 20;
+pub(crate) const WINDOW_BYTES: usize = 1 << 20;
 
 /// A page to compare with. That is much faster than testing each byte, and unfinished writes can
 /// leave long holes.
@@ -103,11 +104,8 @@ pub fn scan(
             continue;
         }
 
-        // Space belongs to one write forever, so no other extent can begin inside a suspect one.
         let candidate = layout.decode_header(page, offset, &header.salt).filter(|extent| {
-            offset >= suspect_end
-                && belongs_to(extent, header)
-                && offset + layout.extent_bytes(extent.reserved) <= gap_end
+            belongs_to(extent, header) && offset + layout.extent_bytes(extent.reserved) <= gap_end
         });
         let Some(extent) = candidate else {
             scan.suspect_pages += 1;
@@ -115,6 +113,12 @@ pub fn scan(
             scan.end = scan.end.max(offset);
             continue;
         };
+
+        // A repair can follow a torn write that reached beyond the file's end. Nothing but pages
+        // is left of that write, because its extent must never be punched.
+        if offset < std::mem::take(&mut suspect_end) {
+            scan.suspects.pop();
+        }
 
         let size = layout.extent_bytes(extent.reserved);
         let whole = read_whole(file, header, layout, &extent, offset).or_else(|error| {

@@ -24,10 +24,11 @@ use wire::limits::CHUNK_BYTES;
 use crate::container::{Container, EMPTY_EXTENT, PinnedBlock};
 use crate::disk::Disk;
 use crate::error::BlockError;
-use crate::extent::{ContainerHeader, decode_crcs};
+use crate::extent::{ContainerHeader, PAGE_BYTES, decode_crcs};
 use crate::index::Extent;
 use crate::layout::ContainerLayout;
 use crate::read::RUN_CHUNKS;
+use crate::recovery::WINDOW_BYTES;
 
 /// A block's length and digest, and the CRCs of its chunks, which match them.
 #[derive(Debug, Clone)]
@@ -140,6 +141,27 @@ impl ExtentReader {
             (trailer.block, trailer.generation) == (self.block(), self.header.generation)
                 && (trailer.length, trailer.digest) == (self.extent.length, self.extent.digest)
         }))
+    }
+
+    /// Returns the number of the extent's bytes that come before the header of another extent, or
+    /// before a place that cannot be read and may hide one.
+    pub(crate) fn bytes_before_next_header(&self) -> Result<u64, BlockError> {
+        let Extent { offset, size, .. } = self.extent;
+        let file_end =
+            self.file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
+        let end = size.min(file_end.saturating_sub(offset));
+
+        for start in (PAGE_BYTES..end).step_by(WINDOW_BYTES) {
+            let length = (end - start).min(WINDOW_BYTES as u64);
+            let Some(bytes) = self.read(start, length)? else { return Ok(start) };
+            for (number, page) in (0..).zip(bytes.chunks(PAGE_BYTES as usize)) {
+                let at = start + number * PAGE_BYTES;
+                if self.layout.decode_header(page, offset + at, &self.header.salt).is_some() {
+                    return Ok(at);
+                }
+            }
+        }
+        Ok(size)
     }
 
     /// Returns the stored chunk list, if it is intact.

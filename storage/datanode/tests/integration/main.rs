@@ -9,6 +9,7 @@ mod faults;
 mod format_container;
 mod harness;
 mod open;
+mod punch;
 mod rebuild;
 mod repair;
 mod rewrite;

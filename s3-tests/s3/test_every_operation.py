@@ -455,7 +455,17 @@ def call(caller, request):
     return caller.admin(request.method, request.path, **request.rest)
 
 
-def test_every_route_of_the_admin_api(root, limited, strangers):
+@pytest.fixture
+def other_root(tmp_path):
+    """The root of another server, whose rotation ends no session of the other tests."""
+    server = servers.make(tmp_path)
+    try:
+        yield Caller(server.start())
+    finally:
+        server.end()
+
+
+def test_every_route_of_the_admin_api(root, other_root, limited, strangers):
     requests = admin_requests(root)
     assert {"GetStatus", "ImportAccessKey", "TakeOverBucket"} < set(requests)
     powerful = root.new_user()
@@ -479,9 +489,10 @@ def test_every_route_of_the_admin_api(root, limited, strangers):
         root.set_policy(user, allow("admin:*"), deny(f"admin:{name}"))
         assert call(user, request).status == 403, name
         root.set_policy(user, allow(f"admin:{name}"))
-        answers = [call(user, request), call(root, request)]
-        if name == "CreateJoinToken":
-            # A token is worth the cluster key, so no policy can give a user one.
+        owner = other_root if name == "RotateClusterKey" else root
+        answers = [call(user, request), call(owner, request)]
+        if name in ("CreateJoinToken", "RotateClusterKey"):
+            # These are worth the cluster key, so no policy can allow them to a user.
             assert answers.pop(0).status == 403
         for answer in answers:
             if answer.status not in (200, 404, 409) or b'"no_route"' in answer.body[:100]:

@@ -2,10 +2,12 @@
 
 import hashlib
 import itertools
+import math
 import random
 import shutil
 import subprocess
 import threading
+import time
 
 import botocore.exceptions
 
@@ -14,6 +16,8 @@ from harness.disk_set import CLIENT_ERRORS
 from harness.running import read_tree
 
 KEYS = 40
+# Time after which a failed change can no longer take effect.
+SETTLE_S = 180
 SIZES = [0, 100, 4000, 4000, 70_000, 70_000, 900_000, 2_500_000]
 PROGRAM_TIMEOUT_S = 600
 
@@ -63,20 +67,28 @@ class CheckedLoad(Load):
     """Writes, renames, deletes and reads in one bucket, through any of the gateways.
 
     `model` has the digests that each key may have. A change that failed may still take effect, so
-    its keys keep both possibilities and are only read from then on.
+    its keys keep both possibilities and are only read for `SETTLE_S`. Then they are used again, so
+    that the store does not grow, and growing memory means a leak.
     """
 
     def __init__(self, bucket, clients):
         super().__init__(bucket)
         self.clients, self.model, self.numbers = clients, {}, itertools.count()
+        # The keys that are only read, each with the time until which that holds.
+        self.read_only = {}
 
     def step(self):
-        certain = [key for key, allowed in self.model.items() if len(allowed) == 1]
+        s3 = self.chance.choice(self.clients)
+        for key, until in self.read_only.items():
+            if until < time.monotonic():
+                return self.check(s3, key, settles=True)
+
+        certain = [key for key in self.model if key not in self.read_only]
         if len(certain) < KEYS:
             self.model[f"key{next(self.numbers)}"] = {None}
             return True
 
-        s3, (key, other) = self.chance.choice(self.clients), self.chance.sample(certain, 2)
+        key, other = self.chance.sample(certain, 2)
         target, kind = {"Bucket": self.name, "Key": key}, self.chance.random()
         if kind < 0.4:
             return self.check(s3, self.chance.choice(list(self.model)))
@@ -88,6 +100,15 @@ class CheckedLoad(Load):
         body = self.chance.randbytes(self.chance.choice(SIZES))
         return self.change({key: digest(body)}, s3.put_object, **target, Body=body)
 
+    def keep(self, s3, prefix):
+        """Writes an object of each size that no step changes. It can be repeated if it fails."""
+        for number, size in enumerate(SIZES):
+            key = f"{prefix}/{number}"
+            body = random.Random(f"{self.name}/{key}").randbytes(size)
+            s3.put_object(Bucket=self.name, Key=key, Body=body)
+            with self.lock:
+                self.model[key], self.read_only[key] = {digest(body)}, math.inf
+
     def change(self, changes, call, **arguments):
         try:
             call(**arguments)
@@ -95,17 +116,21 @@ class CheckedLoad(Load):
             self.check_refusal(error)
             for key, new in changes.items():
                 self.model[key] = self.model[key] | {new}
+                self.read_only[key] = time.monotonic() + SETTLE_S
             return False
         self.model |= {key: {new} for key, new in changes.items()}
         return True
 
-    def check(self, s3, key):
+    def check(self, s3, key, settles=False):
         try:
             found = read(s3, self.name, key)
         except CLIENT_ERRORS as error:
             self.check_refusal(error)
             return False
         assert found in self.model[key], f"a wrong read of {self.name}/{key}"
+        if settles:
+            self.model[key] = {found}
+            del self.read_only[key]
         return True
 
     @staticmethod

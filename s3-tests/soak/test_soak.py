@@ -36,12 +36,14 @@ SPACE_DEADLINE_S = 1000
 MIB = 1 << 20
 # Its header, its seal, and the file system's own pages.
 EMPTY_CONTAINER_BYTES = 16 << 10
-# `open_files_max` of a node's datanodes together.
-CACHED_FILES_MAX = 513
+# These first rounds write objects that must outlast all later faults.
+KEEPING_ROUNDS = 12
 DISKS = ["data", "d2", "d3"]
 SETTINGS = {
     "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
     "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
+    # A larger cache would still be filling at the end, which looks like a leak.
+    "FERROZONE_OM__CACHE": "4MiB",
     "FERROZONE_OM__DELETE_GRACE": "30s",
     "FERROZONE_OM__LIFECYCLE_DAY": "10s",
     "FERROZONE_OM__LIFECYCLE_DAY_IN_CLUSTER": "true",
@@ -160,8 +162,7 @@ class Usage:
     def sample(self):
         pages = int((self.folder() / "statm").read_text().split()[1])
         kinds = collections.Counter(map(kind_of, (self.folder() / "fd").iterdir()))
-        others = kinds.total() - kinds[".container"]
-        return pages * os.sysconf("SC_PAGE_SIZE"), others, kinds
+        return pages * os.sysconf("SC_PAGE_SIZE"), kinds.total(), kinds
 
     def run(self, ended):
         while not ended.wait(2):
@@ -169,22 +170,17 @@ class Usage:
                 self.samples.setdefault(self.folder(), []).append(self.sample())
 
     def check(self):
-        """Compares the last quarter of the last process's life with the second one.
-
-        The files of containers stay open in a cache, and each fault makes more containers. So they
-        are compared with the cache's size, and again by `check_at_rest`.
-        """
+        """Compares the last quarter of the last process's life with the second one."""
         *_, samples = self.samples.values()
         quarter = len(samples) // 4
         for resident, _, kinds in samples[:: max(1, quarter // 2)]:
             print(f"{resident // MIB} MiB, descriptors: {dict(kinds.most_common())}")
 
-        for at, (what, slack) in enumerate([("bytes", 32 * MIB), ("other descriptors", 32)]):
+        for at, (what, slack) in enumerate([("bytes", 32 * MIB), ("descriptors", 32)]):
             values = [sample[at] for sample in samples]
-            early, late = map(statistics.median, (values[quarter:][:quarter], values[-quarter:]))
-            print(f"{what}: {early:.0f} in the second quarter, {late:.0f} in the last")
-            assert late <= 1.25 * early + slack, f"its {what} do not level off"
-        assert max(kinds[".container"] for *_, kinds in samples) <= CACHED_FILES_MAX
+            medians = [statistics.median(values[n * quarter :][:quarter]) for n in range(4)]
+            print(f"{what} in each quarter: {medians}")
+            assert medians[3] <= 1.25 * medians[1] + slack, f"its {what} do not level off"
 
     def check_at_rest(self):
         """Waits until the emptied node has no more descriptors than in the first quarter."""
@@ -311,6 +307,8 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
         for number, fault in enumerate(faults()):
             print(f"{time.monotonic() - start:5.0f} s: {fault.__name__}", flush=True)
             patiently(put, root.s3, "expiring", f"key{number}", os.urandom(100_000))
+            for load in checked if number < KEEPING_ROUNDS else []:
+                patiently(load.keep, root.s3, f"kept{number}")
             with snapshot_of(root, checked[number % 2], f"round{number}"):
                 fault()
                 time.sleep(10)

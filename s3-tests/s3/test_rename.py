@@ -158,6 +158,17 @@ def test_a_retry_does_not_take_a_new_source(s3, bucket):
     assert bodies_of(s3, bucket) == {"a": b"second", "b": b"first", "c": b"third"}
 
 
+def test_a_retry_succeeds_while_the_bucket_changes(s3, bucket):
+    put(s3, bucket, "a", b"1")
+    assert rename(s3, bucket, ClientToken="t") == OK
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
+        for status in ["Enabled", "Suspended"] * 50:
+            change = pool.submit(set_versioning, s3, bucket, status)
+            retries = [pool.submit(rename, s3, bucket, ClientToken="t") for _ in range(6)]
+            assert {it.result() for it in retries} == {OK}
+            change.result()
+
+
 @pytest.mark.parametrize("versioning", [None, "Enabled", "Suspended"])
 def test_a_rename_onto_itself_changes_nothing(s3, bucket, versioning):
     if versioning:
@@ -198,7 +209,9 @@ def test_a_policy_can_demand_a_redirect(root, s3, bucket):
     put(s3, bucket, "plain", b"2")
     has_none = {"Null": {"s3:x-amz-website-redirect-location": "true"}}
     user = root.new_user(allow("*"), deny("s3:PutObject", Condition=has_none))
-    assert (rename(user.s3, bucket), rename(user.s3, bucket, "plain")) == (OK, DENIED)
+    for _ in range(2):
+        assert rename(user.s3, bucket, ClientToken="t") == OK
+    assert rename(user.s3, bucket, "plain") == DENIED
 
 
 def test_a_policy_can_demand_full_control_for_the_bucket_owner(root, s3, alt_root):

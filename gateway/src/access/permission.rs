@@ -1108,9 +1108,33 @@ impl RequestContext {
 
     /// Like [`Self::with_bucket_of`], but permission may still depend on the object. `work` looks
     /// it up and calls [`Self::authorize_found_object`].
-    pub(crate) async fn with_object_of<T, Fut>(
+    pub(crate) fn with_object_of<T, Fut>(
         &self,
         subject: AccessResource<'_>,
+        work: impl Fn(AuthorizedBucket) -> Fut,
+    ) -> impl Future<Output = Result<T, AttemptError>>
+    where
+        Fut: Future<Output = Result<T, AttemptError>>,
+    {
+        self.decide_until_current(subject, true, work)
+    }
+
+    /// Like [`Self::with_bucket`], but permission is only that of [`Self::bucket`]. So `work` must
+    /// change nothing, and show nothing of an object.
+    pub(crate) async fn with_early_permission<T, Fut>(
+        &self,
+        work: impl Fn(AuthorizedBucket) -> Fut,
+    ) -> Result<T, S3Error>
+    where
+        Fut: Future<Output = Result<T, AttemptError>>,
+    {
+        Ok(self.decide_until_current(self.target()?, false, work).await?)
+    }
+
+    async fn decide_until_current<T, Fut>(
+        &self,
+        subject: AccessResource<'_>,
+        is_final: bool,
         work: impl Fn(AuthorizedBucket) -> Fut,
     ) -> Result<T, AttemptError>
     where
@@ -1119,7 +1143,7 @@ impl RequestContext {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let bucket = self.bucket_of(subject, true).await?;
+            let bucket = self.bucket_of(subject, is_final).await?;
             let (info, rules) = (bucket.info.clone(), bucket.rules.clone());
             let started_at = Instant::now();
 

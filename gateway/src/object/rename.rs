@@ -182,7 +182,9 @@ async fn is_repeat(
     receipt: Option<RenameReceipt>,
 ) -> Result<bool, S3Error> {
     let Some(receipt) = receipt else { return Ok(false) };
-    let found = find(context, &context.fresh_bucket().await?, context.key()?).await?;
+    // The source is gone, so no policy can be asked about what would move along with it.
+    let look_up = |bucket| async move { Ok(find(context, &bucket, context.key()?).await?) };
+    let found = context.with_early_permission(look_up).await?;
     match found.and_then(|object| object.renamed_by) {
         Some(earlier) if earlier.token == receipt.token && earlier != receipt => {
             Err(S3Error::bad_request(

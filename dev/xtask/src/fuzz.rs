@@ -78,6 +78,8 @@ impl<'a> Run<'a> {
 
         let child = fuzzer(workspace)
             .args(LIMITS)
+            // That schedule sorts features by insertion, and a server has a hundred thousand.
+            .arg("-entropic=0")
             .arg(format!("-max_total_time={}", arguments.seconds))
             .arg(format!("-artifact_prefix={}/", directory.display()))
             .arg(arguments.input.as_ref().unwrap_or(&corpus))

@@ -173,11 +173,15 @@ class Cluster(Server):
             )
 
     def start(self, environment=None):
-        """Starts every process and waits until all are ready."""
-        self.launch(environment)
-        wait_until("the cluster's readiness", self._ready_or_dead, START_DEADLINE_S)
-        ended = [node.name for node in self.nodes if not node.is_alive()]
-        assert not ended, f"{ended} ended at their start:\n{self.log()[-3000:]}"
+        """Starts every process and waits until all are ready. If that fails, kills them all."""
+        try:
+            self.launch(environment)
+            wait_until("the cluster's readiness", self._ready_or_dead, START_DEADLINE_S)
+            ended = [node.name for node in self.nodes if not node.is_alive()]
+            assert not ended, f"{ended} ended at their start:\n{self.log()[-3000:]}"
+        except BaseException:
+            self.end()
+            raise
         return self
 
     def try_start(self, environment=None):

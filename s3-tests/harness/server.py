@@ -189,9 +189,13 @@ class Server:
         return self
 
     def start(self, environment=None):
-        """Starts the process and waits until it is ready."""
+        """Starts the process and waits until it is ready. If that fails, kills it."""
         self.launch(environment)
-        wait_until("the server's addresses and readiness", self._ready_or_dead)
+        try:
+            wait_until("the server's addresses and readiness", self._ready_or_dead)
+        except BaseException:
+            self.end()
+            raise
         assert self.process.poll() is None, f"the server ended at its start:\n{self.log()[-3000:]}"
         return self
 

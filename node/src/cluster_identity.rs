@@ -50,6 +50,27 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+/// Embeds a [`ClusterIdentity`] in a message as JSON text. It omits empty fields in any position,
+/// which MessagePack's positional encoding cannot represent.
+pub(crate) mod as_json {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    use super::ClusterIdentity;
+
+    pub(crate) fn serialize<S: Serializer>(
+        identity: &ClusterIdentity,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&serde_json::to_string(identity).expect("it has no maps"))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<ClusterIdentity, D::Error> {
+        serde_json::from_str(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+    }
+}
+
 /// Returns a new cluster key in hexadecimal.
 pub(crate) fn random_key() -> Secret {
     Secret(hex::encode(wire::random::array::<32>()))

@@ -53,6 +53,19 @@ def test_a_server_becomes_a_cluster_and_is_not_needed_then(hosts, disks):
     assert second.start(f"--join {token}")("ferrozone cat s3://box/a") == "hello\n"
 
 
+@pytest.mark.slow
+def test_a_server_that_has_rotated_its_key_can_be_joined(hosts):
+    first, second, *_ = hosts
+    ports = f"--s3-addr {first.ip}:0 --admin-addr {first.ip}:0 --console-addr {first.ip}:0"
+    first.launch(f"ferrozone server data {ports}").banner()
+    store_hello(first)
+    first("ferrozone cluster rotate-key")
+    first.kill()
+
+    second.start(f"--join {first.start().token()}")
+    assert second("ferrozone cat s3://box/a") == "hello\n"
+
+
 def forged(token):
     content = bytearray(base64.urlsafe_b64decode(token[8:] + "==")[:-4])
     content[-1] ^= 1

@@ -17,7 +17,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let application = (("id", 9), proof, "node1", address, 7, 1000, program, settings, cluster);
 
     let (key, voters) = ("ab".repeat(32), BTreeMap::from([(address, "node1")]));
-    let grant = ((cluster, &key, 1, [&key]), ("root", "secret", 1), ("certificate", "key"), voters);
+    let identity = format!(r#"{{"id":"{cluster}","key":"{key}","former_keys":["{key}"]}}"#);
+    let grant = (identity, ("root", "secret", 1), ("certificate", "key"), voters);
     let messages = [
         encode("Identify"),
         encode(&BTreeMap::from([("Join", application)])),

@@ -87,6 +87,7 @@ pub(super) enum Decision {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Grant {
+    #[serde(with = "crate::cluster_identity::as_json")]
     pub(super) cluster: ClusterIdentity,
     pub(super) root: RootKey,
     pub(super) authority: KeyedCertificate,

@@ -107,7 +107,7 @@ pub struct SyncLeases {
     /// Leases that have ended according to OM's log. SCM logs their end too.
     pub ended: Vec<LeaseId>,
     /// The caller's group.
-    #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
+    #[serde(default)]
     pub group: OmGroupId,
     /// Whether the group's lists may lack live blocks, because its metadata awaits a confirmation.
     /// Group 0 sets this only for a doubt, because SCM is recovered and confirmed with it.
@@ -676,4 +676,18 @@ pub struct RepairSource {
     pub replica: ReplicaLocation,
     /// Whether it has other blocks than the replica under repair, by the sums of their digests.
     pub has_other_blocks: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::Message;
+
+    /// Fields are encoded by position, so only the last ones may be left out.
+    #[test]
+    fn an_unconfirmed_sync_of_the_first_group_can_be_decoded() {
+        let request =
+            ScmRequest::from(SyncLeases { is_unconfirmed: true, ..SyncLeases::default() });
+        assert_eq!(ScmRequest::decode(&request.encode()).unwrap(), request);
+    }
 }

@@ -1,19 +1,12 @@
-//! Benchmarks and fault tests that run real server processes. `cargo xtask` forwards these
+//! Benchmarks that run real server processes. `cargo xtask` forwards these
 //! commands to this program.
 //!
 //! Not here: starting and killing the processes (`harness`), the comparisons with other servers and
 //! clients (the Python scripts beside `src/`).
 
-mod admin_cli;
 mod ceph;
-mod chaos;
-mod corpus;
-mod failover;
-mod health;
 mod load;
 mod million;
-mod repair;
-mod replace;
 mod scm_scale;
 
 use std::process::ExitCode;
@@ -25,22 +18,12 @@ use xtask::workspace::Workspace;
 
 /// A new command also needs its name in xtask's `BENCH_COMMANDS`.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cargo xtask", about = "Measures Ferrozone and tests it under faults")]
+#[command(bin_name = "cargo xtask", about = "Measures Ferrozone")]
 enum Command {
     /// Run a checkout of ceph/s3-tests against a fresh release server or a cluster.
     S3Tests(ceph::Arguments),
     /// Measure a published build on a quiet machine: restart, idle memory, memory under uploads.
     RestartMillion(million::Arguments),
-    /// Break a cluster of real processes, or the disks of one server, under load and check the
-    /// answers that clients got. Needs root.
-    Chaos(chaos::Arguments),
-    /// Kill the leader again and again, and measure the time until writes go on.
-    Failover(failover::Arguments),
-    /// Lose a datanode for good, and measure how long and how fast its data is copied until three
-    /// datanodes have it.
-    Repair(repair::Arguments),
-    /// Let a datanode and a meta node lose their disks, and replace each.
-    Replace(replace::Arguments),
     /// Measure commits of keys through three voters of OM at full load.
     BenchOm(load::om::Arguments),
     /// Measure PUT and GET through gateways and three replicas at full load.
@@ -61,10 +44,6 @@ fn run(command: Command) -> Result<bool> {
     let workspace = Workspace::find()?;
     match command {
         Command::S3Tests(arguments) => ceph::run(&workspace, &arguments),
-        Command::Chaos(arguments) => chaos::run(&workspace, &arguments),
-        Command::Failover(arguments) => failover::run(&workspace, &arguments),
-        Command::Repair(arguments) => repair::run(&workspace, &arguments),
-        Command::Replace(arguments) => replace::run(&workspace, &arguments),
         Command::RestartMillion(arguments) => million::run(&workspace, &arguments),
         Command::BenchOm(arguments) => {
             load::optimised(&workspace, &arguments.common, || load::om::run(&workspace, &arguments))

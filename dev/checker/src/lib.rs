@@ -1,7 +1,7 @@
 //! Decides whether the answers that a cluster's clients got could have come from one correct store.
 //!
-//! The simulator and the chaos tests on real processes write the same history and are judged by the
-//! same rules.
+//! The simulator and the program `checked-load`, which tests real processes, record the same kind of
+//! history and are judged by the same rules.
 //!
 //! | file | what |
 //! | --- | --- |
@@ -10,7 +10,7 @@
 //! | `check` | linearizability of keys, conditional writes and listings, by Raft index |
 //! | `check/versions` | the same for keys of versioned buckets, and object lock |
 //!
-//! Not here: who asks (`sim`, `xtask chaos`), what is on disks at the end.
+//! Not here: who asks (`sim`, `checked-load`), what is on disks at the end.
 
 mod check;
 mod history;

@@ -190,19 +190,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node, under `wrapper` (a program and its arguments) if there is one.
-    pub fn start_under(&mut self, name: &str, wrapper: &[&str]) -> Result<&mut Process> {
+    /// Starts a node.
+    pub fn start(&mut self, name: &str) -> Result<&mut Process> {
         ensure!(!self.is_running(name), "{name} is running");
 
-        let mut command = self.program.server(wrapper);
+        let mut command = self.program.server();
         command.arg("--config").arg(self.file(name, "node.toml"));
         let process = Process::spawn(&mut command, &self.data(name), self.log(name))?;
         Ok(self.processes.entry(name.to_owned()).or_insert(process))
-    }
-
-    /// Starts a node.
-    pub fn start(&mut self, name: &str) -> Result<&mut Process> {
-        self.start_under(name, &[])
     }
 
     /// Returns a node of the topology.
@@ -221,12 +216,6 @@ impl Cluster {
         self.processes.remove(name);
     }
 
-    /// Sends a node a signal: `STOP`, `CONT`, `TERM`.
-    pub fn signal(&self, name: &str, signal: &str) -> Result<()> {
-        let pid = self.pid(name)?.to_string();
-        stdout_of(Command::new("kill").args(["-s", signal, &pid])).map(drop)
-    }
-
     /// Returns whether a node's process runs, and notices if it has ended by itself.
     pub fn is_running(&mut self, name: &str) -> bool {
         if self.processes.get_mut(name).and_then(Process::exit_code).is_some() {
@@ -235,48 +224,14 @@ impl Cluster {
         self.processes.contains_key(name)
     }
 
-    /// Deletes the data of a node that is down, as if it had new disks. Its configuration and
-    /// keys stay.
-    pub fn wipe(&mut self, name: &str) -> Result<()> {
-        ensure!(!self.is_running(name), "{name} runs");
-        std::fs::remove_dir_all(self.data(name)).context("wipe a node")
-    }
-
     /// Makes the files of one more node: runs `cluster_files.py add` with these arguments.
     pub fn add(&self, arguments: &[&str]) -> Result<()> {
         cluster_files("add", &self.directory().join("cluster"), arguments)
     }
 
-    /// Makes the files of a new node at the address of node `old`, which it replaces.
-    /// Returns its node.toml.
-    pub fn add_in_place_of(&mut self, old: &str, name: &str, roles: &str) -> Result<PathBuf> {
-        ensure!(!self.is_running(old), "{old} runs");
-
-        self.add(&["--name", name, "--host", &self.node(old)?.internal, "--roles", roles])?;
-
-        if let Some(node) = self.nodes.iter_mut().find(|node| node.name == old) {
-            node.name = name.to_owned();
-        }
-        Ok(self.file(name, "node.toml"))
-    }
-
-    /// Kills a node that runs under a tracer. The node is the tracer's child and must end first.
-    pub fn kill_traced(&mut self, name: &str) {
-        if let Ok(tracer) = self.pid(name) {
-            // This fails if the node has ended by itself, which does no harm.
-            let _ = Command::new("pkill").args(["-KILL", "-P", &tracer.to_string()]).status();
-        }
-        self.kill(name);
-    }
-
     /// Returns `http://host:port` of a gateway.
     pub fn s3(&self, name: &str) -> Result<String> {
         Ok(format!("http://{}", self.node(name)?.s3))
-    }
-
-    /// Returns the port on which a node answers other nodes.
-    pub fn internal_port(&self, name: &str) -> Result<u16> {
-        Ok(self.node(name)?.internal.parse::<std::net::SocketAddr>()?.port())
     }
 
     /// Waits until a node has started its roles and written its addresses.
@@ -351,7 +306,7 @@ fn cluster_files(command: &str, out: &Path, arguments: &[&str]) -> Result<()> {
 }
 
 /// Returns what sends requests as a node with this `cluster.json`.
-pub(crate) fn transport_of(file: &Path) -> Result<Arc<Transport>> {
+fn transport_of(file: &Path) -> Result<Arc<Transport>> {
     let text = std::fs::read(file).context("read cluster.json")?;
     let ClusterFile { id, key } = serde_json::from_slice(&text).context("cluster.json")?;
     let mut secret = [0; 32];
@@ -360,7 +315,7 @@ pub(crate) fn transport_of(file: &Path) -> Result<Arc<Transport>> {
 }
 
 /// Returns the access key and the secret in a `credentials.json`.
-pub(crate) fn read_access_key(file: &Path) -> Result<(String, String)> {
+fn read_access_key(file: &Path) -> Result<(String, String)> {
     let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
     let value: Value = serde_json::from_slice(&text).context("credentials.json")?;
     let field = |field: &str| {
@@ -370,11 +325,7 @@ pub(crate) fn read_access_key(file: &Path) -> Result<(String, String)> {
 }
 
 /// Returns a client that never retries.
-pub(crate) fn strict_client(
-    url: &str,
-    credentials: Credentials,
-    connections: usize,
-) -> Result<S3Client> {
+fn strict_client(url: &str, credentials: Credentials, connections: usize) -> Result<S3Client> {
     let endpoint: Endpoint = url.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
     Ok(S3Client::new(Config {
         credentials: Some(credentials),

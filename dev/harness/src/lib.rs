@@ -1,21 +1,18 @@
 //! Runs the `ferrozone` program as real processes on loopback, for the tests of the command line
 //! and for `dev/bench`.
 //!
-//! A [`Server`] has all roles in one process, and a [`DiskServer`] has them on several disks. A
-//! [`Cluster`] has one process per node. Dropping any of them kills its processes, so that a failed
-//! test leaves none behind.
+//! A [`Server`] has all roles in one process, and a [`Cluster`] has one process per node. Dropping
+//! either kills its processes, so that a failed test leaves none behind.
 //!
 //! Not here: the harness of the Python tests (`s3-tests/harness`), simulated nodes (`dev/sim`).
 
 mod cluster;
-mod disk_server;
 mod network;
 mod process;
 mod server;
 mod stopwatch;
 
 pub use cluster::{Cluster, Node, Role, Topology};
-pub use disk_server::DiskServer;
 pub use network::free_hosts;
 pub use process::{Output, Process, Program, resident_bytes};
 pub use server::Server;

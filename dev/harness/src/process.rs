@@ -43,27 +43,19 @@ impl Program {
 
     /// Returns a command that runs the program.
     pub fn command(&self) -> Command {
-        self.command_under(&[])
-    }
-
-    /// Returns the command `ferrozone server`. `wrapper` is empty, or a program such as strace with
-    /// its arguments.
-    pub(crate) fn server(&self, wrapper: &[&str]) -> Command {
-        let mut command = self.command_under(wrapper);
-        command.arg("server").envs(self.settings.iter().cloned());
-        // Otherwise the server would leave a note of its disks in the caller's home.
-        command.env_remove("HOME").env_remove("XDG_STATE_HOME");
-        command
-    }
-
-    fn command_under(&self, wrapper: &[&str]) -> Command {
-        let mut command = Command::new(wrapper.first().map_or(self.binary.as_path(), Path::new));
-        if let [_, arguments @ ..] = wrapper {
-            command.args(arguments).arg(&self.binary);
-        }
+        let mut command = Command::new(&self.binary);
         for name in REMOVED_VARIABLES {
             command.env_remove(name);
         }
+        command
+    }
+
+    /// Returns the command `ferrozone server`.
+    pub(crate) fn server(&self) -> Command {
+        let mut command = self.command();
+        command.arg("server").envs(self.settings.iter().cloned());
+        // Otherwise the server would leave a note of its disks in the caller's home.
+        command.env_remove("HOME").env_remove("XDG_STATE_HOME");
         command
     }
 }

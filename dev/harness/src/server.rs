@@ -30,7 +30,7 @@ impl Server {
         config: Option<&Path>,
     ) -> Result<Self> {
         let data = directory.as_ref().join("data");
-        let mut command = program.server(&[]);
+        let mut command = program.server();
         command.arg(&data).args(["--s3-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0"]);
         if let Some(config) = config {
             command.arg("--config").arg(config);

@@ -35,18 +35,8 @@ use crate::runner::{Runner, ServerKind};
 use crate::stages::{Level, STAGES, Stage, Work};
 
 /// The commands of dev/bench, which is built only when one of them is called.
-const BENCH_COMMANDS: &[&str] = &[
-    "bench-cluster",
-    "bench-keys",
-    "bench-om",
-    "bench-scm",
-    "chaos",
-    "failover",
-    "repair",
-    "replace",
-    "restart-million",
-    "s3-tests",
-];
+const BENCH_COMMANDS: &[&str] =
+    &["bench-cluster", "bench-keys", "bench-om", "bench-scm", "restart-million", "s3-tests"];
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about = "Builds, tests and measures Ferrozone")]

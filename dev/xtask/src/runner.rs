@@ -88,10 +88,6 @@ impl<'a> Runner<'a> {
                     let arguments = OperationsArguments { binary: Some(program), verbose: false };
                     operations::run(workspace, &arguments)?
                 }
-                Work::Bench(words) => {
-                    let mut bench = Command::new(workspace.build_program("bench", Profile::Dev)?);
-                    process::succeeds(bench.args(words.split(' ')).arg("--binary").arg(program))?
-                }
                 Work::Compose => compose::run_small(workspace, &program)?,
             };
             Ok(Counts::of_one(has_passed))

@@ -54,8 +54,6 @@ pub(crate) enum Work {
     Variant(Variant, &'static [&'static str]),
     /// The commands of the manual.
     Manual,
-    /// dev/bench with these arguments.
-    Bench(&'static str),
     /// The compose file.
     Compose,
     /// s3-tests/soak, against the binary of the packages.
@@ -140,8 +138,6 @@ pub(crate) const STAGES: &[Stage] = &[
     full("faults", Work::Files(&["faults"])),
     full("disks", Work::Files(&["faults/test_disk_set.py", "faults/test_slow_disks.py"])),
     full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])),
-    // The dev build of dev/bench is too slow for the usual time limit.
-    full("chaos", Work::Bench("chaos --disks 4 --faults 3 --request-seconds 30")),
     release("clients", Work::Files(&["clients"])),
     release("brokers", Work::Files(&["clients/test_brokers.py"])),
     release("moving", Work::Files(&["deploy/test_moving.py"])),

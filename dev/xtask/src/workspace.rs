@@ -125,7 +125,9 @@ impl Workspace {
     /// profiles of tests build `dev/variants` beside the server.
     pub fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
         let targets: &[&str] = match (profile, name) {
-            (Profile::Sim, _) => &["-p", "sim", "-p", "ferrozone", "-p", "variants"],
+            (Profile::Sim, _) => {
+                &["-p", "sim", "-p", "ferrozone", "-p", "variants", "-p", "checker"]
+            }
             (Profile::Dev, "ferrozone") => &["--workspace", "--examples", "--bin", "ferrozone*"],
             _ => &["--workspace", "--examples", "--bin", name],
         };

@@ -118,7 +118,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
     ("variants", &["wire", "platform", "ferrozone"]),
     ("harness", &["wire", "client", "http-client", "s3-client"]),
-    ("bench", &["wire", "checker", "client", "consensus", "scm", "s3-client", "harness", "xtask"]),
+    ("bench", &["wire", "client", "consensus", "scm", "s3-client", "harness", "xtask"]),
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.

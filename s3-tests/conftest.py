@@ -24,10 +24,15 @@ pytest_plugins = ["harness.browser", "harness.minio"]
 
 def pytest_collection_modifyitems(config, items):
     """Deselects the tests that need another kind of server than the one under test."""
+    unmet = []
     if servers.is_cluster() or servers.is_coded():
-        left_out = [item for item in items if item.get_closest_marker("one_directory")]
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if item not in left_out]
+        unmet.append("one_directory")
+    if "FERROZONE_HAS_BROKERS" not in os.environ:
+        unmet.append("brokers")
+
+    is_left_out = lambda item: any(map(item.get_closest_marker, unmet))
+    config.hook.pytest_deselected(items=[item for item in items if is_left_out(item)])
+    items[:] = [item for item in items if not is_left_out(item)]
 
 
 @pytest.fixture(scope="session", autouse=True)

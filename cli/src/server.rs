@@ -24,7 +24,6 @@ use node::{Certificates, Endpoints, Node, SetupError};
 use platform::machine::Machine;
 use platform::{open_files, systemd};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::fmt::writer::MakeWriterExt;
 use wire::host::HostPort;
 use wire::names::BucketName;
 
@@ -203,24 +202,7 @@ fn start_logging(config: &Config) -> anyhow::Result<()> {
     }
 
     let filter = given.unwrap_or_else(|_| config.log.clone());
-    // rustls warns of every client that names the server by its address, which is no fault. A
-    // broker's client logs each failed attempt, which status shows. A filter for them that is given
-    // counts.
-    let quiet = "rustls=error,async_nats=off,rskafka=off";
-    let filter = tracing_subscriber::EnvFilter::try_new(format!("{quiet},{filter}"))
-        .with_context(|| format!("log filter {filter:?}"))
-        .context(SetupError)?;
-
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr.with_filter(|event| {
-            *event.level() <= tracing::Level::WARN || !IS_LOG_QUIET.load(Ordering::Relaxed)
-        }))
-        .with_ansi(std::io::stderr().is_terminal())
-        // If the log cannot be written, this option would report that to the same place, and panic.
-        .log_internal_errors(false)
-        .init();
-    Ok(())
+    node::start_logging(&filter, &IS_LOG_QUIET).context(SetupError)
 }
 
 /// Raises the limit of open files. This must come before anything takes a share of it.

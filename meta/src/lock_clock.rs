@@ -33,9 +33,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
-use platform::task;
+use platform::task::{self, JoinHandle};
 use platform::worker::{self, Progress, Spec, Worker, Workers};
-use tokio::task::JoinHandle;
 use wire::clock::{self, UnixMs};
 use wire::status::Failure;
 

@@ -20,6 +20,7 @@ use consensus::{
     Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError,
     ReadError, ReadView, SnapshotStream, StoreError, Table,
 };
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use platform::scan::{ScanSpeed, StepDeadline};
 use platform::task;
@@ -112,13 +113,20 @@ fn group_config(config: &OmConfig) -> GroupConfig {
 
 impl Om {
     /// Opens or creates an OM and starts its background work.
-    pub async fn open(config: OmConfig, scm: Arc<dyn ScmService>) -> Result<Arc<Self>, OmError> {
-        let group_config = group_config(&config);
-        // Replay reads the disk and may take long, so it must not run on an async thread.
-        let opened = task::spawn_blocking(move || Group::open(group_config, OmState::default()));
-        let group = opened.await.map_err(|_| OmError::Died)??;
-        let leadership = group.leadership();
-        Ok(Self::start(config, scm, group, leadership))
+    pub fn open(
+        config: OmConfig,
+        scm: Arc<dyn ScmService>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, OmError>> {
+        // Boxed, so that OM's Raft driver is compiled here and not in every crate that calls this.
+        Box::pin(async move {
+            let group_config = group_config(&config);
+            // Replay reads the disk and may take long, so it must not run on an async thread.
+            let opened =
+                task::spawn_blocking(move || Group::open(group_config, OmState::default()));
+            let group = opened.await.map_err(|_| OmError::Died)??;
+            let leadership = group.leadership();
+            Ok(Self::start(config, scm, group, leadership))
+        })
     }
 
     /// Starts an OM with an open group. Its workers run while `leadership` says that it leads.

@@ -15,14 +15,14 @@ use std::sync::Arc;
 use admin::Readiness;
 use anyhow::Context;
 use client::http::{Throttle, serve_operators};
+use futures_util::future::LocalBoxFuture;
 use gateway::{ConsoleLocation, GatewayConfig};
 use platform::machine::Machine;
 use platform::net::Listener;
+use platform::task::{AbortOnDropHandle, JoinHandle};
 use platform::worker::{self, Workers};
 use platform::{memory, task};
-use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::admin_keys::AdminKeys;
 use crate::admin_port::{self, AdminApi};
@@ -42,6 +42,10 @@ use crate::root_key::RootKeyKeeper;
 use crate::upgrade::Upgrade;
 use crate::web_identity::WebIdentity;
 use crate::{disk_set, s3};
+
+/// A step in the life of a node. An `async fn` is compiled in the crate that awaits it, together with
+/// all the tasks that it spawns. Boxing keeps that code in this crate, at its optimization level.
+type Step<'a, T> = LocalBoxFuture<'a, anyhow::Result<T>>;
 
 /// The task that serves a port.
 type ServerTask = JoinHandle<io::Result<()>>;
@@ -89,8 +93,8 @@ impl Node {
     /// # Errors
     ///
     /// The error contains [`SetupError`] if the configuration or a directory is at fault.
-    pub async fn start(config: Config, machine: Machine) -> anyhow::Result<Self> {
-        machine.run(Self::open(config)).await
+    pub fn start(config: Config, machine: Machine) -> Step<'static, Self> {
+        Box::pin(machine.run(Self::open(config)))
     }
 
     async fn open(mut config: Config) -> anyhow::Result<Self> {
@@ -223,13 +227,17 @@ impl Node {
     ) -> anyhow::Result<()> {
         let machine = self.machine.clone();
         let steps = async {
-            self.open_s3().await?;
+            self.open_s3_boxed().await?;
             last_step(self).await?;
             self.roles.disk_set.publish(&self.endpoints).await?;
             self.readiness.set_ready();
             Ok(())
         };
         machine.run(steps).await
+    }
+
+    fn open_s3_boxed(&mut self) -> Step<'_, ()> {
+        Box::pin(self.open_s3())
     }
 
     async fn open_s3(&mut self) -> anyhow::Result<()> {
@@ -283,8 +291,8 @@ impl Node {
     }
 
     /// Returns what may fail and how much space is usable, as `status` says it.
-    pub async fn summary(&self) -> anyhow::Result<String> {
-        Ok(self.admin_context()?.summary().await)
+    pub fn summary(&self) -> Step<'_, String> {
+        Box::pin(async { Ok(self.admin_context()?.summary().await) })
     }
 
     /// Returns whether the store is closed after a recovery.
@@ -317,8 +325,8 @@ impl Node {
     }
 
     /// Finishes open requests, flushes and stops the roles, and closes the ports.
-    pub async fn shutdown(self) -> anyhow::Result<()> {
-        self.machine.clone().run(self.stop()).await
+    pub fn shutdown(self) -> Step<'static, ()> {
+        Box::pin(self.machine.clone().run(self.stop()))
     }
 
     async fn stop(self) -> anyhow::Result<()> {

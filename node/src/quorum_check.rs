@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use admin::Readiness;
 use client::service::{OmService, call_om};
-use platform::task;
+use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 use wire::operator::GetGroup;
 use wire::status::Failure;
 use wire::upgrade::GetFeatureLevel;

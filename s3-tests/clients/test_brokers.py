@@ -19,7 +19,7 @@ from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from harness.targets import CHANGES, Target, key_of, notify
 from harness.waiting import wait_until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.clients, pytest.mark.brokers]
 
 USER, PASSWORD = "store", "the-password"
 

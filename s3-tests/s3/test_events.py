@@ -552,6 +552,7 @@ def test_hostile_targets_hold_up_no_write_and_no_other_target(site, s3, bucket, 
         target.command("delete")
 
 
+@pytest.mark.brokers
 @pytest.mark.parametrize(
     "scheme, start",
     [

@@ -6,7 +6,6 @@
 
 use std::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use wire::names::BucketName;
@@ -15,9 +14,8 @@ use wire::names::BucketName;
 const NAME_BYTES_MAX: usize = 128;
 
 /// One thing that an app may do with objects.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BucketRight {
     /// List them.
@@ -36,7 +34,8 @@ pub enum BucketRight {
 const READ_LIFECYCLE: &str = "s3:GetLifecycleConfiguration";
 
 /// What an app may do in a bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BucketGrant {
     /// What it may do. There must be at least one right.

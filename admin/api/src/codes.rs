@@ -2,11 +2,11 @@
 //!
 //! Invariant: a code keeps its name and its meaning. docs/admin-codes.md lists all of them.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The kind of a problem of the status.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
     /// OM or SCM does not answer.
@@ -140,7 +140,8 @@ pub enum ProblemCode {
 }
 
 /// Why a call was refused, where the code of the refusal has several causes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
     /// The call was signed for another node, or for this one before its restart.
@@ -249,7 +250,7 @@ mod tests {
         section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect()
     }
 
-    fn declared<T: JsonSchema>() -> Vec<String> {
+    fn declared<T: schemars::JsonSchema>() -> Vec<String> {
         let schema = schemars::schema_for!(T).to_value();
         let variants = schema["oneOf"].as_array().unwrap().iter();
         variants.map(|variant| variant["const"].as_str().unwrap().to_owned()).collect()

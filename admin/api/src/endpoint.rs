@@ -1,22 +1,29 @@
 //! The trait that declares an endpoint, and the types that all topics share.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Reason;
+
+/// A type that has a JSON schema in builds with the feature `schema`.
+#[cfg(not(feature = "schema"))]
+pub trait Described {}
+#[cfg(not(feature = "schema"))]
+impl<T> Described for T {}
+#[cfg(feature = "schema")]
+pub use schemars::JsonSchema as Described;
 
 /// A request to the admin API.
 ///
 /// The type is a struct with named fields. Those that the path names in braces are sent in the
 /// path. The others form the JSON body of a `POST` or `PUT`, or else the query. Its doc comments
 /// become the descriptions in the OpenAPI document.
-pub trait Endpoint: Serialize + DeserializeOwned + JsonSchema + 'static {
+pub trait Endpoint: Serialize + DeserializeOwned + Described + 'static {
     /// The method and the path.
     const ROUTE: (Method, &str);
     /// The body of a successful response.
-    type Response: Serialize + DeserializeOwned + JsonSchema;
+    type Response: Serialize + DeserializeOwned + Described;
 }
 
 /// Returns whether requests with this method send their fields in the body instead of the query.
@@ -25,12 +32,14 @@ pub fn has_body(method: &Method) -> bool {
 }
 
 /// Marks a response that is a stream of bytes instead of JSON. See [`crate::Client::download`].
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum ByteStream {}
 
 /// A page of a list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "{T}Page")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "{T}Page"))]
 pub struct Page<T> {
     /// Its entries, in order.
     pub items: Vec<T>,
@@ -39,7 +48,8 @@ pub struct Page<T> {
 }
 
 /// The reason why a call was refused or failed. It is the body of every error response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[error("{message}")]
 pub struct Refusal {
     /// The code for programs, such as `not_found` or `conflict`. It never changes.
@@ -69,7 +79,8 @@ impl Refusal {
 }
 
 /// Returns the OpenAPI document of this API.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetOpenApi {}
 
 impl Endpoint for GetOpenApi {

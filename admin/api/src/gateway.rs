@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::gateway::{
@@ -23,7 +22,8 @@ impl Endpoint for CheckAccess {
 }
 
 /// Returns requests, errors, bytes and latency over an hour or a day.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetActivity {
     /// How far back.
     #[serde(default)]
@@ -40,7 +40,8 @@ impl Endpoint for GetActivity {
 }
 
 /// Lists the latest requests.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListRequests {
     /// Only requests that contain each of these words.
     #[serde(default)]
@@ -62,7 +63,8 @@ impl Endpoint for ListRequests {
 }
 
 /// What all gateways have done lately.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Activity {
     /// The time of this answer.
     pub now_ms: UnixMs,
@@ -81,7 +83,8 @@ pub struct Activity {
 }
 
 /// A gateway that answered.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GatewaySince {
     /// Its address, or `this server`.
     pub name: String,
@@ -90,7 +93,8 @@ pub struct GatewaySince {
 }
 
 /// The requests that were answered in a period.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ActivityPeriod {
     /// When it began.
     pub start_ms: UnixMs,
@@ -114,7 +118,8 @@ pub struct ActivityPeriod {
 }
 
 /// How long requests took from their head to the head of their answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Latency {
     /// Number of requests.
     pub requests: u64,
@@ -125,7 +130,8 @@ pub struct Latency {
 }
 
 /// The latest requests of all gateways.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Requests {
     /// The gateways that did not answer, with the reason.
     pub silent: Vec<String>,
@@ -134,7 +140,8 @@ pub struct Requests {
 }
 
 /// A request and the gateway that answered it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GatewayRequest {
     /// The gateway's address, or `this server`.
     pub gateway: String,

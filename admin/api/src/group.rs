@@ -1,8 +1,10 @@
 //! Endpoints for the Raft groups of OM and SCM: members, leaders and backups.
 
+#[cfg(feature = "schema")]
 use std::borrow::Cow;
 
 use http::Method;
+#[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use wire::group::{GroupInfo, Member};
@@ -53,6 +55,7 @@ impl TryFrom<String> for Service {
     }
 }
 
+#[cfg(feature = "schema")]
 impl JsonSchema for Service {
     fn schema_name() -> Cow<'static, str> {
         "Service".into()
@@ -68,7 +71,8 @@ impl JsonSchema for Service {
 }
 
 /// Returns the state and the members of a group.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetGroup {
     /// The group.
     pub group: Service,
@@ -80,7 +84,8 @@ impl Endpoint for GetGroup {
 }
 
 /// Adds a learner to a group.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AddMember {
     /// The group.
     pub group: Service,
@@ -95,7 +100,8 @@ impl Endpoint for AddMember {
 }
 
 /// Makes a learner a voter.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PromoteMember {
     /// The group.
     pub group: Service,
@@ -110,7 +116,8 @@ impl Endpoint for PromoteMember {
 }
 
 /// Removes a member from a group.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RemoveMember {
     /// The group.
     pub group: Service,
@@ -127,7 +134,8 @@ impl Endpoint for RemoveMember {
 }
 
 /// Makes another voter the leader.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TransferLeadership {
     /// The group.
@@ -142,7 +150,8 @@ impl Endpoint for TransferLeadership {
 }
 
 /// Streams a backup of a group's metadata from the replica on this node.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetBackup {
     /// The group.
     pub group: Service,

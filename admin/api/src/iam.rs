@@ -5,7 +5,6 @@
 //! default is the first account, whose root is the root user.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
@@ -15,7 +14,8 @@ use crate::bucket_grant::BucketGrant;
 use crate::{Endpoint, Page};
 
 /// Lists accounts.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListAccounts {
     /// Where to continue: `next` of the last page.
     pub after: Option<String>,
@@ -29,7 +29,8 @@ impl Endpoint for ListAccounts {
 }
 
 /// Creates an account, and an access key for its root.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateAccount {
     /// Its name.
@@ -46,7 +47,8 @@ impl Endpoint for CreateAccount {
 
 /// Creates an account with a given canonical id, or changes the one that has it. That one keeps its
 /// buckets and its other keys. The first account cannot be changed in this way.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ImportAccount {
     /// Its canonical id, by which S3 names owners.
@@ -66,7 +68,8 @@ impl Endpoint for ImportAccount {
 }
 
 /// An access key for the root of an account.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RootKey {
     /// The access key id.
@@ -78,7 +81,8 @@ pub struct RootKey {
 }
 
 /// Returns an account.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetAccount {
     /// The account. The default is the first one.
     pub account: Option<String>,
@@ -90,7 +94,8 @@ impl Endpoint for GetAccount {
 }
 
 /// Limits, suspends or resumes an account. The first account cannot be suspended.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetAccount {
     /// The account.
@@ -107,7 +112,8 @@ impl Endpoint for SetAccount {
 }
 
 /// Deletes an account that has no buckets, users, groups, roles, policies or providers.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteAccount {
     /// The account.
     pub account: String,
@@ -119,7 +125,8 @@ impl Endpoint for DeleteAccount {
 }
 
 /// Lists the users, groups, roles, managed policies or providers of an account by name.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListEntities {
     /// The account. The default is the first one.
     pub account: Option<String>,
@@ -140,7 +147,8 @@ impl Endpoint for ListEntities {
 }
 
 /// Returns a user, group, role, managed policy or provider.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetEntity {
     /// The account. The default is the first one.
     pub account: Option<String>,
@@ -157,7 +165,8 @@ impl Endpoint for GetEntity {
 
 /// Creates, changes and deletes users, groups, roles, managed policies and providers. All changes
 /// take effect, or none. Access keys cannot be added by this call.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEntities {
     /// The account. The default is the first one.
@@ -173,7 +182,8 @@ impl Endpoint for ChangeEntities {
 
 /// Checks the policy of a user, group or role, and stores nothing. The answer has a sentence for each
 /// word that is accepted although the server does not know it.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CheckPolicy {
     /// The policy's JSON document.
@@ -189,7 +199,8 @@ impl Endpoint for CheckPolicy {
 }
 
 /// Lists the ready-made policies.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListBuiltInPolicies {}
 
 impl Endpoint for ListBuiltInPolicies {
@@ -198,7 +209,8 @@ impl Endpoint for ListBuiltInPolicies {
 }
 
 /// A ready-made policy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BuiltInPolicyInfo {
     /// Its name.
     pub name: String,
@@ -209,7 +221,8 @@ pub struct BuiltInPolicyInfo {
 }
 
 /// Lists access keys, without their secrets. Keys of the configuration are not listed.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListAccessKeys {
     /// The account. The default is the first one.
     pub account: Option<String>,
@@ -228,7 +241,8 @@ impl Endpoint for ListAccessKeys {
 
 /// Creates an access key, and if needed its user, a policy and the bucket. Permissions belong to
 /// the user, so they count for its other keys too.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateAccessKey {
     /// The account. The default is the first one.
@@ -254,7 +268,8 @@ impl Endpoint for CreateAccessKey {
 }
 
 /// A new access key. Its secret is never shown again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NewAccessKey {
     /// The access key id.
     pub access_key: String,
@@ -272,7 +287,8 @@ pub struct NewAccessKey {
 
 /// Gives a user an access key and secret from another store. The user is created if it does not
 /// exist. The call is refused if anybody has a key with this id.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ImportAccessKey {
     /// The account. The default is the first one.
@@ -296,7 +312,8 @@ impl Endpoint for ImportAccessKey {
 }
 
 /// Tells whether an access key has this secret. That does not count as a use of the key.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompareAccessKey {
     /// The access key id.
@@ -311,7 +328,8 @@ impl Endpoint for CompareAccessKey {
 }
 
 /// How an access key compares with a secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum KeyComparison {
     /// No key with this id is enabled in an account that is not suspended.
@@ -325,7 +343,8 @@ pub enum KeyComparison {
 }
 
 /// Enables or disables an access key.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetAccessKey {
     /// The account. The default is the first one.
@@ -342,7 +361,8 @@ impl Endpoint for SetAccessKey {
 }
 
 /// Deletes an access key. The sessions that were begun with it end too.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteAccessKey {
     /// The account. The default is the first one.
     pub account: Option<String>,
@@ -356,7 +376,8 @@ impl Endpoint for DeleteAccessKey {
 }
 
 /// Refuses all requests for a bucket of any account and pauses what its settings do, or ends that.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BlockBucket {
     /// The bucket.
@@ -372,7 +393,8 @@ impl Endpoint for BlockBucket {
 
 /// Gives a bucket and its objects to another account. Public access is blocked, and of its settings
 /// only object lock, versioning, encryption, tags and quota stay.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TakeOverBucket {
     /// The bucket.

@@ -1,7 +1,6 @@
 //! Endpoints for the tokens with which machines join a cluster.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::om::Secret;
@@ -9,7 +8,8 @@ use wire::om::Secret;
 use crate::Endpoint;
 
 /// Makes a join token. Whoever has it can get the cluster key and the root's secret.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateJoinToken {
     /// For how many seconds it is valid, at most 30 days.
@@ -22,7 +22,8 @@ impl Endpoint for CreateJoinToken {
 }
 
 /// A join token. It cannot be read again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NewJoinToken {
     /// The value for `--join`.
     pub token: Secret,
@@ -33,7 +34,8 @@ pub struct NewJoinToken {
 }
 
 /// Revokes all join tokens, and returns how many were valid. Nodes that have joined stay.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RevokeJoinTokens {}
 
 impl Endpoint for RevokeJoinTokens {

@@ -1,14 +1,14 @@
 //! The endpoint that replaces the cluster key.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Endpoint;
 
 /// Replaces the cluster key, the certificate authority and the nodes' certificates. The old ones, all
 /// session tokens and all join tokens are then refused. After a failure, repeat it.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RotateClusterKey {
     /// The names or addresses of the nodes that do not get the new key. They need a new join token.
@@ -22,7 +22,8 @@ impl Endpoint for RotateClusterKey {
 }
 
 /// The outcome of a rotation. The key itself never leaves the nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RotatedClusterKey {
     /// The names and addresses of the nodes that have the new key. A single server lists none.
     pub nodes: Vec<String>,

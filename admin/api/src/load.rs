@@ -1,7 +1,6 @@
 //! Endpoints that say who uses the store and why it is slow, and that slow a user down.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::load::Callers;
 use wire::om::{ListRateLimits, RateLimits};
@@ -9,7 +8,8 @@ use wire::om::{ListRateLimits, RateLimits};
 use crate::Endpoint;
 
 /// Ranks the requests of the last minute by access key, bucket and address, over all gateways.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetTopCallers {}
 
 impl Endpoint for GetTopCallers {
@@ -18,7 +18,8 @@ impl Endpoint for GetTopCallers {
 }
 
 /// The first 20 callers by requests, by bytes and by errors.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TopCallers {
     /// The gateways that did not answer, with the reason.
     pub silent: Vec<String>,
@@ -27,7 +28,8 @@ pub struct TopCallers {
 }
 
 /// Watches all nodes for two seconds, and says what limits the speed of requests.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetBottlenecks {}
 
 impl Endpoint for GetBottlenecks {
@@ -36,7 +38,8 @@ impl Endpoint for GetBottlenecks {
 }
 
 /// The answer to [`GetBottlenecks`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Bottlenecks {
     /// Whether hardly any request was open. Then nothing is named.
     pub is_quiet: bool,
@@ -47,7 +50,8 @@ pub struct Bottlenecks {
 }
 
 /// Something that requests wait for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Bottleneck {
     /// Its kind, for programs.
     pub kind: BottleneckKind,
@@ -58,7 +62,8 @@ pub struct Bottleneck {
 }
 
 /// The kinds of [`Bottleneck`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BottleneckKind {
     /// The processors of a node.
@@ -85,7 +90,8 @@ impl Endpoint for ListRateLimits {
 }
 
 /// Replaces the rate limit of an account or a user. Without `requests` and `bytes` it is removed.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetRateLimit {
     /// The account's name or id. The default is the first account.

@@ -1,7 +1,6 @@
 //! Endpoints for volumes, and for the buckets and links in them.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::names::BucketName;
 use wire::om::UserId;
@@ -10,7 +9,8 @@ use wire::operator::{NamespaceBucket, Quota, VolumeInfo};
 use crate::{Endpoint, Page};
 
 /// Lists volumes by name.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListVolumes {
     /// Only volumes of this owner.
     pub owner: Option<UserId>,
@@ -26,7 +26,8 @@ impl Endpoint for ListVolumes {
 }
 
 /// Creates a volume.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateVolume {
     /// Its name.
@@ -44,7 +45,8 @@ impl Endpoint for CreateVolume {
 }
 
 /// Returns a volume.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetVolume {
     /// The volume.
     pub volume: BucketName,
@@ -56,7 +58,8 @@ impl Endpoint for GetVolume {
 }
 
 /// Changes the owner or the quota of a volume.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetVolume {
     /// The volume.
@@ -73,7 +76,8 @@ impl Endpoint for SetVolume {
 }
 
 /// Deletes an empty volume.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteVolume {
     /// The volume.
     pub volume: BucketName,
@@ -85,7 +89,8 @@ impl Endpoint for DeleteVolume {
 }
 
 /// Lists the buckets of a volume by name.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListBuckets {
     /// The volume.
     pub volume: BucketName,
@@ -101,7 +106,8 @@ impl Endpoint for ListBuckets {
 }
 
 /// Creates a bucket or a link.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateBucket {
     /// The volume.
@@ -123,7 +129,8 @@ impl Endpoint for CreateBucket {
 }
 
 /// Returns a bucket.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetBucket {
     /// The volume.
     pub volume: BucketName,
@@ -137,7 +144,8 @@ impl Endpoint for GetBucket {
 }
 
 /// Changes the quota of a bucket.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetBucketQuota {
     /// The volume.
@@ -156,7 +164,8 @@ impl Endpoint for SetBucketQuota {
 }
 
 /// Deletes an empty bucket or a link.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteBucket {
     /// The volume.
     pub volume: BucketName,

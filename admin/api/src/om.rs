@@ -1,7 +1,6 @@
 //! Endpoints for OM: its settings, encryption keys, lifecycle rules, and the blocks of keys.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::clock::UnixMs;
@@ -39,7 +38,8 @@ impl Endpoint for ListEncryptionKeys {
 }
 
 /// Creates, rotates, disables or enables a key of the built-in key service.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEncryptionKey {
     /// Its name.
@@ -72,7 +72,8 @@ impl Endpoint for PreviewLifecycle {
 }
 
 /// Lists the blocks in a container and their keys.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListContainerKeys {
     /// The container.
     pub id: ContainerId,
@@ -88,7 +89,8 @@ impl Endpoint for ListContainerKeys {
 }
 
 /// Finds the containers, datanodes and disks that hold a key's bytes.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LocateKey {
     /// The bucket.
     pub bucket: BucketName,
@@ -107,7 +109,8 @@ impl Endpoint for LocateKey {
 }
 
 /// Shows where a key's bytes are.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeyLocation {
     /// Its bucket.
     pub bucket: String,
@@ -128,7 +131,8 @@ pub struct KeyLocation {
 }
 
 /// Shows where a block is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BlockLocation {
     /// Offset in the object at which the block begins.
     pub start: u64,

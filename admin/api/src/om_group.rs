@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::group::GroupInfo;
 use wire::ids::OmGroupId;
@@ -15,7 +14,8 @@ use wire::operator::{NamespaceBucket, OmOverview};
 use crate::Endpoint;
 
 /// Lists the OM groups in order, including those that do not answer.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetOmGroups {
     /// Whether to measure their load, which takes a second.
     #[serde(default)]
@@ -28,7 +28,8 @@ impl Endpoint for GetOmGroups {
 }
 
 /// Adds an OM group, which its nodes then found. Until they have, a repeat returns the same group.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddOmGroup {
     /// The names of one to five running nodes without an OM group.
@@ -41,7 +42,8 @@ impl Endpoint for AddOmGroup {
 }
 
 /// Gives an OM group other nodes, to which its voters then move.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MoveOmGroup {
     /// The group.
@@ -56,7 +58,8 @@ impl Endpoint for MoveOmGroup {
 }
 
 /// Opens an OM group to new buckets, or closes it. The last open group cannot be closed.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetOmGroupOpen {
     /// The group.
@@ -71,7 +74,8 @@ impl Endpoint for SetOmGroupOpen {
 }
 
 /// Chooses the OM group of a volume's new buckets.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetVolumeOmGroup {
     /// The volume.
@@ -86,7 +90,8 @@ impl Endpoint for SetVolumeOmGroup {
 }
 
 /// The state of an OM group. What only the group knows is missing while it does not answer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OmGroupStatus {
     /// Its number.
     pub id: OmGroupId,

@@ -1,7 +1,6 @@
 //! Endpoints for reconciliation and for the confirmation of a restore.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::ids::OmGroupId;
 use wire::reconcile::{
@@ -22,7 +21,8 @@ impl Endpoint for StartReconciliation {
 
 /// Confirms that the recovered or doubted metadata is the one to keep. Blocks that it does not name
 /// are then deleted, and replicas are moved again.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRestore {
     /// The only OM group to confirm. It must be named if groups wait for different reasons.
@@ -36,7 +36,8 @@ impl Endpoint for ConfirmRestore {
 }
 
 /// Admits clients to a recovered store.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct OpenStore {
     /// The only OM group to open. By default, all are opened.

@@ -1,7 +1,6 @@
 //! Endpoints for SCM: datanodes, containers, pipelines and repair.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::domain::SetFailureDomain;
@@ -51,7 +50,8 @@ impl Endpoint for ListDatanodes {
 }
 
 /// Returns a datanode.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetDatanode {
     /// The name of its node, its id, or the beginning of its id.
     pub id: String,
@@ -63,7 +63,8 @@ impl Endpoint for GetDatanode {
 }
 
 /// Copies a datanode's containers to others, so that it can be removed.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DecommissionDatanode {
     /// The name of its node, its id, or the beginning of its id.
@@ -79,7 +80,8 @@ impl Endpoint for DecommissionDatanode {
 }
 
 /// Lets a datanode be away without replacing its replicas.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StartMaintenance {
     /// The name of its node, its id, or the beginning of its id.
@@ -97,7 +99,8 @@ impl Endpoint for StartMaintenance {
 }
 
 /// Returns a datanode to service.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RecommissionDatanode {
     /// The name of its node, its id, or the beginning of its id.
     pub id: String,
@@ -109,7 +112,8 @@ impl Endpoint for RecommissionDatanode {
 }
 
 /// Removes a datanode that is dead or decommissioned.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForgetDatanode {
     /// The name of its node, its id, or the beginning of its id.
@@ -125,7 +129,8 @@ impl Endpoint for ForgetDatanode {
 }
 
 /// Returns what would be lost with a datanode.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetDatanodeLoss {
     /// The name of its node, its id, or the beginning of its id.
     pub id: String,
@@ -137,7 +142,8 @@ impl Endpoint for GetDatanodeLoss {
 }
 
 /// Returns the first keys whose damage keeps a datanode from leaving.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetDatanodeDamage {
     /// The name of its node, its id, or the beginning of its id.
     pub id: String,
@@ -149,7 +155,8 @@ impl Endpoint for GetDatanodeDamage {
 }
 
 /// Lists containers by id.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListContainers {
     /// Where to continue: `next` of the last page.
     pub after: Option<ContainerId>,
@@ -169,7 +176,8 @@ impl Endpoint for ListContainers {
 }
 
 /// Returns a container with its replicas.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetContainer {
     /// The container.
     pub id: ContainerId,
@@ -181,7 +189,8 @@ impl Endpoint for GetContainer {
 }
 
 /// Closes an open container.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CloseContainer {
     /// The container.
     pub id: ContainerId,
@@ -193,7 +202,8 @@ impl Endpoint for CloseContainer {
 }
 
 /// Gives containers with one replica two more.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RaiseReplication {
     /// Only containers with higher ids than this.
@@ -209,14 +219,16 @@ impl Endpoint for RaiseReplication {
 }
 
 /// The datanode whose state was changed.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DatanodeChanged {
     /// Its full id.
     pub datanode: DatanodeId,
 }
 
 /// What would be lost if a datanode never returned: data without another readable copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Loss {
     /// Number of containers.
     pub containers: u64,

@@ -1,7 +1,6 @@
 //! Endpoints for the scrub, which verifies the data on all disks.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::operator::DatanodeInfo;
 use wire::scrub::StartScrub;
@@ -14,7 +13,8 @@ impl Endpoint for StartScrub {
 }
 
 /// Returns the progress of the scrub on all disks.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetScrub {}
 
 impl Endpoint for GetScrub {
@@ -23,7 +23,8 @@ impl Endpoint for GetScrub {
 }
 
 /// The scrub of all disks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScrubStatus {
     /// The number of the latest request, or 0 if there was none. A disk has fulfilled it if its
     /// last completed pass has this number.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::domain::{DiskSetStatus, Drive, FailureDomain};
@@ -19,7 +18,8 @@ use wire::operator::{
 use crate::{Endpoint, OmGroupStatus, ProblemCode};
 
 /// Returns the cluster's problems and a summary of its state.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetStatus {}
 
 impl Endpoint for GetStatus {
@@ -28,7 +28,8 @@ impl Endpoint for GetStatus {
 }
 
 /// Lists keys that cannot be read or are at risk, and damaged rows of OM.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetDamage {}
 
 impl Endpoint for GetDamage {
@@ -42,9 +43,8 @@ impl Endpoint for DeleteDamagedKey {
 }
 
 /// How serious a problem is.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Data cannot be read or written now.
@@ -54,7 +54,8 @@ pub enum Severity {
 }
 
 /// A problem of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// Its kind, for programs.
     #[serde(default)]
@@ -80,7 +81,8 @@ impl Problem {
 
 /// The cluster at a glance. A part that did not answer is missing here and listed among the
 /// problems.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
     /// Problems, the worst first. Empty if there are none.
     pub problems: Vec<Problem>,
@@ -155,7 +157,8 @@ impl ClusterStatus {
 
 /// What may fail now without an outage, and how much space is usable. It is the lesser of what the
 /// data and the metadata survive. Objects with only one replica are left out.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Tolerance {
     /// What may fail, for people.
     pub sentence: String,
@@ -180,7 +183,8 @@ pub struct Tolerance {
 }
 
 /// The number and the space of a cluster's disks.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskTotals {
     /// The number of disks.
     pub count: usize,
@@ -201,7 +205,8 @@ impl DiskTotals {
 }
 
 /// What is known to be damaged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Damage {
     /// Keys with data that is damaged or missing on all of its replicas, in order.
     pub unreadable_keys: Vec<KeyRef>,
@@ -230,7 +235,8 @@ impl Damage {
 }
 
 /// The first keys of a list.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeyList {
     /// The keys, in order.
     pub keys: Vec<KeyRef>,
@@ -254,7 +260,8 @@ impl fmt::Display for KeyList {
 }
 
 /// A key by its names, as far as they are known.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeyRef {
     /// `BUCKET`, or `VOLUME/BUCKET` outside volume `s3v`.
     pub bucket: Option<String>,

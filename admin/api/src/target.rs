@@ -1,7 +1,6 @@
 //! Endpoints for targets, which get the events and the replicas of buckets.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
@@ -10,7 +9,8 @@ use wire::om::{ChangeTarget, Secret, TargetInfo, TargetSettings};
 use crate::Endpoint;
 
 /// Lists the targets, and how far the deliveries of each bucket have come.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListTargets {
     /// Whether to leave out the buckets of OM groups that do not answer, instead of failing.
     #[serde(default)]
@@ -23,7 +23,8 @@ impl Endpoint for ListTargets {
 }
 
 /// Creates or replaces a target. The response says whether that changes anything.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetTarget {
     /// Its name.
@@ -54,7 +55,8 @@ impl Endpoint for ChangeTarget {
 }
 
 /// Sends a test event to a target, from the node that answers this call.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TestTarget {
     /// The target.
     pub name: String,
@@ -66,14 +68,16 @@ impl Endpoint for TestTarget {
 }
 
 /// What became of a test event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetTestResult {
     /// Why the target has not accepted it. None if it has.
     pub error: Option<String>,
 }
 
 /// Lists what could not be delivered to a target, by bucket and key.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListTargetFailures {
     /// The target.
     pub name: String,
@@ -87,7 +91,8 @@ impl Endpoint for ListTargetFailures {
 }
 
 /// An event or a key that has failed and is tried again.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetFailure {
     /// The bucket.
     pub bucket: BucketName,

@@ -1,7 +1,6 @@
 //! Endpoints for upgrades without a stop.
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
@@ -10,7 +9,8 @@ use wire::upgrade::FeatureLevel;
 use crate::endpoint::Endpoint;
 
 /// Shows the cluster's feature level and the program of each node.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetUpgrade {}
 
 impl Endpoint for GetUpgrade {
@@ -20,7 +20,8 @@ impl Endpoint for GetUpgrade {
 
 /// Raises the cluster to the newest feature level, if every node supports it. Older programs cannot
 /// start or join afterwards. The call can be repeated.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FinalizeUpgrade {}
 
 impl Endpoint for FinalizeUpgrade {
@@ -29,7 +30,8 @@ impl Endpoint for FinalizeUpgrade {
 }
 
 /// How far an upgrade has come.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UpgradeStatus {
     /// The feature level of OM, which is the lowest among its groups.
     pub om_level: FeatureLevel,
@@ -54,7 +56,8 @@ impl UpgradeStatus {
 }
 
 /// The program that a node runs.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeVersion {
     /// The name of the node. That of a silent gateway is its address.
     pub node: String,

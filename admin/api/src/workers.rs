@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
 
 use crate::endpoint::Endpoint;
 
 /// Lists the background workers of all nodes.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetWorkers {}
 
 impl Endpoint for GetWorkers {
@@ -19,7 +19,8 @@ impl Endpoint for GetWorkers {
 }
 
 /// Pauses or resumes a worker on all nodes. The list of workers shows when it has stopped.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetWorkerPaused {
     /// The name of the worker.
@@ -34,7 +35,8 @@ impl Endpoint for SetWorkerPaused {
 }
 
 /// The background workers of all nodes.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WorkerList {
     /// The names of the workers that operators have paused.
     pub paused: BTreeSet<String>,
@@ -43,7 +45,8 @@ pub struct WorkerList {
 }
 
 /// A worker on one node, as that node last reported it.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WorkerInfo {
     /// Its name.
     pub name: String,
@@ -68,7 +71,8 @@ pub struct WorkerInfo {
 }
 
 /// What a worker is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerState {
     /// It has just been started or resumed.

@@ -31,6 +31,7 @@ use wire::clock;
 use crate::api::AdminContext;
 use crate::caller::{ACTOR, AdminCaller, VERIFIED_UNDER};
 use crate::error::{ApiError, ApiResult};
+use crate::operation::Operation;
 use crate::routes::Route;
 
 /// Maximum size of a call's body in bytes.
@@ -54,8 +55,8 @@ pub fn api_router(context: Arc<AdminContext>) -> Router {
     let mut router = Router::new().route(CHALLENGE_PATH, get(challenge));
 
     for route in crate::all_routes().map(Arc::new) {
-        let path = route.operation.path;
-        let method = route.operation.method.clone().try_into().expect("a standard method");
+        let (method, path) = route.endpoint.clone();
+        let method = method.try_into().expect("a standard method");
         let handler = |context: State<Arc<AdminContext>>, parameters, request: Request| async move {
             let (method, uri) = (request.method().clone(), request.uri().clone());
             serve(&route, &context, parameters, request).await.inspect_err(|error| {
@@ -77,12 +78,13 @@ async fn serve(
     path: RawPathParams,
     request: Request,
 ) -> ApiResult<Response> {
+    let description = Operation::of(&route.endpoint);
     let oldest_key = context.verifier.oldest_key();
-    let (head, body, caller) = authenticate(context, request, &route.operation.id).await?;
-    let fields = route.operation.collect_fields(&path, &head.uri, &body)?;
+    let (head, body, caller) = authenticate(context, request, &description.id).await?;
+    let fields = description.collect_fields(&path, &head.uri, &body)?;
 
     // The first line comes before the call, so that no caller can hide one by disconnecting.
-    let (operation, by) = (route.operation.id.as_str(), caller.name());
+    let (operation, by) = (description.id.as_str(), caller.name());
     let is_logged = is_logged(&head, operation);
     if is_logged {
         let (method, path, of) = (&head.method, head.uri.path(), subject_of(&fields));
@@ -91,7 +93,7 @@ async fn serve(
     }
 
     let response = (route.handler)(context, fields);
-    let response = response.map_err(|error| route.operation.bad_request(&error))?;
+    let response = response.map_err(|error| description.bad_request(&error))?;
     ACTOR.scope(by.clone(), VERIFIED_UNDER.scope(oldest_key, response)).await.inspect_err(|error| {
         // The message could quote the body.
         if is_logged {

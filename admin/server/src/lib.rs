@@ -62,6 +62,8 @@ mod protection;
 mod rate_limit;
 mod restore;
 mod routes;
+#[cfg(test)]
+mod schemas;
 mod scm;
 mod scrub;
 mod signature;

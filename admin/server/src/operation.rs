@@ -1,79 +1,66 @@
-//! An endpoint's declaration as a value: which field of a request is sent where, and its schema.
+//! Which field of a request is sent in the path, the query or the body, and what type it has.
 //!
-//! Requests are decoded and the OpenAPI document is written from the same [`Operation`], so the two
-//! cannot disagree.
+//! The server reads this from the OpenAPI document that it publishes, so the two cannot disagree.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
-use admin_api::{ByteStream, Endpoint, Reason, has_body};
+use admin_api::Reason;
 use axum::extract::{Query, RawPathParams};
 use http::{Method, Uri};
-use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::error::{ApiError, ApiResult};
 
-type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+/// The OpenAPI document. A test in `openapi` generates it from the endpoints' types.
+pub(crate) const DOCUMENT: &str = include_str!("../../api/openapi.json");
 
-/// An endpoint, in the terms of OpenAPI.
+/// The part of [`DOCUMENT`] that decoding needs.
+#[derive(Deserialize)]
+struct Document {
+    /// By path, and then by method in lower case.
+    paths: BTreeMap<String, BTreeMap<String, Operation>>,
+}
+
+/// An endpoint, as OpenAPI describes it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Operation {
-    /// The name of the request's type.
+    /// The name of the request's type. Policies refer to the endpoint by it.
+    #[serde(rename = "operationId")]
     pub(crate) id: String,
-    pub(crate) method: Method,
-    pub(crate) path: &'static str,
-    pub(crate) description: String,
-    pub(crate) parameters: Vec<Parameter>,
-    /// The schema of the request's body, if it has one.
-    pub(crate) body: Option<Value>,
-    /// Generates the schema of the response. `None` for a stream of bytes.
-    pub(crate) response: Option<SchemaFn>,
+    parameters: Vec<Parameter>,
+    #[serde(rename = "requestBody")]
+    body: Option<IgnoredAny>,
 }
 
 /// A field of a request that is sent in the path or the query.
-pub(crate) struct Parameter {
-    pub(crate) name: String,
-    pub(crate) is_in_path: bool,
-    pub(crate) is_required: bool,
-    pub(crate) schema: Value,
+#[derive(Deserialize)]
+struct Parameter {
+    name: String,
+    /// `path` or `query`.
+    #[serde(rename = "in")]
+    location: String,
+    #[serde(rename = "required")]
+    is_required: bool,
+    schema: Value,
 }
 
 impl Operation {
-    pub(crate) fn of<E: Endpoint>() -> Self {
-        let is_json = E::Response::schema_id() != ByteStream::schema_id();
-        let response: SchemaFn = SchemaGenerator::subschema_for::<E::Response>;
-        Self::new(&E::schema_name(), E::ROUTE, E::json_schema, is_json.then_some(response))
-    }
+    /// Returns the operation of an endpoint.
+    ///
+    /// # Panics
+    /// If the document lacks it, which a test rules out.
+    pub(crate) fn of((method, path): &(Method, &str)) -> &'static Self {
+        static PARSED: LazyLock<Document> =
+            LazyLock::new(|| serde_json::from_str(DOCUMENT).expect("the document is generated"));
 
-    fn new(
-        id: &str,
-        (method, path): (Method, &'static str),
-        request: SchemaFn,
-        response: Option<SchemaFn>,
-    ) -> Self {
-        let settings = SchemaSettings::draft2020_12().with(|all| all.inline_subschemas = true);
-        let mut schema = request(&mut settings.into_generator()).to_value();
-        let description = schema["description"].as_str().unwrap_or_default().replace('\n', " ");
-        let mut required = schema["required"].as_array().cloned().unwrap_or_default();
-
-        // The fields that are not parameters stay in the schema, which then describes the body.
-        let (mut parameters, mut body_fields) = (Vec::new(), Map::new());
-        for (name, schema) in schema["properties"].as_object().cloned().unwrap_or_default() {
-            let is_in_path = path.contains(&format!("{{{name}}}"));
-            if is_in_path || !has_body(&method) {
-                let is_required = required.extract_if(.., |field| *field == name).count() > 0;
-                parameters.push(Parameter { name, is_in_path, is_required, schema });
-            } else {
-                body_fields.insert(name, schema);
-            }
-        }
-        let body = (!body_fields.is_empty()).then(|| {
-            schema["properties"] = body_fields.into();
-            schema["required"] = required.into();
-            schema
-        });
-
-        Self { id: id.to_owned(), method, path, description, parameters, body, response }
+        let methods = PARSED.paths.get(*path);
+        methods
+            .and_then(|methods| methods.get(&method.as_str().to_lowercase()))
+            .expect("admin/api/openapi.json lists every endpoint")
     }
 
     /// Collects the fields of a request in one JSON object. An empty body or parameter counts as
@@ -123,7 +110,7 @@ impl Parameter {
         let Self { name, schema, .. } = self;
 
         // A path with an unknown variant of an enum names a resource that does not exist.
-        if self.is_in_path
+        if self.location == "path"
             && let Some(variants) = schema["oneOf"].as_array()
         {
             let known: Vec<_> = variants.iter().filter_map(|one| one["const"].as_str()).collect();
@@ -150,12 +137,13 @@ impl Parameter {
 
 #[cfg(test)]
 mod tests {
-    use admin_api::{ListContainers, LocateKey, RemoveMember, StartMaintenance};
+    use admin_api::{Endpoint, ListContainers, LocateKey, RemoveMember, StartMaintenance};
 
     use super::*;
 
     fn parse<E: Endpoint>(name: &str, text: &str) -> ApiResult<Value> {
-        Operation::of::<E>().parameters.iter().find(|one| one.name == name).unwrap().parse(text)
+        let parameters = &Operation::of(&E::ROUTE).parameters;
+        parameters.iter().find(|one| one.name == name).unwrap().parse(text)
     }
 
     #[test]
@@ -172,15 +160,18 @@ mod tests {
 
     #[test]
     fn fields_of_the_path_are_not_in_the_body() {
-        let body = Operation::of::<StartMaintenance>().body.unwrap();
+        let document: Value = serde_json::from_str(DOCUMENT).unwrap();
+        let operation = &document["paths"][StartMaintenance::ROUTE.1]["post"];
+        let body = &operation["requestBody"]["content"]["application/json"]["schema"];
         assert!(body["properties"].as_object().unwrap().keys().eq(["force", "until_ms"]));
         assert_eq!(body["required"], serde_json::json!([]));
     }
 
     #[test]
     fn every_variable_of_a_path_is_a_required_field() {
-        for Operation { path, parameters, .. } in crate::all_routes().map(|route| route.operation) {
-            let fields = parameters.iter().filter(|one| one.is_in_path && one.is_required);
+        for route in crate::all_routes() {
+            let (parameters, path) = (&Operation::of(&route.endpoint).parameters, route.endpoint.1);
+            let fields = parameters.iter().filter(|one| one.location == "path" && one.is_required);
             assert_eq!(fields.count(), path.matches('{').count(), "{path}");
         }
     }

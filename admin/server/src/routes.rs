@@ -5,13 +5,15 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
+use http::Method;
 use http::header::CONTENT_TYPE;
 use serde_json::Value;
 use wire::status::{Failure, Status};
 
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
-use crate::operation::Operation;
+#[cfg(test)]
+use crate::schemas::EndpointSchemas;
 
 /// An `async fn(&Operators, E) -> ApiResult<R>`. The trait names the function's future, so that it
 /// can be required to be `Send`.
@@ -36,7 +38,10 @@ type ErasedHandler =
 
 /// An endpoint with its handler. It is not generic, so the code that serves it is compiled once.
 pub(crate) struct Route {
-    pub(crate) operation: Operation,
+    /// The method and the path.
+    pub(crate) endpoint: (Method, &'static str),
+    #[cfg(test)]
+    pub(crate) schemas: EndpointSchemas,
     pub(crate) handler: Box<ErasedHandler>,
 }
 
@@ -63,7 +68,9 @@ impl Route {
         encode: fn(R) -> ApiResult<Response>,
     ) -> Self {
         Self {
-            operation: Operation::of::<E>(),
+            endpoint: E::ROUTE,
+            #[cfg(test)]
+            schemas: EndpointSchemas::of::<E>(),
             handler: Box::new(move |context, fields| {
                 let response = handler(context, serde_json::from_value(fields)?);
                 Ok(Box::pin(async move { encode(response.await?) }))

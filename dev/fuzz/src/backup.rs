@@ -8,7 +8,7 @@ use consensus::{
     Entry, GroupConfig, GroupSurvey, RecoveryPlan, Restoration, StateMachine, StoreError, Table,
     WriteBatch,
 };
-use crc_fast::crc32_iscsi;
+use crc::crc32c;
 use uuid::Uuid;
 use wire::message_pack::encode;
 use wire::recovery::Era;
@@ -96,7 +96,7 @@ fn row_stream(rows: &[[&[u8]; 2]]) -> (Vec<u8>, u128) {
     let (mut stream, mut hash) = (Vec::new(), 0_u128);
     for &[key, value] in rows {
         let checked = [TABLE.as_bytes(), &[0], &length(key), key, value].concat();
-        let stored = [&crc32_iscsi(&checked).to_le_bytes(), value].concat();
+        let stored = [&crc32c(&checked).to_le_bytes(), value].concat();
         stream.extend([&[1, 0, 0][..], &length(key), &length(&stored), key, &stored].concat());
         hash = hash.wrapping_add(xxh3_128(&checked));
     }

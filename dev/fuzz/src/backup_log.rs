@@ -4,7 +4,7 @@
 //! The sections of an input are damage and the frames. Lengths and checksums are filled in.
 
 use anyhow::{Result, ensure};
-use crc_fast::crc32_iscsi;
+use crc::crc32c;
 use uuid::Uuid;
 use wire::message_pack::encode;
 use wire::recovery::{Era, LogCursor, LoggedEntry, Position};
@@ -33,8 +33,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 pub(crate) fn run(input: &[u8]) -> Result<()> {
     let mut parts = sections(input);
     let edits = parts.next().unwrap_or_default();
-    let frame =
-        |body: &[u8]| [&length(body)[..], &crc32_iscsi(body).to_le_bytes()[..], body].concat();
+    let frame = |body: &[u8]| [&length(body)[..], &crc32c(body).to_le_bytes()[..], body].concat();
     let mut entries: Vec<u8> = parts.flat_map(frame).collect();
     ensure!(!entries.is_empty(), "there is no frame");
     damage(&mut entries, edits);

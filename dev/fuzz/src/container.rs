@@ -7,7 +7,6 @@
 //! the recovered blocks does not find them again; the header survives a round trip.
 
 use anyhow::{Context, Result, ensure};
-use crc_fast::CrcAlgorithm::Crc64Nvme;
 use datanode::extent::{
     ContainerHeader, ExtentHeader, ExtentTrailer, HEADER_BYTES, PAGE_BYTES, Salt, TRAILER_BYTES,
     decode_seal, encode_seal,
@@ -114,7 +113,7 @@ fn extent_page(section: &[u8], offset: u64, salt: &Salt) -> Vec<u8> {
 
 /// Writes at `at` the checksum of the bytes before it and `suffix`.
 fn fill_crc(bytes: &mut [u8], at: usize, suffix: &[u8]) {
-    let crc = crc_fast::checksum(Crc64Nvme, &[&bytes[..at], suffix].concat());
+    let crc = crc::crc64_nvme(&[&bytes[..at], suffix].concat());
     put(bytes, at, &crc.to_le_bytes());
 }
 

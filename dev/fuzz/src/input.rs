@@ -68,7 +68,7 @@ pub(crate) fn length(bytes: &[u8]) -> [u8; 4] {
 /// Joins the parts, and appends their CRC32C.
 pub(crate) fn with_crc(parts: &[&[u8]]) -> Vec<u8> {
     let mut bytes = parts.concat();
-    bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
+    bytes.extend(crc::crc32c(&bytes).to_le_bytes());
     bytes
 }
 

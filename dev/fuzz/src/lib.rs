@@ -17,6 +17,7 @@ mod input;
 mod join;
 mod join_message;
 mod mc;
+mod message_pack;
 mod minio_notify;
 mod packet;
 mod packet_stream;
@@ -72,6 +73,11 @@ pub const TARGETS: &[Target] = &[
         name: "minio-notify",
         seeds: minio_notify::seeds,
         function: Direct(minio_notify::run),
+    },
+    Target {
+        name: "message-pack",
+        seeds: message_pack::seeds,
+        function: Direct(message_pack::run),
     },
     Target { name: "mc", seeds: mc::seeds, function: Direct(mc::run) },
 ];

@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use consensus::GroupConfig;
-use crc_fast::crc32_iscsi;
+use crc::crc32c;
 use uuid::Uuid;
 
 use crate::input::{SEPARATOR, damage, disk, file, put, resized, sections, words};
@@ -50,7 +50,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
     for section in sections.map(limit_counters) {
         if section.starts_with(MAGIC) {
             let mut header = resized(&resized(&section, SALT_AT), HEADER_BYTES);
-            let crc = crc32_iscsi(&header[..SALT_AT + 4]);
+            let crc = crc32c(&header[..SALT_AT + 4]);
             put(&mut header, SALT_AT + 4, &crc.to_le_bytes());
             segments.push(header);
         } else {
@@ -87,7 +87,7 @@ fn append_record(segment: &mut Vec<u8>, record: &[u8]) {
     // The length does not count the epoch and the two record numbers.
     let length = record.len().saturating_sub(24) as u32;
     let checked = [&length.to_le_bytes(), record].concat();
-    segment.extend(crc32_iscsi(&checked).to_le_bytes());
+    segment.extend(crc32c(&checked).to_le_bytes());
     segment.extend(checked);
     segment.resize(segment.len().next_multiple_of(8), 0);
 }

@@ -6,7 +6,7 @@
 //! Property: whatever the damage is, the salvage leaves an index that opens.
 
 use anyhow::{Result, ensure};
-use crc_fast::crc32_iscsi;
+use crc::crc32c;
 use wire::block::Replication;
 use wire::message_pack::encode;
 use xxhash_rust::xxh3::xxh3_128;
@@ -61,7 +61,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
 }
 
 fn stored_value(table: &[u8], key: &[u8], value: &[u8]) -> Vec<u8> {
-    let crc = |between: &[u8]| crc32_iscsi(&[key, between, value].concat()).to_le_bytes();
+    let crc = |between: &[u8]| crc32c(&[key, between, value].concat()).to_le_bytes();
     match table {
         b"block" => [value, &crc(&[])[..]].concat(),
         b"container" => [&crc(&[0xff; 8])[..], value].concat(),

@@ -35,5 +35,5 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
 
 fn page(body: &[u8]) -> Vec<u8> {
     let body = resized(body, BODY_BYTES);
-    [crc_fast::crc32_iscsi(&body).to_le_bytes().to_vec(), body].concat()
+    [crc::crc32c(&body).to_le_bytes().to_vec(), body].concat()
 }

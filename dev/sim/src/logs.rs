@@ -11,10 +11,11 @@ use tokio::time::Instant;
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 use wire::status::Status;
 
 use crate::shape::NodeIndex;
@@ -38,7 +39,8 @@ pub(crate) fn start(is_printed: bool) {
         let seconds = wire::clock::steady_ns() as f64 / 1e9;
         write!(writer, "{seconds:>10.3} [{}]", Machine::current().number().unwrap_or(0))
     };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
+    let given = std::env::var("RUST_LOG").ok().and_then(|filter| filter.parse().ok());
+    let filter = given.unwrap_or_else(|| Targets::new().with_default(LevelFilter::WARN));
     let printer = tracing_subscriber::fmt::layer().with_ansi(false).with_timer(place);
     tracing_subscriber::registry()
         .with(ErrorWatch.with_filter(LevelFilter::ERROR))

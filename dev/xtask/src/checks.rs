@@ -31,7 +31,7 @@ pub(crate) fn tidy(workspace: &Workspace) -> Result<bool> {
 }
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<bool> {
-    cargo(workspace, "clippy --workspace --all-targets -- -D warnings")
+    cargo(workspace, "clippy --workspace --all-targets --features ferrozone/brokers -- -D warnings")
 }
 
 pub(crate) fn rustdoc(workspace: &Workspace) -> Result<bool> {

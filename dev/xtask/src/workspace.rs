@@ -113,7 +113,7 @@ impl Workspace {
         let mut command = self.cargo();
         command.args(["rustc", "--locked", "--profile", profile, "--package", "ferrozone"]);
         command.args(triple.map(|triple| format!("--target={triple}")));
-        command.args(["--bin", "ferrozone", "--"]);
+        command.args(["--features", "brokers", "--bin", "ferrozone", "--"]);
         (command, self.target.join(triple.unwrap_or_default()).join(directory).join("ferrozone"))
     }
 

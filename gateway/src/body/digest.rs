@@ -4,7 +4,7 @@
 //! CRCs of chunks (client).
 
 use auth::Sha256;
-use crc_fast::{CrcAlgorithm, Digest as Crc};
+use crc::{CrcAlgorithm, Digest as Crc};
 use wire::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 
 /// The digests to compute in addition to CRC64NVME.

@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use platform::task;
+use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
-use tokio_util::task::AbortOnDropHandle;
 use wire::block::{BlockEntry, Replication};
 use wire::chunk::ChunkRun;
 use wire::erasure::{ErasureCode, GetWriteCoding, WriteCoding};

@@ -197,7 +197,7 @@ fn encode_preface(manifest: &Manifest, head: &[u8]) -> Bytes {
     out.put_u32_le(BACKUP_FORMAT);
     out.put_u32_le(manifest.len() as u32);
     out.put_slice(&manifest);
-    let crc = crc_fast::crc32_iscsi(&out);
+    let crc = crc::crc32c(&out);
     out.put_u32_le(crc);
     out.put_u32_le(head.len() as u32);
     out.put_slice(head);
@@ -222,7 +222,7 @@ fn read_preface(file: &mut dyn Read) -> Result<(Manifest, SnapshotHead), Restore
 
     checked.extend(read_exactly(file, length)?);
     let crc = read_exactly(file, 4)?;
-    if crc_fast::crc32_iscsi(&checked) != word(0, &crc) {
+    if crc::crc32c(&checked) != word(0, &crc) {
         return Err(RestoreError::NoBackup);
     }
     let manifest =

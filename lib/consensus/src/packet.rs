@@ -136,7 +136,7 @@ pub(crate) fn encode(head: &PacketHead, messages: &[Message]) -> Vec<Bytes> {
 }
 
 fn seal(mut out: BytesMut) -> Bytes {
-    let crc = crc_fast::crc32_iscsi(&out);
+    let crc = crc::crc32c(&out);
     out.extend_from_slice(&crc.to_le_bytes());
     out.freeze()
 }
@@ -214,7 +214,7 @@ fn decode_of(
     admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
 ) -> Result<Packet, &'static str> {
     let (checked, crc) = packet.split_last_chunk::<4>().ok_or("it is too short")?;
-    if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc {
+    if crc::crc32c(checked).to_le_bytes() != *crc {
         return Err("its checksum does not fit");
     }
     let (head, mut rest) = split_head(checked)?;

@@ -225,7 +225,7 @@ fn encode_identity(identity: ReplicaIdentity) -> Vec<u8> {
     out.extend_from_slice(identity.cluster_id.as_bytes());
     out.extend_from_slice(&identity.raft_id.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(&crc_fast::crc32_iscsi(&out).to_le_bytes());
+    out.extend_from_slice(&crc::crc32c(&out).to_le_bytes());
     debug_assert_eq!(out.len(), IDENTITY_SIZE);
     out
 }
@@ -234,7 +234,7 @@ fn encode_identity(identity: ReplicaIdentity) -> Vec<u8> {
 /// an identity at all.
 fn decode_identity(bytes: &[u8]) -> Result<ReplicaIdentity, Option<u32>> {
     let Some((checked, crc)) = bytes.split_last_chunk::<4>() else { return Err(None) };
-    if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc
+    if crc::crc32c(checked).to_le_bytes() != *crc
         || !checked.starts_with(MAGIC)
         || checked.len() < 12
     {
@@ -378,7 +378,7 @@ mod tests {
 
         let mut newer = encode_identity(identity());
         newer[8] = 2;
-        let crc = crc_fast::crc32_iscsi(&newer[..IDENTITY_SIZE - 4]);
+        let crc = crc::crc32c(&newer[..IDENTITY_SIZE - 4]);
         newer[IDENTITY_SIZE - 4..].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(decode_identity(&newer), Err(Some(2)));
     }

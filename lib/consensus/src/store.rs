@@ -250,7 +250,7 @@ impl<'t> WriteBatch<'t> {
         // and redb.
         row_bytes(&mut scratch, table.name, row_key, value);
         let row_size = scratch.len();
-        let crc = crc_fast::crc32_iscsi(&scratch);
+        let crc = crc::crc32c(&scratch);
         let hash = xxh3_128(&scratch);
         scratch.extend_from_slice(&crc.to_le_bytes());
         scratch.extend_from_slice(value);
@@ -364,7 +364,7 @@ impl<'t> WriteBatch<'t> {
         if let Some(bytes) = &stored {
             let intact = bytes.split_at_checked(CRC_SIZE).filter(|(crc, value)| {
                 row_bytes(scratch, table.name, &row_key, value);
-                crc_fast::crc32_iscsi(scratch).to_le_bytes() == *crc
+                crc::crc32c(scratch).to_le_bytes() == *crc
             });
             if intact.is_none() {
                 let error = table.corrupt(&row_key);
@@ -668,7 +668,7 @@ pub(crate) fn row_hash(table: &str, row_key: &[u8], value: &[u8]) -> u128 {
 pub(crate) fn seal_row(table: &str, row_key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut scratch = Vec::new();
     row_bytes(&mut scratch, table, row_key, value);
-    let mut stored = crc_fast::crc32_iscsi(&scratch).to_le_bytes().to_vec();
+    let mut stored = crc::crc32c(&scratch).to_le_bytes().to_vec();
     stored.extend_from_slice(value);
     stored
 }
@@ -676,7 +676,7 @@ pub(crate) fn seal_row(table: &str, row_key: &[u8], value: &[u8]) -> Vec<u8> {
 /// Removes the checksum from a stored value. Returns `None` if it does not fit.
 pub(crate) fn unseal_row<'v>(table: &str, row_key: &[u8], stored: &'v [u8]) -> Option<&'v [u8]> {
     let (crc, value) = stored.split_at_checked(CRC_SIZE)?;
-    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc32Iscsi);
     digest.update(table.as_bytes());
     digest.update(&[0]);
     digest.update(&(row_key.len() as u32).to_le_bytes());
@@ -916,7 +916,7 @@ mod tests {
         let txn = store.db.begin_read().unwrap();
         let opened = txn.open_table(FRUIT.definition()).unwrap();
         let stored = opened.get(b"apple".as_slice()).unwrap().unwrap().value().to_vec();
-        let crc = crc_fast::crc32_iscsi(b"fruit\0\x05\0\0\0applegreen");
+        let crc = crc::crc32c(b"fruit\0\x05\0\0\0applegreen");
         assert_eq!(stored[..4], crc.to_le_bytes());
         assert_eq!(&stored[4..], b"green");
     }

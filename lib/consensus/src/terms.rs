@@ -17,8 +17,8 @@
 use std::future::Future;
 
 use parking_lot::Mutex;
+use platform::task::JoinHandle;
 use platform::watch;
-use tokio::task::JoinHandle;
 
 use crate::group::Leadership;
 

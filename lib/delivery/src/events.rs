@@ -18,7 +18,10 @@ use wire::om::{
 };
 
 use crate::alert::{Alert, send_alert};
+#[cfg(feature = "brokers")]
 use crate::broker::Broker;
+#[cfg(not(feature = "brokers"))]
+use crate::broker_disabled::Broker;
 use crate::minio::{self, time_text};
 use crate::retry::AttemptError;
 use crate::webhook::Webhook;
@@ -41,10 +44,12 @@ pub(crate) struct Message {
     /// Identifies the change. A repeat has the same id.
     pub(crate) id: String,
     /// `BUCKET/KEY`.
+    #[cfg_attr(not(feature = "brokers"), expect(dead_code, reason = "only brokers use it"))]
     pub(crate) key: String,
     /// JSON with one record.
     pub(crate) body: Bytes,
     /// Whether it removes the key from a hash of Redis.
+    #[cfg_attr(not(feature = "brokers"), expect(dead_code, reason = "only brokers use it"))]
     pub(crate) is_removal: bool,
 }
 

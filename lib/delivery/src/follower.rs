@@ -22,9 +22,9 @@ use client::service::CallError;
 use futures_util::{StreamExt, stream};
 use metrics::counter;
 use parking_lot::Mutex;
+use platform::task::AbortOnDropHandle;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 use wire::names::KeyName;
 use wire::om::{
     AdvanceCursor, CHANGES_PER_PAGE, Change, ChangePage, EventType, FailedDelivery, FailureId,

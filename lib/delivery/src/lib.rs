@@ -20,7 +20,10 @@
 //! Not here: the journal (meta), the rules as XML (gateway), the reasons (docs/design/0043).
 
 mod alert;
+#[cfg(feature = "brokers")]
 mod broker;
+#[cfg(not(feature = "brokers"))]
+mod broker_disabled;
 mod events;
 mod follower;
 pub mod minio;

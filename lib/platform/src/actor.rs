@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::machine::{Aborted, is_simulated};
+use crate::machine::{Aborted, CAN_SIMULATE, is_simulated};
 use crate::task::Spawner;
 use crate::{disk_time, scope, task};
 
@@ -37,16 +37,16 @@ pub fn start<T: Send + 'static>(
 ) -> io::Result<ActorExit> {
     let (ended, receiver) = oneshot::channel();
 
-    if is_simulated() {
-        Spawner::current().spawn_as_thread(Box::pin(async move {
+    if CAN_SIMULATE && is_simulated() {
+        Spawner::current().spawn_as_thread(async move {
             run_simulated(inbox, step).await;
             let _ = ended.send(());
-        }));
+        });
         return Ok(receiver);
     }
 
     let bulkhead = scope::current();
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+    let run = Box::new(move || {
         scope::join(bulkhead);
         let mut inputs = Vec::new();
         while inbox.blocking_recv_many(&mut inputs, INPUTS_MAX) > 0 {
@@ -57,7 +57,8 @@ pub fn start<T: Send + 'static>(
         }
         drop(step);
         let _ = ended.send(());
-    })?;
+    });
+    task::spawn_thread(name, run)?;
     Ok(receiver)
 }
 

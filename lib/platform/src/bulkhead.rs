@@ -23,12 +23,12 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
 use crate::fence::Fence;
-use crate::machine::{Machine, is_simulated};
+use crate::join_handle::{AnyOutput, erase};
+use crate::machine::{CAN_SIMULATE, Machine, is_simulated};
 use crate::scope::{self, Scope};
-use crate::task::Spawner;
+use crate::task::{AbortOnDropHandle, Spawner, spawn_thread};
 
 /// Maximum number of threads for blocking work in one bulkhead. A disk gains nothing from more.
 const BLOCKING_THREADS_MAX: usize = 64;
@@ -99,10 +99,10 @@ impl Bulkhead {
             return None;
         }
         let Some(spawner) = &self.spawner else { return Some(work.await) };
-        let mut task = CancelOnDrop(spawner.spawn(work));
+        let mut task = AbortOnDropHandle::new(spawner.spawn(work));
         tokio::select! {
             biased;
-            done = &mut task.0 => done.ok(),
+            done = &mut task => done.ok(),
             () = self.stopped() => None,
         }
     }
@@ -182,29 +182,29 @@ impl Drop for Bulkhead {
     }
 }
 
-struct CancelOnDrop<T>(JoinHandle<T>);
-
-impl<T> Drop for CancelOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Runs blocking work that may never return, on a thread of its own. Fails with `TimedOut` after
 /// `limit`, and leaves the thread behind. Time in which this process is suspended does not count.
 pub async fn run_detached<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
+    let output = run_any_detached(limit, Box::new(move || erase(work()))).await?;
+    Ok(*output.downcast().expect("it is the output of `work`"))
+}
+
+async fn run_any_detached(
+    limit: Duration,
+    work: Box<dyn FnOnce() -> AnyOutput + Send>,
+) -> io::Result<AnyOutput> {
     const SLICE: Duration = Duration::from_millis(250);
+
     let (done, mut outcome) = oneshot::channel();
-    if is_simulated() {
+    if CAN_SIMULATE && is_simulated() {
         let thread = Spawner { scope: None, ..Spawner::current() };
         let work = thread.spawn(async move { work() });
         thread.spawn(async move { drop(work.await.map(|outcome| done.send(outcome))) });
     } else {
-        let thread = std::thread::Builder::new().name("detached".to_owned());
-        thread.spawn(move || drop(done.send(work())))?;
+        spawn_thread("detached", Box::new(move || drop(done.send(work()))))?;
     }
 
     for _ in 0..limit.as_millis().div_ceil(SLICE.as_millis()) {

@@ -35,6 +35,7 @@ pub struct DiskSpeed {
 /// The work that a disk has to do, in the order of its arrival.
 #[derive(Debug, Default)]
 pub(crate) struct DiskQueue {
+    #[cfg(feature = "simulation")]
     pub(crate) speed: Mutex<DiskSpeed>,
     /// When all work will be done.
     pub(crate) busy_until: Mutex<Option<Instant>>,
@@ -50,6 +51,7 @@ pub(crate) struct LocalTime {
     disks: Vec<Arc<DiskQueue>>,
 }
 
+#[cfg(feature = "simulation")]
 impl DiskQueue {
     /// Adds work that nobody waits for, such as writing dirty pages. The simulator's own reads and
     /// writes are free.

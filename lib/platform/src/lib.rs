@@ -13,7 +13,7 @@
 //! | `memory` | gives freed memory back to the system |
 //! | `open_files` | how many files the process may open, and who gets them |
 //! | `simulated`, `disk_time` | a disk in memory that takes time and forgets what was not synced |
-//! | `task` | tasks and blocking work |
+//! | `task`, `join_handle` | tasks and blocking work |
 //! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
 //! | `worker` | periodic jobs that operators can see and pause |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
@@ -26,6 +26,8 @@
 //! | `read_ahead` | reads a redb file into the page cache after a start |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
+//! Simulated machines and disks need the cargo feature `simulation`, which only tests and the
+//! simulator enable.
 //!
 //! Not here: what is in the files, HTTP (see `client`).
 
@@ -38,6 +40,7 @@ pub mod drive;
 pub mod fence;
 pub mod fs;
 pub mod hardware;
+mod join_handle;
 pub mod machine;
 pub mod memory;
 pub mod net;
@@ -46,6 +49,7 @@ pub mod pages;
 pub mod read_ahead;
 pub mod scan;
 mod scope;
+#[cfg(feature = "simulation")]
 pub mod simulated;
 pub mod system;
 pub mod systemd;

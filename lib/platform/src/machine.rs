@@ -25,6 +25,10 @@ use crate::hardware::Hardware;
 use crate::scope::{self, Scope, TaskList};
 use crate::{disk_time, watch};
 
+/// Whether this build has simulated machines. Generic functions test this constant first, so that
+/// other builds do not instantiate the code behind it.
+pub(crate) const CAN_SIMULATE: bool = cfg!(feature = "simulation");
+
 thread_local! {
     static CURRENT: RefCell<Machine> = const { RefCell::new(Machine::REAL) };
 }
@@ -54,6 +58,7 @@ impl Machine {
     pub const REAL: Self = Self(None);
 
     /// Returns a simulated machine. Without `hardware`, it has the real file system and network.
+    #[cfg(feature = "simulation")]
     pub fn simulated(number: u32, hardware: Option<Arc<dyn Hardware>>) -> Self {
         let (end_reason, paused, tasks, recorder) = Default::default();
         Self(Some(Arc::new(Process { number, hardware, end_reason, paused, tasks, recorder })))
@@ -61,6 +66,9 @@ impl Machine {
 
     /// Returns the machine on which the caller runs.
     pub fn current() -> Self {
+        if !CAN_SIMULATE {
+            return Self::REAL;
+        }
         // A destructor may ask while its thread ends.
         CURRENT.try_with(|machine| machine.borrow().clone()).unwrap_or(Self::REAL)
     }
@@ -155,7 +163,7 @@ impl Machine {
 
 /// Returns whether the caller runs on a simulated machine.
 pub fn is_simulated() -> bool {
-    Machine::current().0.is_some()
+    CAN_SIMULATE && Machine::current().0.is_some()
 }
 
 /// Returns the name of this machine. A simulated one has none.

@@ -3,16 +3,22 @@
 //! Not here: loops that own state (see `actor`).
 
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, Runtime, RuntimeFlavor};
-use tokio::task::JoinHandle;
 
-use crate::machine::{Aborted, Machine, is_simulated};
+pub use crate::join_handle::{AbortOnDropHandle, JoinHandle};
+use crate::join_handle::{AnyOutput, erase};
+use crate::machine::{Aborted, CAN_SIMULATE, Machine, is_simulated};
 use crate::scope::{self, Scope};
+
+// The generic functions here only erase types (see `join_handle`), and call one that is not generic.
+type AnyFuture = BoxFuture<'static, AnyOutput>;
+type AnyWork = Box<dyn FnOnce() -> AnyOutput + Send>;
+type AnyTask = tokio::task::JoinHandle<AnyOutput>;
 
 /// Like `tokio::spawn`. The task runs on the machine and in the bulkhead of the caller.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
@@ -20,16 +26,11 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    spawn_boxed(Box::pin(future))
+    JoinHandle::new(spawn_any(Box::pin(future.map(erase))))
 }
 
-/// Spawns a boxed future. tokio's code for a task is generic over the future, about 7,000 lines for
-/// LLVM at each place that spawns one. With a box there is only one copy for each type of output.
-/// It costs one allocation per task.
-fn spawn_boxed<T: Send + 'static>(
-    future: Pin<Box<dyn Future<Output = T> + Send>>,
-) -> JoinHandle<T> {
-    if is_simulated() { Spawner::current().spawn_boxed(future) } else { tokio::spawn(future) }
+fn spawn_any(future: AnyFuture) -> AnyTask {
+    if is_simulated() { Spawner::current().spawn_any(future) } else { tokio::spawn(future) }
 }
 
 /// Spawns tasks on the machine and in the bulkhead where it was made. Any thread can use it.
@@ -60,14 +61,11 @@ impl Spawner {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.spawn_boxed(Box::pin(future))
+        JoinHandle::new(self.spawn_any(Box::pin(future.map(erase))))
     }
 
-    fn spawn_boxed<T: Send + 'static>(
-        &self,
-        future: Pin<Box<dyn Future<Output = T> + Send>>,
-    ) -> JoinHandle<T> {
-        let task = self.spawn_as_thread(future);
+    fn spawn_any(&self, future: AnyFuture) -> AnyTask {
+        let task = self.spawn_any_as_thread(future);
         if let (Some(_), Some(scope)) = (&self.machine.0, &self.scope) {
             scope.tasks.add(task.abort_handle());
         }
@@ -77,11 +75,15 @@ impl Spawner {
     /// Spawns a task that stands for a thread of a simulated machine, and so outlives its bulkhead.
     pub(crate) fn spawn_as_thread<T: Send + 'static>(
         &self,
-        future: Pin<Box<dyn Future<Output = T> + Send>>,
+        future: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
+        JoinHandle::new(self.spawn_any_as_thread(Box::pin(future.map(erase))))
+    }
+
+    fn spawn_any_as_thread(&self, future: AnyFuture) -> AnyTask {
         let Some(process) = &self.machine.0 else { return self.runtime.spawn(future) };
-        let future: Pin<Box<dyn Future<Output = T> + Send>> =
-            Box::pin(self.machine.run_in(self.scope.clone(), future));
+
+        let future: AnyFuture = Box::pin(self.machine.run_in(self.scope.clone(), future));
         let task = self.runtime.spawn(future);
         process.tasks.add(task.abort_handle());
         task
@@ -91,6 +93,10 @@ impl Spawner {
 /// Like [`spawn`], for a loop without which the process is of no use. A panic in it ends the
 /// process. Then whatever supervises the process restarts it, and its peers take over meanwhile.
 pub fn spawn_vital(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    spawn_vital_boxed(Box::pin(future))
+}
+
+fn spawn_vital_boxed(future: BoxFuture<'static, ()>) -> JoinHandle<()> {
     spawn(async move {
         if let Err(panic) = AssertUnwindSafe(future).catch_unwind().await {
             if !is_simulated() {
@@ -119,7 +125,7 @@ pub async fn catch_panic<T>(step: impl Future<Output = T>) -> Option<T> {
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    spawn_boxed_blocking(Box::new(work))
+    JoinHandle::new(spawn_any_blocking(Box::new(move || erase(work()))))
 }
 
 /// Like [`spawn_blocking`], and keeps `guard` for as long as the work waits for its disk. In the
@@ -128,21 +134,26 @@ pub fn spawn_blocking_holding<T: Send + 'static>(
     guard: impl Send + 'static,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    if !is_simulated() {
+    if !(CAN_SIMULATE && is_simulated()) {
         return spawn_blocking(move || (work(), guard).0);
     }
-    Spawner::current().spawn_as_thread(Box::pin(async move {
+    Spawner::current().spawn_as_thread(async move {
         let outcome = work();
         tokio::task::yield_now().await;
         (outcome, guard).0
-    }))
+    })
 }
 
-fn spawn_boxed_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
+fn spawn_any_blocking(work: AnyWork) -> AnyTask {
     match is_simulated() {
         false => tokio::task::spawn_blocking(work),
-        true => Spawner::current().spawn_as_thread(Box::pin(async move { work() })),
+        true => Spawner::current().spawn_any_as_thread(Box::pin(async move { work() })),
     }
+}
+
+/// Starts a detached thread. `work` is boxed, so that the code that starts it is compiled once.
+pub(crate) fn spawn_thread(name: &str, work: Box<dyn FnOnce() + Send>) -> std::io::Result<()> {
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
 /// Returns whether this thread belongs to a runtime that has other threads for its tasks.
@@ -193,7 +204,11 @@ pub fn cores() -> usize {
 /// low priority, so that short requests do not wait for it. So it must hold no lock that others
 /// need, which excludes writing to files.
 pub fn spawn_bulk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    if is_simulated() { spawn_blocking(work) } else { BULK.spawn_blocking(work) }
+    JoinHandle::new(spawn_any_bulk(Box::new(move || erase(work()))))
+}
+
+fn spawn_any_bulk(work: AnyWork) -> AnyTask {
+    if is_simulated() { spawn_any_blocking(work) } else { BULK.spawn_blocking(work) }
 }
 
 #[cfg(test)]
@@ -261,6 +276,17 @@ mod tests {
         machine.kill("the test");
         sleep(Duration::from_secs(10)).await;
         assert_eq!((count.load(Ordering::SeqCst), Arc::strong_count(&count)), (4, 2));
+    }
+
+    #[tokio::test]
+    async fn a_handle_returns_the_output_and_can_abort_its_task_when_dropped() {
+        assert_eq!(spawn(async { vec![1, 2] }).await.expect("it ends"), [1, 2]);
+        assert!(spawn_blocking(|| panic!("as it should")).await.is_err_and(|it| it.is_panic()));
+
+        let (held, released) = tokio::sync::oneshot::channel::<()>();
+        let endless = spawn(async move { (std::future::pending::<()>().await, held) });
+        drop(AbortOnDropHandle::new(endless));
+        assert!(released.await.is_err());
     }
 
     #[tokio::test]

@@ -24,12 +24,11 @@ use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use wire::status::{Failure, Status};
 use wire::worker::{WorkerActivity, WorkerStatus};
 
-use crate::task;
+use crate::task::{self, JoinHandle};
 
 /// The rest after a turn that panicked. The next may panic too, and each fills a page of the log.
 const PANIC_REST: Duration = Duration::from_secs(10);

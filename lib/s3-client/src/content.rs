@@ -4,7 +4,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use crc_fast::Digest;
+use crc::Digest;
 use http::HeaderMap;
 use wire::checksum::ChecksumAlgorithm;
 

@@ -1,9 +1,11 @@
 //! Block entries, pipelines, and the tokens with which clients read and write blocks.
 
+#[cfg(feature = "schema")]
 use std::borrow::Cow;
 use std::fmt;
 
 use hmac::{Hmac, KeyInit, Mac};
+#[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::Sha256;
@@ -105,6 +107,7 @@ impl<'de> Deserialize<'de> for Replication {
     }
 }
 
+#[cfg(feature = "schema")]
 impl JsonSchema for Replication {
     fn schema_name() -> Cow<'static, str> {
         "Replication".into()
@@ -119,7 +122,8 @@ impl JsonSchema for Replication {
 }
 
 /// A datanode and how to reach it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DatanodeAddress {
     /// Which datanode.
     pub id: DatanodeId,

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crc_fast::CrcAlgorithm;
+use crc::CrcAlgorithm;
 use md5::Md5;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -119,7 +119,7 @@ impl ChecksumAlgorithm {
 #[derive(Clone)]
 pub enum Hasher {
     /// One of the CRCs.
-    Crc(ChecksumAlgorithm, crc_fast::Digest),
+    Crc(ChecksumAlgorithm, crc::Digest),
     /// SHA-1.
     Sha1(Sha1),
     /// SHA-256.
@@ -139,7 +139,7 @@ pub enum Hasher {
 impl Hasher {
     /// Begins a checksum.
     pub fn new(algorithm: ChecksumAlgorithm) -> Self {
-        let crc = |kind| Self::Crc(algorithm, crc_fast::Digest::new(kind));
+        let crc = |kind| Self::Crc(algorithm, crc::Digest::new(kind));
         match algorithm {
             ChecksumAlgorithm::Crc32 => crc(CrcAlgorithm::Crc32IsoHdlc),
             ChecksumAlgorithm::Crc32c => crc(CrcAlgorithm::Crc32Iscsi),
@@ -239,7 +239,7 @@ impl Checksum {
             |bytes: &[u8]| bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
         let join = |before: Option<u64>, (size, value): (u64, &[u8])| match before {
             None => Some(number(value)),
-            Some(before) => Some(crc_fast::checksum_combine(crc, before, number(value), size)),
+            Some(before) => Some(crc::combine(crc, before, number(value), size)),
         };
 
         let whole = pieces.fold(None, join)?;

@@ -18,7 +18,7 @@ use crate::limits::CHUNK_BYTES;
 
 /// Returns the CRC32C of a chunk.
 pub fn chunk_crc(data: &[u8]) -> u32 {
-    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, data) as u32
+    crc::crc32c(data)
 }
 
 /// Returns the number of chunks of a block of `length` bytes.
@@ -62,7 +62,7 @@ pub struct BlockDigest(pub u64);
 impl BlockDigest {
     /// Computes the digest of a block.
     pub fn new(block: BlockId, length: u64, chunk_crcs: &[u32]) -> Self {
-        let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
+        let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc64Nvme);
         digest.update(&block.container.0.to_le_bytes());
         digest.update(&block.local.0.to_le_bytes());
         digest.update(&length.to_le_bytes());

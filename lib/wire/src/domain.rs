@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::host::HostPort;
@@ -15,9 +14,8 @@ use crate::ids::DatanodeId;
 
 /// The kind of failure domain of which each holds at most one replica of a container. Narrower
 /// kinds sort first.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FailureDomain {
     /// One datanode.
@@ -72,7 +70,8 @@ impl fmt::Display for FailureDomain {
 
 /// Chooses the failure domain, which then no longer rises by itself. Nodes or racks are refused if
 /// fewer than three of them are in service. Replicas that share a domain are moved apart later.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetFailureDomain {
     /// The new failure domain.
@@ -80,7 +79,8 @@ pub struct SetFailureDomain {
 }
 
 /// What a node with several directories knows about them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskSetStatus {
     /// The number of disks that it was given, including unused ones.
     #[serde(default)]
@@ -95,7 +95,8 @@ pub struct DiskSetStatus {
 }
 
 /// A directory whose disk was left out at the start, or has failed since.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UnusedDisk {
     /// The directory.
     pub path: String,
@@ -127,7 +128,8 @@ pub struct StateMemory {
 
 /// The hardware that holds a directory. What the system does not tell is empty. For an array, each
 /// field lists its members, with commas between them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Drive {
     /// Where the file system is mounted.
     pub mount_point: String,

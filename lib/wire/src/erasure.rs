@@ -2,10 +2,12 @@
 //!
 //! Not here: the reasons (docs/design/0042), how a block is cut into pieces (`client::stripe`).
 
+#[cfg(feature = "schema")]
 use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+#[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -128,6 +130,7 @@ macro_rules! as_string {
             }
         }
 
+        #[cfg(feature = "schema")]
         impl JsonSchema for $name {
             fn schema_name() -> Cow<'static, str> {
                 stringify!($name).into()
@@ -179,7 +182,8 @@ pub struct WriteCoding {
 
 /// Chooses the cluster's code. All closed containers are then converted to it without delay. A code
 /// that the datanodes in service cannot hold is refused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetCoding {
     /// The choice.
@@ -187,7 +191,8 @@ pub struct SetCoding {
 }
 
 /// Asks for the cluster's code and the progress of coding.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetCoding {}
 
 /// Returns whether a shard number is that of a plain replica, which messages leave out.

@@ -4,7 +4,6 @@
 
 use std::net::IpAddr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::call::service_calls;
@@ -29,14 +28,16 @@ service_calls! {
 }
 
 /// Asks why a request was refused. The answer is None if this gateway did not refuse it lately.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ExplainRefusal {
     /// The request's id, as the client got it.
     pub request_id: String,
 }
 
 /// Asks whether a user may do something now.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CheckAccess {
     /// An account's display name or id, `ACCOUNT/USER`, or the ARN of a user or role. A plain name
@@ -62,7 +63,8 @@ pub struct CheckAccess {
 }
 
 /// The answer to [`CheckAccess`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessDecision {
     /// Whether the user may do it.
     pub is_allowed: bool,
@@ -71,7 +73,8 @@ pub struct AccessDecision {
 }
 
 /// A request that a gateway refused with status 403.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RefusedRequest {
     /// Its id, as the client got it.
     pub request_id: String,
@@ -90,7 +93,8 @@ pub struct RefusedRequest {
 }
 
 /// How far back a question about a gateway's activity goes. A longer time has longer periods.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Span {
     /// The last hour, in periods of 10 seconds.
@@ -185,7 +189,8 @@ pub struct ListRequests {
 
 /// A request that a gateway answered. It has no query and no header, because these can hold
 /// signatures.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AnsweredRequest {
     /// Its id, as the client got it.
     pub request_id: String,

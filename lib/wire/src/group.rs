@@ -2,7 +2,6 @@
 //!
 //! Not here: the messages between peers (consensus).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -12,7 +11,8 @@ use crate::recovery::BackupStatus;
 
 /// A replica of a group. If a node loses its data, it must join again with a new
 /// raft id and a new incarnation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Member {
     /// Its raft id. It is never 0, and never used again in the group.
     pub raft_id: u64,
@@ -44,7 +44,8 @@ impl Member {
 }
 
 /// Whether a member can vote.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     /// It votes and counts for the quorum.
@@ -54,7 +55,8 @@ pub enum MemberRole {
 }
 
 /// A member and its state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MemberInfo {
     /// The member.
     pub member: Member,
@@ -80,7 +82,8 @@ pub struct MemberInfo {
 }
 
 /// The state of a group, according to one of its replicas.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupInfo {
     /// `om` or `scm`.
     pub group: String,
@@ -115,7 +118,8 @@ pub struct GroupInfo {
 }
 
 /// What a replica knows that matters for a recovery.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RecoveryInfo {
     /// The number above which its era gives ids. It is 0 if the store was never recovered.
     pub era_floor: u64,
@@ -131,7 +135,8 @@ pub struct RecoveryInfo {
 }
 
 /// How the state file of a replica is protected against damage.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProtectionInfo {
     /// Whether the replica can rebuild its state file by itself.
     pub state: ProtectionState,
@@ -146,7 +151,8 @@ pub struct ProtectionInfo {
 }
 
 /// Whether an automatic backup can be used, or why it cannot.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProtectionState {
     /// The replica rebuilds nothing, because its peers have the same state.

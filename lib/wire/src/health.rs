@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::DatanodeAddress;
@@ -34,9 +33,8 @@ pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub const LINK_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The health of a datanode. Readers prefer the earlier ones, and writers want only the first.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     /// It completes work, however long its queue is.
@@ -53,7 +51,8 @@ pub enum Health {
 }
 
 /// What a datanode measures of its disk.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskFigures {
     /// For how many milliseconds the disk should have completed work that is waiting.
     pub overdue_ms: u64,

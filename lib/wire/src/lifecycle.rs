@@ -10,7 +10,6 @@
 //!
 //! Not here: the rules as XML (the gateway), acting by them (OM).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
@@ -22,7 +21,8 @@ use crate::storage_class::StorageClass;
 const MOVED_BYTES_MIN: u64 = 128 << 10;
 
 /// The rules of a bucket. This is also the form in which they are stored.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Lifecycle {
     /// The rules in the order of their owner.
     pub rules: Vec<Rule>,
@@ -33,7 +33,8 @@ pub struct Lifecycle {
 }
 
 /// A rule: which keys it is about, and what happens to them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Rule {
     /// Its id, unique in the bucket.
     pub id: String,
@@ -54,7 +55,8 @@ pub struct Rule {
 }
 
 /// How the owner wrote a filter, so that they get it back in the same form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum FilterForm {
     /// `Filter` with at most one condition.
     #[default]
@@ -66,7 +68,8 @@ pub enum FilterForm {
 }
 
 /// Which keys a rule is about. All conditions must hold.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Filter {
     /// How it was written.
     pub form: FilterForm,
@@ -81,7 +84,8 @@ pub struct Filter {
 }
 
 /// What happens to the current version of a key. In a versioned bucket, it gets a delete marker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Expiration {
     /// It expires this many days after it was written. So do delete markers without other versions.
     Days(u32),
@@ -92,7 +96,8 @@ pub enum Expiration {
 }
 
 /// When a version that is not current is deleted for good.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NoncurrentExpiration {
     /// So many days after it ceased to be the current one.
     pub days: u32,
@@ -101,7 +106,8 @@ pub struct NoncurrentExpiration {
 }
 
 /// When versions get another storage class.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Transition {
     /// The new class.
     pub class: StorageClass,
@@ -110,7 +116,8 @@ pub struct Transition {
 }
 
 /// When a [`Transition`] happens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum TransitionTime {
     /// A current version: so many days after it was written.
     Days(u32),

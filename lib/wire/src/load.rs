@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::DatanodeAddress;
@@ -17,7 +16,8 @@ pub const SAMPLES: u32 = 50;
 pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The requests of one access key, bucket or address.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Traffic {
     /// Number of requests.
     pub requests: u64,
@@ -45,7 +45,8 @@ impl Traffic {
 }
 
 /// An access key, a bucket or an address with its requests.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Caller {
     /// Its name. The access key of unsigned requests is empty.
     pub name: String,
@@ -77,7 +78,8 @@ pub struct GetCallers {}
 
 /// Those with the most requests, bytes or errors in about the last minute. With thousands of
 /// names, a small figure can be too low.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Callers {
     /// The time that the figures cover, in milliseconds.
     pub span_ms: u64,

@@ -11,7 +11,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::KEY_NAME_BYTES_MAX;
@@ -37,9 +36,8 @@ pub enum NameError {
 pub const S3_VOLUME: &str = "s3v";
 
 /// The name of a bucket or volume.
-#[derive(
-    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct BucketName(Arc<str>);
 
@@ -79,7 +77,7 @@ impl BucketName {
             return refuse("dots may not touch dots or hyphens");
         }
 
-        if name.parse::<std::net::Ipv4Addr>().is_ok() || looks_like_ipv4(name) {
+        if looks_like_ipv4(name) {
             return refuse("it must not look like an IP address");
         }
 
@@ -102,9 +100,9 @@ impl BucketName {
 }
 
 fn looks_like_ipv4(name: &str) -> bool {
-    let parts: Vec<&str> = name.split('.').collect();
-    parts.len() == 4
-        && parts.iter().all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
+    name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+        && name.split('.').count() == 4
+        && !name.split('.').any(str::is_empty)
 }
 
 impl TryFrom<String> for BucketName {
@@ -131,9 +129,8 @@ impl fmt::Display for BucketName {
 pub type VolumeName = BucketName;
 
 /// The name of a key: 1 to 1,024 bytes of UTF-8.
-#[derive(
-    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyName(Arc<str>);
 

@@ -5,7 +5,6 @@
 //!
 //! Not here: calls between services (see `om`, `scm`), calls to gateways (see `gateway`).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockEntry, DatanodeAddress, Replication};
@@ -45,7 +44,8 @@ pub struct TransferLeadership {
 // SCM.
 
 /// How long ago SCM's leader heard from a datanode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LivenessInfo {
     /// Recently. New blocks can be written to it.
@@ -61,7 +61,8 @@ pub enum LivenessInfo {
 }
 
 /// The operational state of a datanode, in Ozone's terms. Operators choose it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum OperationalInfo {
     /// New blocks can be written to it.
@@ -77,11 +78,13 @@ pub enum OperationalInfo {
 }
 
 /// Lists all datanodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListDatanodes {}
 
 /// A datanode.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DatanodeInfo {
     /// Its id and address.
     pub datanode: DatanodeAddress,
@@ -144,9 +147,8 @@ pub struct SetDatanode {
 }
 
 /// The health of a container.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ContainerHealth {
     /// Nothing is wrong.
@@ -165,7 +167,8 @@ pub enum ContainerHealth {
 }
 
 /// A replica of a container, as logged by SCM and last reported by its datanode.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplicaInfo {
     /// The datanode that has it.
     pub datanode: DatanodeId,
@@ -206,7 +209,8 @@ impl ReplicaInfo {
 }
 
 /// A container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ContainerDetails {
     /// Its id.
     pub container: ContainerId,
@@ -267,7 +271,8 @@ pub struct RaiseReplication {
 }
 
 /// The answer to [`RaiseReplication`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplicationRaised {
     /// The number of containers that were changed.
     pub containers: u64,
@@ -276,11 +281,13 @@ pub struct ReplicationRaised {
 }
 
 /// Lists all pipelines with open containers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListPipelines {}
 
 /// A pipeline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PipelineInfo {
     /// Its id.
     pub id: PipelineId,
@@ -293,11 +300,13 @@ pub struct PipelineInfo {
 }
 
 /// Asks for the state of replication repairs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetRepair {}
 
 /// A copy in progress.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CopyInfo {
     /// The container.
     pub container: ContainerId,
@@ -313,7 +322,8 @@ pub struct CopyInfo {
 }
 
 /// The answer to [`GetRepair`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RepairInfo {
     /// The number of containers without a reachable VALID replica.
     pub missing: u64,
@@ -346,7 +356,8 @@ pub struct RepairInfo {
 }
 
 /// How far a rebuild has come, since it began or since SCM's leader changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RebuildProgress {
     /// The number of containers that are whole again.
     pub done: u64,
@@ -357,7 +368,8 @@ pub struct RebuildProgress {
 }
 
 /// Numbers of containers, by what the datanodes' reports confirm of their replicas.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Redundancy {
     /// Those that have enough replicas only if datanodes that do not report still hold theirs.
     pub unconfirmed: u64,
@@ -374,11 +386,13 @@ pub struct Redundancy {
 }
 
 /// Asks for a summary of SCM's state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetScmOverview {}
 
 /// The answer to [`GetScmOverview`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScmOverview {
     /// The number of open containers.
     pub open: u64,
@@ -407,7 +421,8 @@ pub struct ScmOverview {
 }
 
 /// The answer to [`GetCoding`](crate::erasure::GetCoding).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CodingInfo {
     /// What the operator has chosen.
     pub choice: CodeChoice,
@@ -436,7 +451,8 @@ pub struct CodingInfo {
 }
 
 /// The containers of one replication type.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StoredData {
     /// The type.
     pub replication: Replication,
@@ -462,11 +478,13 @@ pub struct StoredData {
 // OM.
 
 /// Asks for a summary of OM's state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetOmOverview {}
 
 /// The answer to [`GetOmOverview`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OmOverview {
     /// The number of volumes.
     pub volumes: u64,
@@ -524,7 +542,8 @@ pub struct OmOverview {
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClockReport {
     /// What the clock says.
     pub now_ms: UnixMs,
@@ -539,7 +558,8 @@ pub struct ClockReport {
 }
 
 /// The answer to [`ConfirmTime`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TimeConfirmed {
     /// What the clock said.
     pub now_ms: UnixMs,
@@ -582,7 +602,8 @@ pub struct ListContainerKeys {
 }
 
 /// A block and the key to which it belongs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ContainerKey {
     /// The block's id in the container.
     pub local: LocalId,
@@ -664,7 +685,8 @@ pub struct ListDamagedRows {
 }
 
 /// The answer to [`ListDamagedRows`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedRows {
     /// The number of all damaged rows.
     pub count: u64,
@@ -673,7 +695,8 @@ pub struct DamagedRows {
 }
 
 /// A damaged row of OM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedRow {
     /// Its table, for example `key` or `block`.
     pub table: String,
@@ -687,7 +710,8 @@ pub struct DamagedRow {
 /// version that cannot be deleted normally, because the rows of its blocks are damaged. This is
 /// refused (`Invalid`) if nothing is damaged, and (`Locked`) if an object lock protects the
 /// version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeleteDamagedKey {
     /// The bucket in volume `s3v`. It may be a link.
     pub bucket: BucketName,
@@ -696,7 +720,8 @@ pub struct DeleteDamagedKey {
 }
 
 /// The answer to [`DeleteDamagedKey`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedKeyDeleted {
     /// The number of blocks that will be deleted.
     pub freed_blocks: u64,
@@ -707,7 +732,8 @@ pub struct DamagedKeyDeleted {
 // Volumes and buckets of OM.
 
 /// The limits of a volume or bucket. None means no limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Quota {
     /// The maximum size of all keys in bytes, before replication.
@@ -717,7 +743,8 @@ pub struct Quota {
 }
 
 /// A volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct VolumeInfo {
     /// Its name.
     pub name: String,
@@ -745,7 +772,8 @@ pub struct ListVolumes {
 }
 
 /// A bucket of any volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NamespaceBucket {
     /// Its volume.
     pub volume: String,
@@ -777,7 +805,8 @@ pub struct NamespaceBucket {
 }
 
 /// What a bucket has besides its visible objects.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HiddenUsage {
     /// The number of objects that are not the current version of their key.
     pub noncurrent: u64,
@@ -808,7 +837,8 @@ pub struct ListNamespaceBuckets {
 // Lifecycle rules.
 
 /// How much lifecycle rules remove and move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LifecycleCounts {
     /// Current versions of keys. In a versioned bucket they get a delete marker, and their bytes
     /// stay.
@@ -860,11 +890,13 @@ impl LifecycleCounts {
 pub struct GetLifecyclePaused {}
 
 /// Asks what the lifecycle worker did, and what it does next.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetLifecycle {}
 
 /// The answer to [`GetLifecycle`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LifecycleStatus {
     /// All that was removed and moved since the cluster began.
     pub removed: LifecycleCounts,
@@ -894,7 +926,8 @@ pub struct LifecycleStatus {
 }
 
 /// Asks what lifecycle rules would do in a bucket. Nothing is changed. The bucket is read in pages.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PreviewLifecycle {
     /// The bucket in volume `s3v`. It may be a link.
     pub bucket: BucketName,
@@ -905,7 +938,8 @@ pub struct PreviewLifecycle {
 }
 
 /// A page of the answer to [`PreviewLifecycle`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LifecyclePreview {
     /// What each rule would do, in the order of the rules. If several rules name a version, the one
     /// that acts first counts.
@@ -920,7 +954,8 @@ pub struct LifecyclePreview {
 }
 
 /// What a rule would do.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RulePreview {
     /// The id of the rule.
     pub id: String,
@@ -933,7 +968,8 @@ pub struct RulePreview {
 }
 
 /// Something that a rule would remove or move.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LifecycleExample {
     /// Its key.
     pub key: String,
@@ -947,7 +983,8 @@ pub struct LifecycleExample {
 }
 
 /// The OM group of a bucket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BucketGroup {
     /// Its number.
     pub id: OmGroupId,

@@ -8,7 +8,6 @@
 //!
 //! Not here: the list of live blocks ([`crate::scm::CheckBlocks`]).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
@@ -62,7 +61,8 @@ pub struct OrphanCandidates {
 
 /// Begins a pass of reconciliation, which looks for missing blocks and frees orphans. If a pass is
 /// under way, another one follows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StartReconciliation {}
 
 /// Compares only these containers with the datanodes, because a disk may have gone back in time.
@@ -73,11 +73,13 @@ pub struct ReconcileContainers {
 }
 
 /// Asks what reconciliation has done.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GetReconciliation {}
 
 /// The answer to [`GetReconciliation`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReconciliationStatus {
     /// The number of orphans that were freed since the cluster began.
     pub orphans_freed: u64,
@@ -109,7 +111,8 @@ pub struct ReconciliationStatus {
 }
 
 /// What a pass of reconciliation found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReconciliationPass {
     /// When it ended.
     pub ended_ms: UnixMs,
@@ -128,7 +131,8 @@ pub struct ReconciliationPass {
 }
 
 /// Why orphans are not freed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum OrphanHold {
     /// The metadata was recovered, and no operator has confirmed that.
@@ -151,7 +155,8 @@ pub struct GetRestoreUnconfirmed {}
 pub struct ConfirmRestore {}
 
 /// Admits clients to a store that was recovered. OM logs this request as a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OpenStore {}
 
 /// Stops the deletion of blocks until [`ConfirmRestore`]. OM logs this request as a command.
@@ -162,7 +167,8 @@ pub struct HoldDeletion {
 }
 
 /// The answer of the admin API to [`ConfirmRestore`] and [`OpenStore`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RestoreConfirmed {
     /// Whether the store was waiting for this.
     pub was_awaited: bool,

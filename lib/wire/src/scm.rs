@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Sum;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{
@@ -38,7 +37,8 @@ use crate::upgrade::{
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker};
 
 /// The state of a container. Apart from [`Self::Standby`], it only moves forward in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum ContainerState {
     /// New blocks can be written.
     Open,
@@ -423,7 +423,8 @@ pub struct HeartbeatReply {
 }
 
 /// The state of a datanode's disk.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskReport {
     /// The disk's directory in the datanode's configuration.
     pub path: String,

@@ -2,7 +2,6 @@
 //!
 //! Not here: how a disk is scrubbed (the crate `datanode`).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
@@ -14,7 +13,8 @@ pub const REWRITE_WORKER: &str = "rewrite";
 
 /// Asks all disks to verify everything that they hold now. The answer is the number of this
 /// request. Numbers ascend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StartScrub {}
 
 /// Asks for the number of the latest [`StartScrub`], which is 0 if there was none.
@@ -22,7 +22,8 @@ pub struct StartScrub {}
 pub struct GetScrubRequest {}
 
 /// One pass of the scrub over a disk.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScrubPass {
     /// The number of the latest request of an operator that the disk knew when the pass began.
     pub request: u64,
@@ -37,7 +38,8 @@ pub struct ScrubPass {
 }
 
 /// What has been repaired on a disk since its index was made.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskRepairs {
     /// The number of blocks.
     pub blocks: u64,
@@ -48,7 +50,8 @@ pub struct DiskRepairs {
 }
 
 /// The state of a disk's scrub.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ScrubReport {
     /// The last pass that was completed.
     pub completed: Option<ScrubPass>,

@@ -1,10 +1,10 @@
 //! The type of passwords and keys in messages.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A string that never appears in logs.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Secret(pub String);
 

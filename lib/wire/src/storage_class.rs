@@ -1,10 +1,10 @@
 //! Storage classes: the names that clients give to kinds of storage.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The storage classes of S3 whose objects can be read at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum StorageClass {
     /// `STANDARD`.
     #[default]

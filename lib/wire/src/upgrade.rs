@@ -8,7 +8,6 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::NodeHardware;
@@ -20,9 +19,8 @@ static HAS_TEST_LEVEL: AtomicBool = AtomicBool::new(false);
 
 /// Says which formats and which rules of `apply` are in use. A release that changes one of them
 /// adds a level.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct FeatureLevel(pub u32);
 

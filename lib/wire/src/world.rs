@@ -30,6 +30,7 @@ thread_local! {
 }
 
 /// Installs a world on this thread, or removes it.
+#[cfg(feature = "simulation")]
 pub fn install(world: Option<Rc<dyn World>>) {
     IS_INSTALLED.set(world.is_some());
     WORLD.set(world);
@@ -37,7 +38,7 @@ pub fn install(world: Option<Rc<dyn World>>) {
 
 /// Calls `action` with this thread's world. Returns None if there is none.
 pub(crate) fn with_world<T>(action: impl FnOnce(&dyn World) -> T) -> Option<T> {
-    if !IS_INSTALLED.get() {
+    if !cfg!(feature = "simulation") || !IS_INSTALLED.get() {
         return None;
     }
     // The world is cloned, because it may itself ask for the time or for random bytes.

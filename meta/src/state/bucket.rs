@@ -17,6 +17,7 @@
 //! Not here: what keys are (see `key`), operators' listings (see `namespace`).
 
 use std::ops::ControlFlow;
+use std::sync::LazyLock;
 
 use consensus::{Priority, Rows, StoreError};
 use wire::ids::BucketId;
@@ -49,7 +50,9 @@ const LINKS_MAX: usize = 8;
 
 /// The volume of S3's buckets.
 pub(crate) fn s3_volume() -> VolumeName {
-    VolumeName::new(S3_VOLUME).expect("it is a legal name")
+    static NAME: LazyLock<VolumeName> =
+        LazyLock::new(|| VolumeName::new(S3_VOLUME).expect("it is a legal name"));
+    NAME.clone()
 }
 
 /// Returns the row of a bucket or link. Links are not followed.

@@ -22,6 +22,7 @@ const FIRST_PHRASE: u8 = 2;
 
 /// MessagePack's header of a string of 64 bytes.
 const HEX_ID_HEADER: &[u8] = b"\xd9\x40";
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Frequent MessagePack. The first phrase that matches is taken. Changing this list changes the rows
 /// that apply writes, so an addition needs a feature level.
@@ -109,7 +110,11 @@ pub(super) fn expand(stored: &[u8]) -> Option<Cow<'_, [u8]>> {
             LITERAL => row.push(ESCAPE),
             HEX_ID => {
                 let (id, mut digits) = (short.split_off(..32)?, [0; 64]);
-                hex::encode_to_slice(id, &mut digits).ok()?;
+                // This runs for every row, and `hex::encode_to_slice` takes three times as long.
+                for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(id) {
+                    *pair =
+                        [HEX_DIGITS[usize::from(byte >> 4)], HEX_DIGITS[usize::from(byte & 15)]];
+                }
                 row.extend_from_slice(HEX_ID_HEADER);
                 row.extend_from_slice(&digits);
             }

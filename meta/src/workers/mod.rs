@@ -29,8 +29,8 @@ mod watch_expiry;
 use std::sync::Arc;
 use std::time::Duration;
 
+use platform::task::JoinHandle;
 use platform::worker::{Progress, Spec};
-use tokio::task::JoinHandle;
 use wire::status::{Failure, Status};
 
 use crate::leader_memory::LeaderMemory;

@@ -9,7 +9,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("disks", "in place of data_dir: one directory on each of two or more disks"),
     ("metadata_dirs", "directories on faster disks, which hold only metadata"),
     ("buckets", "buckets to create at start, owned by the root user"),
-    ("log", "log filter as RUST_LOG has it: info, gateway=debug ..."),
+    ("log", "log level, optionally by module: info,gateway=debug"),
     ("node.name", "this node's name, for people; [[meta]] entries are matched by it"),
     ("node.roles", "what runs in this process: om, scm, datanode, gateway, admin"),
     (

@@ -97,7 +97,7 @@ fn stamp_dir(dir: &Path) -> PathBuf {
 pub fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
     let decode = |page: &[u8]| {
         let (crc, body) = page.split_first_chunk::<4>()?;
-        let is_intact = crc_fast::crc32_iscsi(body).to_le_bytes() == *crc;
+        let is_intact = crc::crc32c(body).to_le_bytes() == *crc;
         is_intact.then(|| message_pack::Decoder::new(body).read().ok())?
     };
     bytes.chunks(PAGE_BYTES).filter_map(decode).max_by_key(|(number, _)| *number)
@@ -122,7 +122,7 @@ pub(super) fn write_stamp(dir: &Path, stamp: &Stamp) -> std::io::Result<()> {
 
     let mut body = message_pack::encode(&(number, stamp));
     body.resize(PAGE_BYTES - 4, 0);
-    let page = [&crc_fast::crc32_iscsi(&body).to_le_bytes(), &body[..]].concat();
+    let page = [&crc::crc32c(&body).to_le_bytes(), &body[..]].concat();
     if before.len() == 2 * PAGE_BYTES && !has_wrapped {
         file.write_at(number % 2 * PAGE_BYTES as u64, &[&page])?;
         return file.sync_data();
@@ -212,7 +212,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut body = message_pack::encode(&(u64::MAX, Stamp::default()));
         body.resize(PAGE_BYTES - 4, 0);
-        let page = [&crc_fast::crc32_iscsi(&body).to_le_bytes()[..], &body[..]].concat();
+        let page = [&crc::crc32c(&body).to_le_bytes()[..], &body[..]].concat();
         std::fs::write(dir.path().join(STAMP_NAME), page.repeat(2)).unwrap();
 
         let stamp = Stamp { is_final: true, ..Stamp::default() };

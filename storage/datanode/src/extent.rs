@@ -13,7 +13,7 @@
 //!
 //! Not here: which extents a file holds (`recovery`), when they are written (`write`).
 
-use crc_fast::{CrcAlgorithm, Digest};
+use crc::{CrcAlgorithm, Digest};
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, chunk_count};
@@ -280,7 +280,7 @@ impl ContainerHeader {
             .put(&origin.to_le_bytes())
             .put(&code);
 
-        let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &page[..CONTAINER_HEADER_BYTES - 8]);
+        let crc = crc::crc64_nvme(&page[..CONTAINER_HEADER_BYTES - 8]);
         page[CONTAINER_HEADER_BYTES - 8..CONTAINER_HEADER_BYTES]
             .copy_from_slice(&crc.to_le_bytes());
         page
@@ -290,7 +290,7 @@ impl ContainerHeader {
     /// program does not know.
     pub fn decode(page: &[u8]) -> Option<Self> {
         let bytes = page.get(..CONTAINER_HEADER_BYTES)?;
-        let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &bytes[..CONTAINER_HEADER_BYTES - 8]);
+        let crc = crc::crc64_nvme(&bytes[..CONTAINER_HEADER_BYTES - 8]);
         if bytes[..8] != CONTAINER_MAGIC || u64_at(bytes, CONTAINER_HEADER_BYTES - 8) != crc {
             return None;
         }

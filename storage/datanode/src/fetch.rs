@@ -21,9 +21,8 @@ use std::sync::Arc;
 
 use client::service::ReplicaStream;
 use futures_util::StreamExt;
-use platform::task;
+use platform::task::{self, JoinHandle};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinHandle;
 use wire::chunk::ChunkRun;
 use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece, SKIPPED_MAX};
 use wire::ids::LocalId;

@@ -7,7 +7,6 @@
 //!
 //! Not here: the lock (`platform::disk`), the other files on a disk (`disk`).
 
-use crc_fast::CrcAlgorithm;
 use uuid::Uuid;
 use wire::ids::{ClusterId, DatanodeId};
 
@@ -49,7 +48,7 @@ impl Identity {
         bytes.extend_from_slice(self.cluster.0.as_bytes());
         bytes.extend_from_slice(self.datanode.0.as_bytes());
         bytes.extend_from_slice(self.disk.as_bytes());
-        let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &bytes);
+        let crc = crc::crc64_nvme(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
     }
@@ -67,8 +66,7 @@ impl Identity {
         }
 
         let is_valid = bytes.len() == BYTES
-            && bytes[BYTES - 8..]
-                == crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &bytes[..BYTES - 8]).to_le_bytes();
+            && bytes[BYTES - 8..] == crc::crc64_nvme(&bytes[..BYTES - 8]).to_le_bytes();
         if !is_valid {
             return Err(IdentityError::Damaged);
         }

@@ -657,7 +657,7 @@ fn remove_rows(txn: &WriteTransaction, container: ContainerId) -> Result<(), Ind
 const EXTENT_ROW_BYTES: usize = 36;
 
 fn extent_row_crc(container: ContainerId, local: LocalId, fields: &[u8]) -> u32 {
-    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc32Iscsi);
     digest.update(&container.0.to_le_bytes());
     digest.update(&local.0.to_le_bytes());
     digest.update(fields);

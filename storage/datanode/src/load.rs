@@ -268,7 +268,7 @@ impl DiskLoad {
     pub(crate) fn spawn_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> tokio::task::JoinHandle<T> {
+    ) -> platform::task::JoinHandle<T> {
         platform::task::spawn_blocking_holding(self.begin_wait(), work)
     }
 

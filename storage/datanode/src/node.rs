@@ -75,7 +75,7 @@ pub(crate) struct DatanodeInner {
     /// Spawns in the bulkhead of its disk.
     pub(crate) spawner: task::Spawner,
     loops: Mutex<Vec<ActorExit>>,
-    pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
+    pub(crate) tasks: Mutex<Vec<platform::task::JoinHandle<()>>>,
 }
 
 impl Datanode {

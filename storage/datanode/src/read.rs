@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::service::ChunkStream;
 use futures_util::TryStreamExt;
-use tokio::task::JoinHandle;
+use platform::task::JoinHandle;
 use wire::block::BlockOperation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
 use wire::datanode::{READ_AHEAD_BYTES_MAX, ReadBlock};

@@ -16,6 +16,7 @@ pub(crate) fn collect(workspace: &Workspace) -> Result<String> {
     // The tool reads the whole workspace, with the crates of tests and of other systems.
     let mut tree = workspace.cargo();
     tree.args(["tree", "--locked", "--package", "ferrozone", "--edges", "normal,no-proc-macro"]);
+    tree.args(["--features", "brokers"]);
     tree.args(["--target=x86_64-unknown-linux-gnu", "--target=aarch64-unknown-linux-gnu"]);
     let tree = process::output(tree.args(["--prefix", "none"]))?;
     let foreign = tree.lines().filter(|line| !line.is_empty() && !line.contains(" (/"));
@@ -23,7 +24,9 @@ pub(crate) fn collect(workspace: &Workspace) -> Result<String> {
 
     let tool = tools::cargo_program(workspace, "cargo-bundle-licenses", "4.2.0")?;
     let mut bundle = Command::new(tool);
-    bundle.args(["--format", "json"]).current_dir(workspace.root());
+    bundle
+        .args(["--format", "json", "--features", "ferrozone/brokers"])
+        .current_dir(workspace.root());
     let bundle: Value = serde_json::from_str(&process::output(&mut bundle)?)?;
 
     let mut text = "# Libraries in the program ferrozone\n".to_owned();

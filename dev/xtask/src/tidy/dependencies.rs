@@ -13,21 +13,23 @@ use super::Findings;
 /// The crates of ours that each one may use. Daemons never use each other: they share `wire` and
 /// talk through `client`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("wire", &[]),
+    ("crc", &[]),
+    ("wire", &["crc"]),
     ("platform", &["wire"]),
     ("http-client", &["wire", "platform"]),
-    ("consensus", &["wire", "platform"]),
+    ("consensus", &["crc", "wire", "platform"]),
     ("reed-solomon", &[]),
     ("client", &["wire", "platform", "http-client", "reed-solomon"]),
     ("peers", &["wire", "platform", "consensus", "client"]),
     ("auth", &["wire"]),
     ("scm", &["wire", "platform", "client", "consensus"]),
     ("meta", &["wire", "platform", "client", "consensus", "auth"]),
-    ("datanode", &["wire", "platform", "client", "reed-solomon"]),
+    ("datanode", &["crc", "wire", "platform", "client", "reed-solomon"]),
     ("md5-lanes", &[]),
     (
         "gateway",
         &[
+            "crc",
             "wire",
             "platform",
             "client",
@@ -42,12 +44,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("admin", &["wire", "platform", "client", "auth", "admin-api"]),
     ("oidc", &["wire", "http-client"]),
     ("web-console", &["wire", "platform", "client", "oidc"]),
-    ("s3-client", &["wire", "http-client"]),
+    ("s3-client", &["crc", "wire", "http-client"]),
     ("mirror", &["wire", "s3-client"]),
     ("delivery", &["wire", "platform", "client", "http-client", "s3-client", "mirror"]),
     (
         "node",
         &[
+            "crc",
             "wire",
             "admin-api",
             "platform",
@@ -101,6 +104,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "fuzz",
         &[
+            "crc",
             "wire",
             "platform",
             "auth",
@@ -201,8 +205,10 @@ fn forbidden_dependencies(package: &Package, ours: &[Package]) -> Findings {
     for dependency in &package.dependencies {
         let is_ours = ours.iter().any(|package| package.name == dependency.name);
         let edge = (package.name.as_str(), dependency.name.as_str());
-        let is_allowed = allowed.contains(&edge.1)
-            || dependency.is_for_tests && ALLOWED_TEST_DEPENDENCIES.contains(&edge);
+        // A crate depends on itself to enable one of its features for its tests.
+        let is_allowed_in_tests = edge.0 == edge.1 || ALLOWED_TEST_DEPENDENCIES.contains(&edge);
+        let is_allowed =
+            allowed.contains(&edge.1) || dependency.is_for_tests && is_allowed_in_tests;
         if is_ours && !is_allowed {
             findings.push(format!(
                 "{} may not depend on {} (ARCHITECTURE.md)",
@@ -239,7 +245,7 @@ fn unused(package: &Package) -> Result<Findings> {
             .as_deref()
             .or(library.map(|(_, library)| *library))
             .unwrap_or(&dependency.name);
-        if !words.contains(name.replace('-', "_").as_str()) {
+        if dependency.name != package.name && !words.contains(name.replace('-', "_").as_str()) {
             findings
                 .push(format!("{} declares {} and does not use it", package.name, dependency.name));
         }

@@ -30,9 +30,8 @@ use futures_util::{Stream, StreamExt, stream};
 use http::{Method, Request};
 use http_body::Frame as BodyFrame;
 use http_body_util::{BodyExt, StreamBody};
-use platform::task;
+use platform::task::{self, JoinHandle};
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
@@ -227,7 +226,7 @@ enum UploadStage<T> {
     Drained,
 }
 
-impl<T> UploadResponder<T>
+impl<T: 'static> UploadResponder<T>
 where
     RpcResponse<T>: Message,
 {

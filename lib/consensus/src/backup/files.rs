@@ -101,7 +101,7 @@ fn decode_frame(bytes: &[u8]) -> Option<(EntryFrame, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (crc, rest) = rest.split_first_chunk::<4>()?;
     let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    let is_intact = crc_fast::crc32_iscsi(body).to_le_bytes() == *crc;
+    let is_intact = crc::crc32c(body).to_le_bytes() == *crc;
     let frame: EntryFrame = is_intact.then(|| message_pack::decode(body).ok())??;
 
     // Readers count up to the index after the last entry.
@@ -176,8 +176,7 @@ impl BackupDir {
         let frame =
             EntryFrame { cluster_id: self.cluster_id, after, time_ms: clock::now_ms(), entries };
         let body = message_pack::encode(&frame);
-        let header =
-            [body.len() as u32, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes).concat();
+        let header = [body.len() as u32, crc::crc32c(&body)].map(u32::to_le_bytes).concat();
 
         // After a failure the next entries go to a new file, so no sync is retried.
         let (file, length) = match self.writer.take() {
@@ -299,7 +298,7 @@ mod tests {
             let entries = vec![LoggedEntry { term: 1, data: None }];
             let frame = EntryFrame { cluster_id: Uuid::nil(), after, time_ms: 0, entries };
             let body = message_pack::encode(&frame);
-            let header = [body.len() as u32, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes);
+            let header = [body.len() as u32, crc::crc32c(&body)].map(u32::to_le_bytes);
 
             let bytes = [header.concat(), body].concat();
             assert_eq!(decode_frame(&bytes).map(|(frame, _)| frame.end().index), end);

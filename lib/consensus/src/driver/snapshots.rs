@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use platform::scan::ScanSpeed;
+use platform::task::JoinHandle;
 use raft::eraftpb::{Message, SnapshotMetadata};
 use raft::{ProgressState, SnapshotStatus};
-use tokio::task::JoinHandle;
 use wire::status::{Failure, Status};
 
 use super::Driver;

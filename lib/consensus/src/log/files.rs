@@ -96,7 +96,7 @@ impl SegmentHeader {
         }
         out.extend_from_slice(&self.stamp.salt.to_le_bytes());
 
-        out.extend_from_slice(&crc_fast::crc32_iscsi(&out).to_le_bytes());
+        out.extend_from_slice(&crc::crc32c(&out).to_le_bytes());
         debug_assert_eq!(out.len(), HEADER_USED);
         out.resize(SEGMENT_HEADER_SIZE as usize, 0);
         out
@@ -111,13 +111,13 @@ impl SegmentHeader {
 
         let crc =
             u32::from_le_bytes(bytes[HEADER_USED - 4..HEADER_USED].try_into().expect("four bytes"));
-        let intact = crc == crc_fast::crc32_iscsi(&bytes[..HEADER_USED - 4]);
+        let intact = crc == crc::crc32c(&bytes[..HEADER_USED - 4]);
         let format = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
         if format != LOG_FORMAT {
             // Flipped bits in a known version must not make the operator look for another program.
             let mut known = bytes[..HEADER_USED - 4].to_vec();
             known[8..12].copy_from_slice(&LOG_FORMAT.to_le_bytes());
-            let is_known = crc == crc_fast::crc32_iscsi(&known);
+            let is_known = crc == crc::crc32c(&known);
             let is_newer = intact || format > LOG_FORMAT && format < 1 << 16;
             return Err(if is_newer && !is_known {
                 SegmentHeaderError::Format(format)

@@ -115,7 +115,7 @@ impl<'a> LogRecord<'a> {
         self.encode_payload(out);
         let length = (out.len() - start - RECORD_HEADER_SIZE) as u32;
         out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
-        let crc = crc_fast::crc32_iscsi(&out[start + 4..]) ^ stamp.salt;
+        let crc = crc::crc32c(&out[start + 4..]) ^ stamp.salt;
         out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
         out.resize(out.len().next_multiple_of(8), 0);
     }
@@ -157,9 +157,7 @@ pub(crate) fn decode(bytes: &[u8], stamp: SegmentStamp) -> Option<DecodedRecord<
 
     let length = u32_at(bytes, 4) as usize;
     let payload = bytes.get(RECORD_HEADER_SIZE..)?.get(..length)?;
-    if crc_fast::crc32_iscsi(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt
-        != u32_at(bytes, 0)
-    {
+    if crc::crc32c(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt != u32_at(bytes, 0) {
         return None;
     }
 
@@ -178,7 +176,7 @@ pub(crate) fn salt_of(bytes: &[u8], epoch: u64) -> Option<u32> {
         return None;
     }
     let checked = bytes.get(4..RECORD_HEADER_SIZE + u32_at(bytes, 4) as usize)?;
-    Some(crc_fast::crc32_iscsi(checked) ^ u32_at(bytes, 0))
+    Some(crc::crc32c(checked) ^ u32_at(bytes, 0))
 }
 
 /// Returns the size of the whole record at the start of `bytes`, according to its unverified

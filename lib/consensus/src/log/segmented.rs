@@ -451,7 +451,10 @@ impl SegmentedLog {
         position: usize,
         stamp: SegmentStamp,
     ) -> Result<(), LogError> {
-        for at in (position..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
+        // Most of a new segment is still zeros, and no record can start there.
+        let written = without_zero_pages_at_end(bytes).len();
+        for at in (position..written.min(bytes.len().saturating_sub(RECORD_HEADER_SIZE))).step_by(8)
+        {
             let Some(found) = decode(&bytes[at..], stamp) else { continue };
             if found.number >= self.next_number && found.synced >= self.next_number {
                 return Err(self.damaged(format!(
@@ -1105,6 +1108,14 @@ impl ReadAheadBuffer {
         self.start = offset;
         Ok(())
     }
+}
+
+fn without_zero_pages_at_end(mut bytes: &[u8]) -> &[u8] {
+    static ZERO_PAGE: [u8; 4096] = [0; 4096];
+    while let Some(rest) = bytes.strip_suffix(&ZERO_PAGE) {
+        bytes = rest;
+    }
+    bytes
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ impl SnapshotHead {
         out.extend_from_slice(&self.level.0.to_le_bytes());
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
         out.extend_from_slice(&body);
-        out.extend_from_slice(&crc_fast::crc32_iscsi(&out).to_le_bytes());
+        out.extend_from_slice(&crc::crc32c(&out).to_le_bytes());
         Bytes::from(out)
     }
 
@@ -144,7 +144,7 @@ impl SnapshotHead {
         if bytes.len() > SNAPSHOT_HEAD_BYTES_MAX
             || checked.len() < 16
             || !checked.starts_with(MAGIC)
-            || crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc
+            || crc::crc32c(checked).to_le_bytes() != *crc
         {
             return Err(damaged());
         }

@@ -7,7 +7,6 @@
 //! Not here: users, groups, roles and policies (see `iam`), the keys of the configuration (see
 //! `user`).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use sha2::{Digest, Sha256};
@@ -74,7 +73,8 @@ pub fn new_key_pair(prefix: &str) -> (String, Secret) {
 }
 
 /// The limits of an account. None means no limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AccountQuota {
     /// The maximum size of all its buckets in bytes, before replication.
@@ -84,7 +84,8 @@ pub struct AccountQuota {
 }
 
 /// How many entities of each kind an account has.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EntityCounts {
     /// IAM users.
     pub users: u32,
@@ -99,7 +100,8 @@ pub struct EntityCounts {
 }
 
 /// An account.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Account {
     /// Its twelve-digit id.
     pub id: String,
@@ -138,7 +140,8 @@ pub struct GetAccount {
 }
 
 /// An access key, without its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AccessKeyInfo {
     /// The access key id.
     pub access_key: String,
@@ -160,7 +163,8 @@ pub struct AccessKeyInfo {
 /// What makes an access key a service account, as MinIO has them. Such a key is valid for S3 only.
 /// It never does more than its user may do now, and works only while that user has an active key
 /// that is no service account.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ServiceAccount {
     /// A policy that must allow each request too. It is read by MinIO's rules.
@@ -204,11 +208,12 @@ pub enum KeySecret {
 }
 
 /// A change of an access key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum KeyEdit {
     /// Adds a key. It is refused if anybody has a key with this id.
-    #[schemars(skip)]
+    #[cfg_attr(feature = "schema", schemars(skip))]
     Add {
         /// The access key id.
         access_key: String,

@@ -7,7 +7,6 @@
 //!
 //! Not here: how bytes are encrypted (gateway), where they are stored ([`crate::segments`]).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -91,7 +90,8 @@ pub struct ChangeEncryptionKey {
 }
 
 /// See [`ChangeEncryptionKey`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EncryptionKeyChange {
     /// Creates it.
@@ -105,11 +105,13 @@ pub enum EncryptionKeyChange {
 }
 
 /// Lists all encryption keys by name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListEncryptionKeys {}
 
 /// An encryption key, without its material.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EncryptionKeyInfo {
     /// Its name.
     pub key: String,

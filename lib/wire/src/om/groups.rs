@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -32,7 +31,8 @@ pub const FOUNDING_RAFT_IDS: u64 = 1_000_000;
 pub const BATCH_CALLS_MAX: usize = 128;
 
 /// What group 0 records about a group. It is a stored format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OmGroupRecord {
     /// The nodes that should have its voters. The first one founds it. If there are none, group 0
     /// takes any nodes, and another group keeps those that it has.
@@ -55,7 +55,8 @@ pub struct OmGroupRecord {
 }
 
 /// A group, as group 0 sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OmGroupInfo {
     /// Its number.
     pub id: OmGroupId,

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::account::{KeyEdit, account_id};
@@ -29,7 +28,8 @@ pub const SESSION_DEFAULT_S: u32 = 3600;
 pub const ROLE_SESSION_MAX_S: u32 = 12 * 3600;
 
 /// The kinds of entities.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EntityKind {
     /// An IAM user, which has access keys.
@@ -82,7 +82,8 @@ impl EntityKind {
 }
 
 /// The JSON document of a policy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PolicyDocument {
     /// The text as its author wrote it.
@@ -102,7 +103,8 @@ impl From<String> for PolicyDocument {
 }
 
 /// A version of a managed policy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PolicyVersion {
     /// Its number. The first is 1.
     pub number: u32,
@@ -113,7 +115,8 @@ pub struct PolicyVersion {
 }
 
 /// A managed policy as an entity refers to it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PolicyRef {
     /// Its name.
@@ -142,7 +145,8 @@ impl PolicyRef {
 }
 
 /// A user, group, role, managed policy or provider. Fields that its kind does not have are empty.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Entity {
     /// Its kind.
     pub kind: EntityKind,
@@ -200,7 +204,8 @@ impl Entity {
 }
 
 /// One step in the change of an entity.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Edit {
     /// Creates it. This must be the first edit. Later edits must give a role its trust policy, a
@@ -319,7 +324,8 @@ impl Edit {
 }
 
 /// The change of one entity.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct EntityChange {
     /// Its kind.

@@ -56,7 +56,6 @@ pub use version::*;
 pub use crate::secret::Secret;
 pub use crate::storage_class::StorageClass;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -217,11 +216,13 @@ service_calls! {
 
 /// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object
 /// locks end by it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ConfirmTime {}
 
 /// Sets the default replication type of new keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SetDefaultReplication {
     /// A bucket of volume `s3v`. None sets the default of the cluster.
     pub bucket: Option<BucketName>,
@@ -295,7 +296,8 @@ pub struct DeleteNamespaceBucket {
 }
 
 /// Pauses or resumes the lifecycle rules of all buckets. This outlives restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PauseLifecycle {
     /// Whether rules do nothing from now on.
     pub is_paused: bool,

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Target;
@@ -15,7 +14,8 @@ pub const ENTRIES_PER_ROW_MAX: usize = 1000;
 pub const RATE_LIMIT_BYTES_MIN: u64 = 64 << 10;
 
 /// How much an account or a user may ask of each gateway. `None` means no limit.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RateLimit {
     /// The name of the account when the limit was set.
     pub account: String,
@@ -31,7 +31,8 @@ pub struct RateLimit {
 pub type RateLimits = BTreeMap<String, RateLimit>;
 
 /// Lists the rate limits, by the id of their account or user.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListRateLimits {}
 
 /// Sets the rate limits with these ids. `None` removes one.

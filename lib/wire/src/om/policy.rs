@@ -3,7 +3,6 @@
 //!
 //! Not here: the policy language and the binding of principals (auth).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of names in one [`FindPrincipals`]. No policy has room for more.
@@ -11,19 +10,9 @@ pub const PRINCIPALS_PER_POLICY_MAX: usize = 1024;
 
 /// The rules by which the text of a policy is read.
 #[derive(
-    Debug,
-    Clone,
-    Copy,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyDialect {
     /// Those of AWS.
@@ -48,7 +37,8 @@ impl PolicyDialect {
 pub const AWS_RULES_HEADER: &str = "x-amz-ferrozone-aws-rules";
 
 /// The user or role that a principal in a policy stands for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PrincipalBinding {
     /// The principal as the policy's text has it.
     pub name: String,
@@ -59,7 +49,8 @@ pub struct PrincipalBinding {
 }
 
 /// What the text of a policy meant when it was stored.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyMeaning {
     /// Its dialect.

@@ -5,7 +5,6 @@
 //!
 //! Not here: what is sent to them (`journal`).
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Secret, SubscriptionRef, UserId, account_id};
@@ -30,7 +29,8 @@ const BANDWIDTH_MIN: u64 = 64 << 10;
 const HIDDEN_PATH: &str = "***";
 
 /// The protocol of a target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TargetKind {
     /// A URL that gets a signed POST for each event.
@@ -58,7 +58,8 @@ impl TargetKind {
 }
 
 /// How a target gets events, unless it gets AWS's records. It is a stored format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EventFormat {
     /// MinIO's message, for a webhook, Kafka or JetStream.
@@ -95,7 +96,8 @@ pub fn minio_target_name(id: &str, kind: &str) -> String {
 }
 
 /// A target without its secret. It is a stored format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TargetSettings {
     /// Its protocol.
@@ -309,7 +311,8 @@ impl PutTarget {
 }
 
 /// Changes a target or its subscriptions. It is logged, so this is a stored format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChangeTarget {
     /// Its name.
     pub name: String,
@@ -318,7 +321,8 @@ pub struct ChangeTarget {
 }
 
 /// See [`ChangeTarget`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TargetAction {
     /// Deletes it. This is refused while a bucket uses it.
@@ -373,11 +377,13 @@ pub struct ClaimedTarget {
 }
 
 /// Lists all targets, and how far each bucket that uses them has come.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ListTargets {}
 
 /// A target as operators see it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetInfo {
     /// Its name.
     pub name: String,
@@ -391,7 +397,8 @@ pub struct TargetInfo {
 }
 
 /// How far a bucket's changes have reached a target.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SubscriptionStatus {
     /// The subscription.
     pub id: SubscriptionId,

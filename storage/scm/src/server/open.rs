@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use consensus::{Group, GroupConfig, GroupSurvey, LeaderTask, OpenError};
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use platform::task;
 use wire::clock::{Clock, SystemClock};
@@ -27,10 +28,15 @@ impl Scm {
     ///
     /// # Errors
     /// Says what the operator can do.
-    pub async fn open_with(
+    pub fn open_with(
         config: ScmConfig,
         clock: Arc<dyn Clock>,
-    ) -> Result<Arc<Self>, ScmError> {
+    ) -> BoxFuture<'static, Result<Arc<Self>, ScmError>> {
+        // Boxed, so that SCM's Raft driver is compiled here and not in every crate that calls this.
+        Box::pin(Self::start(config, clock))
+    }
+
+    async fn start(config: ScmConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, ScmError> {
         check(&config)?;
         let group_config = group_config(&config)?;
         let state = ScmState::default();

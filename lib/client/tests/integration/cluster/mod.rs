@@ -652,7 +652,9 @@ fn nodes(count: usize) -> Vec<Arc<MemoryDatanode>> {
 }
 
 pub(crate) fn pattern(length: usize) -> Bytes {
-    (0..length).map(|i| (i * 31 % 251) as u8).collect::<Vec<_>>().into()
+    const PERIOD: usize = 251;
+    let period: Vec<u8> = (0..PERIOD).map(|i| (i * 31 % PERIOD) as u8).collect();
+    Bytes::from(period.repeat(length.div_ceil(PERIOD))).slice(..length)
 }
 
 /// Runs `work` with a clock that jumps to the next timer.

@@ -93,7 +93,7 @@ impl RowTotals {
     pub(super) fn end(&self) -> Vec<u8> {
         let (rows, hash) = (self.rows.to_le_bytes(), self.state_hash.to_le_bytes());
         let mut end = [&[KIND_END][..], &rows, &hash].concat();
-        end.extend(crc_fast::crc32_iscsi(&end).to_le_bytes());
+        end.extend(crc::crc32c(&end).to_le_bytes());
         end
     }
 }

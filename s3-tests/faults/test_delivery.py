@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import itertools
 import json
-import os
 import random
 import threading
 import time
@@ -17,13 +16,13 @@ from harness.cluster import Cluster
 from harness.iam import Caller, allow, document, s3_arn
 from harness.ports import free_ports
 from harness.replicas import contents, listing, replicate, versioned_bucket
-from harness.server import Server
+from harness.server import Server, repetitions
 from harness.targets import Minio, Target, key_of, notify
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-WRITES = int(os.environ.get("FERROZONE_EVENT_WRITES", 4000))
+WRITES = repetitions(1600, 4000)
 KILLS = 8
 
 

@@ -3,7 +3,6 @@
 import contextlib
 import itertools
 import json
-import os
 import pathlib
 import random
 import shutil
@@ -30,7 +29,7 @@ from harness.disk_set import (
 )
 from harness.disks import cut_power, mount, mounted_disks, remount, signal_disk
 from harness.ports import free_ports
-from harness.server import is_benchmark, merged, to_toml
+from harness.server import is_benchmark, merged, repetitions, to_toml
 from harness.waiting import wait_until
 
 
@@ -499,10 +498,16 @@ def wipe(disk):
         subprocess.run(["rm", "-rf", path], check=False)
 
 
+def freeze(disk, verb, check=True):
+    """On a frozen file system, writes hang while reads still work."""
+    subprocess.run(["fsfreeze", verb, disk], check=check, capture_output=True)
+
+
 FAULTS = {
     "fails": cut_power,
     "hangs": lambda disk: signal_disk(disk, signal.SIGSTOP),
     "wiped": wipe,
+    "frozen": lambda disk: freeze(disk, "--freeze"),
 }
 
 
@@ -518,11 +523,12 @@ def server_on_volumes(tmp_path, request):
         finally:
             for disk in disks:
                 signal_disk(disk, signal.SIGCONT)
+                freeze(disk, "--unfreeze", check=False)
             server.end()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", repetitions([0, 3], range(4)))
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.benchmark
 def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volumes, fault, number):
@@ -541,6 +547,7 @@ def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volume
     print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
     check(server, writers.bodies)
     assert server.is_alive()
+    assert writers.errors == []
     assert writers.longest_pause() < 5 or not is_benchmark(), writers.errors[:3]
 
 
@@ -559,6 +566,7 @@ def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault)
 
     print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
     check(server, writers.bodies)
+    assert writers.errors == []
     assert "1 without a stop, 2 without a loss" in server.status()["summary"]
     assert "the server restarts" not in server.log()
 
@@ -702,7 +710,7 @@ class MixedWriters(Writers):
 @pytest.mark.parametrize("count", [1, 6])
 @pytest.mark.parametrize("fault", ["power cuts", "kills"])
 def test_crashes_under_mixed_writes_lose_nothing(tmp_path, count, fault):
-    rounds, chance, bodies = int(os.environ.get("FERROZONE_CRASHES", "15")), random.Random(1), {}
+    rounds, chance, bodies = repetitions(4, 30), random.Random(1), {}
     with (
         mounted_disks(tmp_path / "disks", count, 0, "4G") as disks,
         contextlib.ExitStack() as stack,

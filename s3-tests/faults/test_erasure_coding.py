@@ -36,7 +36,7 @@ from harness.disk_set import (
 )
 from harness.disks import cut_power, mounted_disks, remount
 from harness.ports import free_ports
-from harness.server import merged
+from harness.server import merged, repetitions
 from harness.waiting import wait_until
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -535,12 +535,12 @@ def test_disks_that_replicas_have_filled_are_coded(tmp_path, disks, total_mib):
 @pytest.mark.slow
 @pytest.mark.timeout(2400)
 def test_power_cuts_during_coding_lose_nothing(tmp_path):
-    chance, bodies = random.Random(1), {}
+    cuts, chance, bodies = repetitions(11, 50), random.Random(1), {}
     with mounted_disks(tmp_path / "disks", 6, 200, "4G") as disks:
         server = DiskServer(tmp_path / "server", disks, AT_ONCE)
         try:
             client_of(server.start()).create_bucket(Bucket="box")
-            for cut in range(50):
+            for cut in range(cuts):
                 # Each start closes the containers, so that those with replicas are converted.
                 bodies |= put(server, [chance.randrange(300_000, MIB)] * 3, f"cut{cut}-")
                 with Writers(server, clients=2, long_every=1) as writers:
@@ -567,7 +567,7 @@ def test_power_cuts_during_coding_lose_nothing(tmp_path):
             check_with_ranges(server, bodies)
             done = [server.log().count(it) for it in ("coded a container", "began to rebuild")]
             assert all(done)
-            print(f"50 power cuts, {len(bodies)} objects, {done} conversions and rebuilds")
+            print(f"{cuts} power cuts, {len(bodies)} objects, {done} conversions and rebuilds")
         finally:
             server.end()
 

@@ -3,7 +3,7 @@ server again that has ended, so neither an operator nor a supervisor helps.
 
 The following command prints what the 200 random damages have hit and what followed:
 
-    cargo xtask test --over inprocess -- faults/test_rebuild.py -m slow -s
+    FERROZONE_LONG_RUNS=1 cargo xtask test --over inprocess -- faults/test_rebuild.py -m slow -s
 """
 
 import collections
@@ -27,7 +27,7 @@ from harness.damage import flip
 from harness.disks import small_disk
 from harness.metadata_files import PAGE, checkpoint_index, live_pages, records_before
 from harness.raw import Raw
-from harness.server import SMALL_SIZES, binary, merged
+from harness.server import SMALL_SIZES, binary, merged, repetitions
 from harness.waiting import wait_until
 
 SEED = int(os.environ.get("FERROZONE_DAMAGE_SEED", "1"))
@@ -323,7 +323,7 @@ def what_followed(log):
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("damages", [2, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("damages", [2, pytest.param(repetitions(24, 200), marks=pytest.mark.slow)])
 def test_every_acknowledged_key_reads_after_each_random_damage(make_server, damages):
     """All damages hit the same directory, so each also tests the repair of the one before."""
     server = make_server(merged(SCRUBBING, NO_CACHE))

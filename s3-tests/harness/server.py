@@ -59,6 +59,11 @@ def is_benchmark():
     return "FERROZONE_BENCHMARK" in os.environ
 
 
+def repetitions(short, long):
+    """Returns the length of a randomized test: `long` in `ci --release`, and otherwise `short`."""
+    return long if "FERROZONE_LONG_RUNS" in os.environ else short
+
+
 def make(directory, config=None, environment=None):
     """Makes the server under test: one process, or a cluster that is started, stopped and killed in
     the same way.
@@ -145,6 +150,7 @@ class Server:
 
     # With 0, each start takes another port.
     s3_port = admin_port = 0
+    start_deadline_s = 30
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
@@ -168,6 +174,10 @@ class Server:
         """Returns the directories that the server is given."""
         return [str(self.data)]
 
+    def wrapper(self):
+        """Returns the command under which the server runs, if any."""
+        return []
+
     def launch(self, environment=None):
         """Starts the process without waiting."""
         (self.data / "endpoints.json").unlink(missing_ok=True)
@@ -178,7 +188,8 @@ class Server:
         }
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(
-                [binary(), "server", *self.directories(), "--config", str(self.config_path)]
+                [*self.wrapper(), binary(), "server", *self.directories()]
+                + ["--config", str(self.config_path)]
                 + ["--s3-addr", f"127.0.0.1:{self.s3_port}"]
                 + ["--admin-addr", f"127.0.0.1:{self.admin_port}"],
                 stdin=subprocess.DEVNULL,
@@ -192,7 +203,7 @@ class Server:
         """Starts the process and waits until it is ready. If that fails, kills it."""
         self.launch(environment)
         try:
-            wait_until("the server's addresses and readiness", self._ready_or_dead)
+            wait_until("the server's readiness", self._ready_or_dead, self.start_deadline_s)
         except BaseException:
             self.end()
             raise

@@ -4,7 +4,7 @@
 //! `target/`), so that the README's commands are the whole set-up. Each command that runs tests
 //! ends with the line `N passed, N failed`, and its exit code says the same.
 //!
-//! Not here: the tests themselves, and the benchmarks and fault tests (`dev/bench`), to which this
+//! Not here: the tests themselves, and the benchmarks (`dev/bench`), to which this
 //! program forwards their commands. It links no crate of the product.
 
 mod checks;
@@ -238,7 +238,12 @@ fn ci(workspace: &Workspace, arguments: &CiArguments) -> bool {
     if let Some(seconds) = arguments.setup_seconds {
         runner.report.record("system packages and first build", Duration::from_secs(seconds));
     }
-    stages.for_each(|stage| runner.run(stage));
+    runner.has_long_runs = arguments.release;
+    if arguments.full || arguments.release {
+        runner.run_in_lanes(&Vec::from_iter(stages));
+    } else {
+        stages.for_each(|stage| runner.run(stage));
+    }
 
     println!("{}", runner.report);
     runner.report.counts().all_passed()

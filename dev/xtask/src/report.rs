@@ -4,13 +4,28 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use xtask::counts::Counts;
 
 /// The stages that have run. `Display` gives a table of them, and then the line
 /// `N passed, N failed`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Report {
-    done: Vec<Row>,
+    started: Instant,
+    /// The time that passed before this program started.
+    before: Duration,
+    done: Mutex<Vec<Row>>,
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Self { started: now(), before: Duration::ZERO, done: Mutex::default() }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a build tool measures real time")]
+fn now() -> Instant {
+    Instant::now()
 }
 
 #[derive(Debug)]
@@ -23,7 +38,7 @@ struct Row {
 impl Report {
     /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no
     /// test.
-    pub(crate) fn test(&mut self, name: &str, run: impl FnOnce() -> Result<Counts>) {
+    pub(crate) fn test(&self, name: &str, run: impl FnOnce() -> Result<Counts>) {
         let or_broken = |&counts: &Counts| {
             if counts == Counts::default() { Counts::BROKEN_STEP } else { counts }
         };
@@ -31,35 +46,35 @@ impl Report {
     }
 
     /// Runs a stage that makes something for later stages. Returns `None` if it failed.
-    pub(crate) fn prepare<T>(&mut self, name: &str, run: impl FnOnce() -> Result<T>) -> Option<T> {
+    pub(crate) fn prepare<T>(&self, name: &str, run: impl FnOnce() -> Result<T>) -> Option<T> {
         self.run(name, run, |_| Counts::default())
     }
 
     /// Records a stage that ran before this program started.
     pub(crate) fn record(&mut self, name: &str, took: Duration) {
-        self.done.push(Row { name: name.to_owned(), took, counts: Counts::default() });
+        self.before += took;
+        self.done.lock().push(Row { name: name.to_owned(), took, counts: Counts::default() });
     }
 
     /// Returns the sum of all stages' counts.
     pub(crate) fn counts(&self) -> Counts {
-        self.done.iter().map(|stage| stage.counts).sum()
+        self.done.lock().iter().map(|stage| stage.counts).sum()
     }
 
     fn run<T>(
-        &mut self,
+        &self,
         name: &str,
         run: impl FnOnce() -> Result<T>,
         count: impl FnOnce(&T) -> Counts,
     ) -> Option<T> {
         eprintln!("== {name}");
-        #[expect(clippy::disallowed_methods, reason = "a build tool measures real time")]
-        let started = Instant::now();
+        let started = now();
         let outcome = run().inspect_err(|error| eprintln!("error: {error:#}")).ok();
 
         let counts = outcome.as_ref().map_or(Counts::BROKEN_STEP, count);
         let stage = Row { name: name.to_owned(), took: started.elapsed(), counts };
         eprintln!("== {stage}");
-        self.done.push(stage);
+        self.done.lock().push(stage);
         outcome
     }
 }
@@ -77,17 +92,20 @@ impl fmt::Display for Row {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let took = self.done.iter().map(|stage| stage.took).sum();
-        let total = Row { name: "in all".to_owned(), took, counts: Counts::default() };
-        for stage in self.done.iter().chain([&total]) {
+        // Stages may overlap, so this is not the sum of the rows.
+        let took = self.before + self.started.elapsed();
+        let total = Row { name: "elapsed in all".to_owned(), took, counts: Counts::default() };
+        let (counts, done) = (self.counts(), self.done.lock());
+        for stage in done.iter().chain([&total]) {
             writeln!(out, "{stage}")?;
         }
-        let failed = self.done.iter().filter(|stage| stage.counts.failed > 0);
+
+        let failed = done.iter().filter(|stage| stage.counts.failed > 0);
         let failed: Vec<&str> = failed.map(|stage| stage.name.as_str()).collect();
         if !failed.is_empty() {
             writeln!(out, "Failed: {}. `--stage NAME` repeats a stage.", failed.join(", "))?;
         }
-        write!(out, "{}", self.counts())
+        write!(out, "{counts}")
     }
 }
 
@@ -99,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_stage_that_breaks_or_finds_no_test_fails_the_run() {
-        let mut stages = Report::default();
+        let stages = Report::default();
         assert_eq!(stages.prepare("build", || Ok(7)), Some(7));
         stages.test("three tests", || Ok(Counts { passed: 3, failed: 0 }));
         assert!(stages.counts().all_passed());

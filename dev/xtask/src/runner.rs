@@ -11,9 +11,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
+use parking_lot::Mutex;
 use xtask::counts::{self, Counts};
 use xtask::process;
 use xtask::venv::Venv;
@@ -24,39 +26,86 @@ use crate::report::Report;
 use crate::stages::{self, Level, Stage, Variant, Work};
 use crate::{OperationsArguments, compose, operations, rust_tests};
 
+/// The `nice` value of the background lane. It gets only the CPU time that the tests leave.
+const LOWEST_PRIORITY: i32 = 19;
+
+/// Number of tests that pytest runs at once. In a full run most of them wait for timers.
+const QUICK_WORKERS: &str = "2";
+const FULL_WORKERS: &str = "4";
+
+/// One call of cargo.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Build {
+    /// The Rust tests, together with the server and the simulator of the dev profile.
+    Tests,
+    /// The server. In the sim profile, also the other programs that tests run.
+    Server(Profile),
+}
+
 /// A run in progress.
 pub(crate) struct Runner<'a> {
     workspace: &'a Workspace,
     pub(crate) report: Report,
     /// The profile of the server, instead of that of each stage.
     pub(crate) profile: Option<Profile>,
-    /// The programs that were asked for, by their row in the report. None if the build failed.
-    programs: BTreeMap<String, Option<PathBuf>>,
+    /// Whether randomized tests do their long runs.
+    pub(crate) has_long_runs: bool,
+    /// The path of the server that each build has made, or `None` if the build failed.
+    builds: Mutex<BTreeMap<Build, Arc<OnceLock<Option<PathBuf>>>>>,
 }
 
 impl<'a> Runner<'a> {
     pub(crate) fn new(workspace: &'a Workspace) -> Self {
-        Self { workspace, report: Report::default(), profile: None, programs: BTreeMap::new() }
+        let (report, builds) = Default::default();
+        Self { workspace, report, profile: None, has_long_runs: false, builds }
+    }
+
+    /// Runs the stages in two concurrent lanes. Each lane keeps their order.
+    pub(crate) fn run_in_lanes(&self, stages: &[&Stage]) {
+        let (background, foreground): (Vec<&Stage>, Vec<&Stage>) =
+            stages.iter().partition(|stage| stage.can_run_in_background());
+
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // On Linux this affects only this thread and the processes that it starts.
+                if let Err(error) = rustix::process::nice(LOWEST_PRIORITY) {
+                    eprintln!("warning: the background stages keep their priority: {error}");
+                }
+                background.iter().for_each(|stage| self.run(stage));
+            });
+            foreground.iter().for_each(|stage| self.run(stage));
+        });
     }
 
     /// Runs a stage and adds it to the report.
-    pub(crate) fn run(&mut self, stage: &Stage) {
+    pub(crate) fn run(&self, stage: &Stage) {
         let (workspace, name, level) = (self.workspace, stage.name, *stage.levels.start());
         let is_full = level >= Level::Full;
         let profile = if is_full { Profile::Sim } else { Profile::Dev };
         let server_profile = self.profile.unwrap_or(profile);
 
-        let program = match stage.work {
-            Work::Check(_) | Work::RustTests | Work::Soak => Some(PathBuf::new()),
-            Work::Simulator(_) => self.build("sim", profile),
-            _ => self.build("ferrozone", server_profile),
+        let server = match stage.work {
+            Work::Build(build) => return drop(self.build(build)),
+            Work::Check(_) | Work::Soak => Some(PathBuf::new()),
+            Work::RustTests => self.build(Build::Tests),
+            Work::Simulator(_) if !is_full => self.build(Build::Tests),
+            Work::Simulator(_) => self.build(Build::Server(profile)),
+            Work::DefaultBuild => self.build(Build::Server(Profile::Release)),
+            _ if server_profile == Profile::Dev
+                && self.builds.lock().contains_key(&Build::Tests) =>
+            {
+                self.build(Build::Tests)
+            }
+            _ => self.build(Build::Server(server_profile)),
         };
         self.report.test(name, || {
-            let program = program.context("its build has failed")?;
-            let pytest = |kind| pytest(workspace, &program, kind, level);
+            let server = server.context("its build has failed")?;
+            let pytest = |kind| self.pytest(&server, server_profile, kind, level);
             let has_passed = match stage.work {
+                Work::Build(_) => unreachable!("it was handled above"),
                 Work::RustTests => return rust_tests::run(&rust_tests::build(workspace)?, is_full),
                 Work::Simulator(runs) => {
+                    let program = server.with_file_name("sim");
                     return runs.iter().map(|words| simulator(&program, words)).sum();
                 }
                 Work::Pytest(kind, words) => {
@@ -66,10 +115,18 @@ impl<'a> Runner<'a> {
                     let words = stages::pytest_arguments(paths);
                     return run_pytest(workspace, name, pytest(ServerKind::Inprocess)?.args(words));
                 }
+                Work::DefaultBuild => {
+                    let mut command = pytest(ServerKind::Inprocess)?;
+                    return run_pytest(
+                        workspace,
+                        name,
+                        command.args(["-n0", "-s", "default_build"]),
+                    );
+                }
                 Work::Variant(variant, words) => {
                     let mut command = pytest(ServerKind::Inprocess)?;
-                    command.env("FERROZONE_BIN", build_variant(workspace, variant, &program)?);
-                    command.env("FERROZONE_OTHER_BIN", &program);
+                    command.env("FERROZONE_BIN", build_variant(workspace, variant, &server)?);
+                    command.env("FERROZONE_OTHER_BIN", &server);
                     return run_pytest(workspace, name, command.args(words));
                 }
                 Work::Soak => {
@@ -85,32 +142,65 @@ impl<'a> Runner<'a> {
                 }
                 Work::Check(check) => check(workspace)?,
                 Work::Manual => {
-                    let arguments = OperationsArguments { binary: Some(program), verbose: false };
+                    let arguments = OperationsArguments { binary: Some(server), verbose: false };
                     operations::run(workspace, &arguments)?
                 }
-                Work::Compose => compose::run_small(workspace, &program)?,
+                Work::Compose => compose::run_small(workspace, &server)?,
             };
             Ok(Counts::of_one(has_passed))
         });
     }
 
     /// Runs the tests of s3-tests/ that these arguments of pytest select.
-    pub(crate) fn run_selected(&mut self, kind: ServerKind, words: &[String]) {
-        let (workspace, name) = (self.workspace, "selected");
-        let Some(server) = self.build("ferrozone", self.profile.unwrap_or(Profile::Dev)) else {
-            return;
-        };
+    pub(crate) fn run_selected(&self, kind: ServerKind, words: &[String]) {
+        let (name, profile) = ("selected", self.profile.unwrap_or(Profile::Dev));
+        let Some(server) = self.build(Build::Server(profile)) else { return };
+
         self.report.test(name, || {
-            run_pytest(workspace, name, pytest(workspace, &server, kind, Level::Full)?.args(words))
+            let mut command = self.pytest(&server, profile, kind, Level::Full)?;
+            run_pytest(self.workspace, name, command.args(words))
         });
     }
 
-    /// Builds a program once, as a row of the report.
-    fn build(&mut self, name: &str, profile: Profile) -> Option<PathBuf> {
-        let row = format!("build {name} ({profile:?})").to_lowercase();
-        let Self { workspace, report, programs, .. } = self;
-        let build = |row: &String| report.prepare(row, || workspace.build_program(name, profile));
-        programs.entry(row).or_insert_with_key(build).clone()
+    /// Does a build once, as a row of the report, and returns the path of its server. If the other
+    /// lane is doing that build, waits for it.
+    fn build(&self, build: Build) -> Option<PathBuf> {
+        let (workspace, outcome) =
+            (self.workspace, self.builds.lock().entry(build).or_default().clone());
+        let run = || match build {
+            Build::Tests => self.report.prepare("build the tests (dev)", || {
+                rust_tests::build(workspace).map(|_| workspace.target("debug/ferrozone"))
+            }),
+            Build::Server(profile) => {
+                let row = format!("build the server ({profile:?})").to_lowercase();
+                self.report.prepare(&row, || workspace.build_server(profile))
+            }
+        };
+        outcome.get_or_init(run).clone()
+    }
+
+    /// Returns the command that runs pytest against a kind of server.
+    fn pytest(
+        &self,
+        server: &Path,
+        profile: Profile,
+        kind: ServerKind,
+        level: Level,
+    ) -> Result<Command> {
+        let mut requirements = vec![self.workspace.path("s3-tests/requirements.txt")];
+        if level > Level::Test {
+            requirements.push(self.workspace.path("s3-tests/requirements-clients.txt"));
+        }
+        let workers = if level >= Level::Full { FULL_WORKERS } else { QUICK_WORKERS };
+
+        let mut command = Venv::ready(self.workspace, &requirements, &[])?.command();
+        command
+            .args(["-m", "pytest", "-q", "-n", workers, "--dist", "worksteal"])
+            .env("FERROZONE_BIN", server)
+            .env("FERROZONE_TRANSPORT", kind.name())
+            .envs((profile == Profile::Sim).then_some(("FERROZONE_HAS_BROKERS", "1")))
+            .envs(self.has_long_runs.then_some(("FERROZONE_LONG_RUNS", "1")));
+        Ok(command)
     }
 }
 
@@ -134,21 +224,6 @@ fn build_variant(workspace: &Workspace, variant: Variant, own: &Path) -> Result<
     std::fs::write(&script, text)?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
     Ok(script)
-}
-
-/// Returns the command that runs pytest against a kind of server.
-fn pytest(workspace: &Workspace, server: &Path, kind: ServerKind, level: Level) -> Result<Command> {
-    let mut requirements = vec![workspace.path("s3-tests/requirements.txt")];
-    if level > Level::Test {
-        requirements.push(workspace.path("s3-tests/requirements-clients.txt"));
-    }
-
-    let mut command = Venv::ready(workspace, &requirements, &[])?.command();
-    command
-        .args(["-m", "pytest", "-q", "-n", "2", "--dist", "worksteal"])
-        .env("FERROZONE_BIN", server)
-        .env("FERROZONE_TRANSPORT", kind.name());
-    Ok(command)
 }
 
 /// Runs the simulator. It prints a line for each seed and each planted bug.

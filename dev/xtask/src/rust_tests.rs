@@ -30,11 +30,13 @@ pub(crate) struct TestProgram {
     directory: PathBuf,
 }
 
-/// Builds all targets of the workspace, and returns the test programs.
+/// Builds the tests of the workspace, the server and the simulator. Returns the test programs.
 pub(crate) fn build(workspace: &Workspace) -> Result<Vec<TestProgram>> {
     let output = workspace
         .cargo()
-        .args(["build", "--workspace", "--all-targets", "--message-format=json-render-diagnostics"])
+        .args(["build", "--workspace", "--tests"])
+        .args(["--bin=ferrozone", "--bin=ferrozone-portable", "--bin=sim"])
+        .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
         .output()
         .context("run cargo build")?;

@@ -1,6 +1,9 @@
 //! The stages of `cargo xtask test` and `cargo xtask ci`, in the order in which they run. Those that
 //! are cheap or often fail come first.
 //!
+//! Tests of real processes mostly wait for timers and disks. So from `--full` on, the stages that
+//! only need the CPU run beside them in a second lane, at the lowest priority.
+//!
 //! Invariant: each file of s3-tests/ runs against one server in exactly one stage.
 //!
 //! Not here: running them (`runner`).
@@ -8,11 +11,11 @@
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
-use xtask::workspace::Workspace;
+use xtask::workspace::{Profile, Workspace};
 
 use self::Level::{Alone, Full, Quick, Release, Test};
 use crate::checks;
-use crate::runner::ServerKind;
+use crate::runner::{Build, ServerKind};
 
 /// How much a run covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,10 +40,19 @@ pub(crate) struct Stage {
     pub(crate) work: Work,
 }
 
+impl Stage {
+    /// Returns whether the stage has no deadlines, and so cannot fail for lack of CPU time.
+    pub(crate) fn can_run_in_background(&self) -> bool {
+        matches!(self.work, Work::Check(_) | Work::Build(_) | Work::Simulator(_))
+    }
+}
+
 /// What a stage does.
 pub(crate) enum Work {
     /// A check that passes or fails as a whole, and needs no build.
     Check(fn(&Workspace) -> Result<bool>),
+    /// Builds programs ahead of the stages that run them.
+    Build(Build),
     /// The Rust tests. From `--full` on they include the slow ones, and draw new seeds.
     RustTests,
     /// Runs of the simulator with these arguments.
@@ -54,6 +66,8 @@ pub(crate) enum Work {
     Variant(Variant, &'static [&'static str]),
     /// The commands of the manual.
     Manual,
+    /// s3-tests/default_build, against the binary of `cargo build --release`.
+    DefaultBuild,
     /// The compose file.
     Compose,
     /// s3-tests/soak, against the binary of the packages.
@@ -86,14 +100,21 @@ const fn release(name: &'static str, work: Work) -> Stage {
 /// The seeds are fixed, so that a failure comes from the change.
 const QUICK_SEEDS: &[&str] = &["--seeds 1..9 --seconds 30"];
 const FULL_SEEDS: &[&str] = &[
-    "--seeds 1..41",
-    "--seeds 1..11 --coding",
-    "--seeds 101..111 --om-groups",
+    "--seeds 1..11",
+    "--seeds 1..5 --coding",
+    "--seeds 101..105 --om-groups",
     // Two runs of a seed must give the same result.
-    "--seeds 201..211 --twice",
+    "--seeds 201..203 --twice",
     // These differ in every run. The simulator prints them.
-    "--fresh 40",
+    "--fresh 10",
     "--scenarios",
+];
+const RELEASE_SEEDS: &[&str] = &[
+    "--seeds 11..41",
+    "--seeds 5..11 --coding",
+    "--seeds 105..111 --om-groups",
+    "--seeds 203..211 --twice",
+    "--fresh 100",
 ];
 
 const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
@@ -117,13 +138,15 @@ pub(crate) const STAGES: &[Stage] = &[
     full("console-page", Work::Check(checks::console_is_built)),
     full("licenses", Work::Check(checks::dependencies_are_allowed)),
     full("macos", Work::Check(checks::compiles_for_macos)),
+    full("test-build", Work::Build(Build::Tests)),
+    full("doctests", Work::Check(checks::doctests)),
+    full("release-build", Work::Build(Build::Server(Profile::Release))),
     full("every-operation", Work::Files(&["s3/test_every_operation.py"])),
     full("manual", Work::Manual),
     stage("rust-quick", Test..=Quick, Work::RustTests),
-    full("rust", Work::RustTests),
-    full("doctests", Work::Check(checks::doctests)),
     stage("simulator-quick", Test..=Quick, Work::Simulator(QUICK_SEEDS)),
     full("simulator", Work::Simulator(FULL_SEEDS)),
+    release("simulator-long", Work::Simulator(RELEASE_SEEDS)),
     // A simulator that finds nothing proves nothing, so it must catch each planted bug.
     full("planted-bugs", Work::Simulator(&["--planted"])),
     stage("s3-quick", Test..=Quick, Work::Pytest(ServerKind::Inprocess, QUICK_TESTS)),
@@ -138,6 +161,8 @@ pub(crate) const STAGES: &[Stage] = &[
     full("faults", Work::Files(&["faults"])),
     full("disks", Work::Files(&["faults/test_disk_set.py", "faults/test_slow_disks.py"])),
     full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])),
+    full("rust", Work::RustTests),
+    full("budget", Work::DefaultBuild),
     release("clients", Work::Files(&["clients"])),
     release("brokers", Work::Files(&["clients/test_brokers.py"])),
     release("moving", Work::Files(&["deploy/test_moving.py"])),
@@ -190,7 +215,8 @@ mod tests {
         for name in names(&root) {
             let has_tests = names(&root.join(&name)).iter().any(|file| file.starts_with("test_"));
             assert!(!name.starts_with("test_"), "{name} is in no folder");
-            let is_run = name == "soak" || named.contains(name.as_str());
+            let is_run =
+                ["soak", "default_build"].contains(&name.as_str()) || named.contains(name.as_str());
             assert!(!has_tests || is_run, "{name} is in no stage");
         }
         assert_eq!(pytest_arguments(&["clients"]), ["clients", "--ignore=clients/test_brokers.py"]);

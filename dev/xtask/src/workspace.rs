@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::process;
 
 /// A profile of Cargo.toml.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Profile {
     /// Without optimisation, with debug assertions.
     Dev,
@@ -119,17 +119,23 @@ impl Workspace {
 
     /// Builds a program of this workspace and returns its path.
     ///
-    /// It asks for the whole workspace and its examples, because then cargo chooses the same
-    /// features as for `cargo test --workspace`. With others it would build almost everything a
-    /// second time. For the same reason, the sim profile always builds all of its programs. Both
-    /// profiles of tests build `dev/variants` beside the server.
+    /// Cargo chooses the features of all libraries by the targets of a call, and rebuilds almost
+    /// everything if they differ from the last call's. So each profile keeps to one set. Asking for
+    /// the workspace's examples selects the features of its tests.
     pub fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
         let targets: &[&str] = match (profile, name) {
-            (Profile::Sim, _) => {
-                &["-p", "sim", "-p", "ferrozone", "-p", "variants", "-p", "checker"]
+            (Profile::Sim, _) => &[
+                "--package=ferrozone",
+                "--package=sim",
+                "--package=variants",
+                "--package=checker",
+                "--features=ferrozone/brokers",
+            ],
+            (Profile::Dev, "ferrozone") => {
+                &["--workspace", "--examples", "--bin=ferrozone*", "--bin=checked-load"]
             }
-            (Profile::Dev, "ferrozone") => &["--workspace", "--examples", "--bin", "ferrozone*"],
-            _ => &["--workspace", "--examples", "--bin", name],
+            (Profile::Dev, _) => &["--workspace", "--examples", "--bin", name],
+            _ => &["--package", name],
         };
         let (profile, directory) = profile.names();
         let mut command = self.cargo();

@@ -3,19 +3,39 @@
 #   docker build -t ferrozone .
 #   docker build -t ferrozone:minio --target minio .
 #
-# To use a binary that was built outside, put it into an empty directory as `ferrozone`:
+# To use a binary that is already built, send it in place of the sources:
 #
-#   docker build -t ferrozone -f Dockerfile --build-arg BUILDER=debian:bookworm-slim DIRECTORY
+#   tar -c Dockerfile LICENSE -C target/release ferrozone \
+#     | docker build -t ferrozone --build-arg BUILDER=debian:bookworm-slim -
+#
+# This file must work with the legacy builder too, so it uses no syntax that only BuildKit has.
 
 ARG BUILDER=rust:1-bookworm
 ARG BASE=debian:bookworm-slim
 
-FROM ${BUILDER} AS build
+# Reduces the workspace to its manifests and empty crates. The result changes only if a manifest
+# does, so Docker can cache the layer that compiles the dependencies.
+FROM ${BUILDER} AS manifests
 WORKDIR /source
 COPY . .
+RUN mkdir /manifests \
+    && printf '#![allow(warnings)]\nfn main() {}\n' > /tmp/empty.rs \
+    && find . -name 'Cargo.*' -exec cp --parents {} /manifests ';' \
+    && find . '(' -path '*/src/lib.rs' -o -path '*/src/main.rs' -o -path '*/examples/*.rs' \
+        -o -name build.rs ')' -exec install -D -m 644 /tmp/empty.rs /manifests/{} ';'
+
+FROM ${BUILDER} AS build
+# Published images use `dist`, which is faster at run time and takes several times as long to build.
+ARG PROFILE=release
+WORKDIR /source
+COPY --from=manifests /manifests .
+RUN if [ -f Cargo.toml ]; then cargo build --profile $PROFILE --locked --features brokers; fi
+COPY . .
+# COPY keeps modification times, so without `touch` cargo would keep the empty crates.
 RUN if [ -f Cargo.toml ]; then \
-        cargo build --profile dist --locked -p ferrozone \
-        && strip -g -o ferrozone target/dist/ferrozone; \
+        find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
+        && cargo build --profile $PROFILE --locked --features brokers \
+        && strip -g -o ferrozone target/$PROFILE/ferrozone; \
     fi \
     && mkdir licenses && find . -maxdepth 1 -name '*LICENSE*' -exec cp {} licenses ';'
 

@@ -4,6 +4,10 @@
 #   docker compose exec node1 cat /data/credentials.json
 #   aws --endpoint-url http://localhost:9000 s3 mb s3://demo
 #
+# To choose the root keys and create buckets, set these in your shell or in a file `.env`:
+#
+#   FERROZONE_ROOT_USER=admin FERROZONE_ROOT_PASSWORD=a-long-password FERROZONE_BUCKETS=a,b
+#
 # The web console is at https://localhost:9003, and that of the second node at port 9013.
 #
 # The ports are published on this machine alone. For others, set FERROZONE_BIND to 0.0.0.0 or to one
@@ -19,6 +23,10 @@ x-node: &node
   environment:
     FERROZONE_PEERS: node1,node2,node3,node4
     FERROZONE_JOIN_FILE: /cluster/secret
+    # A variable without a value is passed through only if it is set.
+    FERROZONE_ROOT_USER:
+    FERROZONE_ROOT_PASSWORD:
+    FERROZONE_BUCKETS:
   depends_on:
     init: { condition: service_completed_successfully }
 

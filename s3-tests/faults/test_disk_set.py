@@ -507,7 +507,6 @@ FAULTS = {
     "fails": cut_power,
     "hangs": lambda disk: signal_disk(disk, signal.SIGSTOP),
     "wiped": wipe,
-    "frozen": lambda disk: freeze(disk, "--freeze"),
 }
 
 
@@ -569,6 +568,21 @@ def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault)
     assert writers.errors == []
     assert "1 without a stop, 2 without a loss" in server.status()["summary"]
     assert "the server restarts" not in server.log()
+
+
+@pytest.mark.slow
+def test_a_frozen_file_system_fails_no_write(server_on_volumes):
+    server = server_on_volumes
+    with Writers(server) as writers:
+        for disk in server.disks[:2]:
+            writers.wait_for_more(60)
+            freeze(disk, "--freeze")
+            writers.wait_for_more(60)
+            freeze(disk, "--unfreeze")
+            server.wait_for_redundancy(server.disks)
+
+    assert writers.errors == []
+    check(server, writers.bodies)
 
 
 @pytest.mark.slow

@@ -1,11 +1,9 @@
 //! Tests of the balancer, with datanodes that carry out every order at once.
 
-use std::time::Duration;
-
 use client::service::call_scm;
 use wire::ids::{ContainerId, OmGroupId};
 
-use crate::harness::{CLUSTER, TestFleet, registration, valid_on};
+use crate::harness::{CLUSTER, TestFleet, WORKER_INTERVAL, registration, valid_on};
 
 /// The size of each replica in bytes.
 const REPLICA_BYTES: u64 = 4096;
@@ -29,7 +27,7 @@ async fn settle(fleet: &mut TestFleet, containers: &[ContainerId]) -> Vec<u64> {
     while quiet_beats < 200 {
         let copies = fleet.copies;
         fleet.beat().await;
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
         quiet_beats = if fleet.copies == copies { quiet_beats + 1 } else { 0 };
         assert!(fleet.copies < 100, "replicas keep moving");
     }
@@ -54,7 +52,7 @@ async fn add_fourth(fleet: &mut TestFleet, replicas: u64) {
             return;
         }
         fleet.beat().await;
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     panic!("only {} copies were made", fleet.copies);
 }

@@ -2,7 +2,6 @@
 //! on node 1, and 9 to 12 on node 2.
 
 use std::path::Path;
-use std::time::Duration;
 
 use client::service::call_scm;
 use uuid::Uuid;
@@ -15,7 +14,9 @@ use wire::operator::{
 use wire::scm::{ContainerState, GrantLease, Lease};
 use wire::status::Failure;
 
-use crate::harness::{CLUSTER, TestFleet, TestScm, members_of, registration, valid_on};
+use crate::harness::{
+    CLUSTER, TestFleet, TestScm, WORKER_INTERVAL, members_of, registration, valid_on,
+};
 
 const NODE_DISKS: u128 = 4;
 
@@ -72,7 +73,7 @@ fn is_healthy(details: &ContainerDetails) -> bool {
 async fn pass(fleet: &mut TestFleet, seconds: u32) {
     for _ in 0..seconds {
         fleet.beat().await;
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
 }
 

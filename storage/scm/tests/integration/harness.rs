@@ -28,6 +28,9 @@ use wire::worker::WorkerStatus;
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(77));
 const HOUR_MS: u64 = 60 * 60 * 1000;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
+/// How often the workers of a [`TestFleet`]'s SCM run. Every run costs CPU time even on a paused
+/// clock, so a shorter interval slows down the tests that wait for a timeout.
+pub(crate) const WORKER_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A clock that only the test moves.
 #[derive(Default)]
@@ -417,7 +420,7 @@ impl TestFleet {
             if condition(&self.details(container).await) {
                 return;
             }
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            tokio::time::sleep(WORKER_INTERVAL).await;
         }
         panic!("container {container} never came there: {:?}", self.details(container).await);
     }
@@ -466,7 +469,7 @@ impl TestFleet {
 
 pub(crate) fn fleet_config(dir: &Path) -> ScmConfig {
     let mut config = config(dir);
-    config.heartbeat_interval_ms = 1;
+    config.heartbeat_interval_ms = WORKER_INTERVAL.as_millis() as u64;
     config.repair_delay_ms = 100_000;
     config.coding_delay_ms = 60_000;
     config

@@ -1,7 +1,5 @@
 //! Several OM groups call one SCM.
 
-use std::time::Duration;
-
 use client::service::{ScmService, call_scm};
 use tempfile::TempDir;
 use wire::block::Replication;
@@ -14,7 +12,7 @@ use wire::scm::{
     RetireContainer, ScmRequest, SyncLeases,
 };
 
-use crate::harness::{TestFleet, TestScm, is_whole_on, replica, valid_on};
+use crate::harness::{TestFleet, TestScm, WORKER_INTERVAL, is_whole_on, replica, valid_on};
 
 const FIRST: OmGroupId = OmGroupId::FIRST;
 const SECOND: OmGroupId = OmGroupId(1);
@@ -33,7 +31,7 @@ fn empty_list(container: ContainerId) -> CheckBlocks {
 
 async fn beat(fleet: &mut TestFleet) {
     fleet.beat().await;
-    tokio::time::sleep(Duration::from_millis(2)).await;
+    tokio::time::sleep(2 * WORKER_INTERVAL).await;
 }
 
 /// Has all replicas move from datanode 1 to a new datanode 4.

@@ -18,7 +18,8 @@ use wire::scm::{
 use wire::status::Status;
 
 use crate::harness::{
-    CLUSTER, TestFleet, TestScm, fleet_config, is_whole_on, registration, replica, valid_on,
+    CLUSTER, TestFleet, TestScm, WORKER_INTERVAL, fleet_config, is_whole_on, registration, replica,
+    valid_on,
 };
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +131,7 @@ async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_dele
         fleet.held.get_mut(&(2, container.0)).unwrap().deletion_done = 0;
         for _ in 0..20 {
             fleet.beat().await;
-            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            tokio::time::sleep(WORKER_INTERVAL).await;
         }
         let details = fleet.details(container).await;
         assert!(is_whole_on(&details, &[1, 2, 3]), "{details:?}");
@@ -168,7 +169,7 @@ async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
     (fleet.count, fleet.silent) = (4, vec![4]);
     for _ in 0..30 {
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     let details = fleet.details(container).await;
     assert_eq!(details.health, [ContainerHealth::Misplaced]);
@@ -188,7 +189,7 @@ async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
     // From now on nothing changes.
     for _ in 0..30 {
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
         assert_eq!(fleet.details(container).await.replicas.len(), 3);
     }
     scm.shutdown().await;
@@ -215,7 +216,7 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
             break;
         }
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     let info = fleet.info(leaving).await;
     assert_eq!(
@@ -373,7 +374,7 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
             break;
         }
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     fleet.silent = vec![1];
     for _ in 0..300 {
@@ -395,7 +396,7 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
             break;
         }
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     assert_eq!(fleet.info(1).await.operational, OperationalInfo::InService);
     fleet.cluster.scm.shutdown().await;
@@ -544,7 +545,7 @@ async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgot
     fleet.until(container, |details| valid_on(details).len() == 4).await;
     for _ in 0..50 {
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     assert!(valid_on(&fleet.details(container).await).contains(&dead));
 
@@ -575,7 +576,7 @@ async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_serv
     fleet.until(container, |details| valid_on(details) == [2, 3]).await;
     for _ in 0..100 {
         fleet.beat().await;
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(WORKER_INTERVAL).await;
     }
     assert_eq!(fleet.held[&away].generation, Generation(1));
 

@@ -5,6 +5,7 @@ its own with `make_server`. Each test gets a new bucket, which is not deleted, s
 directory is removed at the end.
 """
 
+import gc
 import os
 import shutil
 import subprocess
@@ -20,6 +21,10 @@ from harness.raw import Raw
 from harness.targets import Webhook
 
 pytest_plugins = ["harness.browser", "harness.minio"]
+
+# botocore's service models are millions of long-lived objects. With the default thresholds, a tenth
+# of the suite's own CPU time goes to scanning them.
+gc.set_threshold(50_000)
 
 
 def pytest_collection_modifyitems(config, items):

@@ -18,6 +18,8 @@ use crate::workspace::Workspace;
 #[derive(Debug)]
 pub struct Venv {
     directory: PathBuf,
+    /// Where Python caches compiled modules, so that the source tree stays clean.
+    bytecode: PathBuf,
 }
 
 impl Venv {
@@ -29,7 +31,7 @@ impl Venv {
     ) -> Result<Self> {
         let directory =
             workspace.target(&format!("venv/{:016x}", fingerprint(requirements, packages)?));
-        let venv = Self { directory };
+        let venv = Self { directory, bytecode: workspace.target("pycache") };
         let marker = venv.directory.join("complete");
         if marker.exists() {
             return Ok(venv);
@@ -38,6 +40,8 @@ impl Venv {
         venv.create()?;
         let mut install = Command::new(venv.python());
         install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
+        // Modules are compiled when they are first imported, and most never are.
+        install.arg("--no-compile");
         for file in requirements {
             install.arg("-r").arg(file);
         }
@@ -66,7 +70,7 @@ impl Venv {
         let mut path = self.bin().into_os_string();
         path.push(":");
         path.push(rest);
-        command.env("PATH", path).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.env("PATH", path).env("PYTHONPYCACHEPREFIX", &self.bytecode);
         command
     }
 

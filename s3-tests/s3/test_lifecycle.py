@@ -15,6 +15,7 @@ import pytest
 
 from harness import server as servers
 from harness.clients import client_of, fresh_name, keys_of, put, refusal, set_versioning
+from harness.iam import Caller
 from harness.waiting import wait_until
 
 DAY_S = 1
@@ -454,9 +455,13 @@ def test_a_pause_stops_what_is_under_way(make_server):
     s3, bucket = make_bucket(server)
     for number in range(1000):
         put(s3, bucket, f"{number:03}", b"x")
+    root = Caller(server)
     set_rules(s3, bucket, expire(1))
-    wait_until("some to expire", lambda: len(keys_of(s3, bucket)) < 1000)
-    operate(server, "lifecycle", "pause")
+
+    # The whole scan takes less time than a full listing or the start of a command.
+    first_key = lambda: s3.list_objects_v2(Bucket=bucket, MaxKeys=1)["Contents"][0]["Key"]
+    wait_until("some to expire", lambda: first_key() != "000", pause_s=0)
+    root.operate("PUT", "lifecycle/paused", {"is_paused": True})
     left = keys_of(s3, bucket)
     later = time.monotonic() + 2 * DAY_S
     wait_until("some days to pass", lambda: time.monotonic() > later)

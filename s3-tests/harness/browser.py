@@ -12,17 +12,14 @@ from harness.ports import free_ports
 
 
 @pytest.fixture
-def browser(tmp_path):
+def browser():
     webdriver = pytest.importorskip("selenium.webdriver")
-    driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
+    # The headless shell is Chromium without its user interface, and needs half the CPU time.
+    driver, chromium = shutil.which("chromedriver"), shutil.which("chromium-headless-shell")
     if driver is None or chromium is None:
-        assert "CI" not in os.environ, (
-            "chromium is missing: install the system's packages chromium and chromium-driver"
-        )
-        pytest.skip(
-            "chromium is not installed; it comes from the system's packages chromium and "
-            "chromium-driver"
-        )
+        advice = "install the Debian packages chromium-headless-shell and chromium-driver"
+        assert "CI" not in os.environ, advice
+        pytest.skip(advice)
 
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
@@ -32,9 +29,11 @@ def browser(tmp_path):
         "no-sandbox",
         "disable-dev-shm-usage",
         "no-proxy-server",
+        "disable-gpu",
+        # The browser exits when the pipe closes, even if the test is killed.
+        "remote-debugging-pipe",
         # The default is so narrow that the console hides columns.
         "window-size=1440,900",
-        f"user-data-dir={tmp_path}/profile",
     ):
         options.add_argument(f"--{word}")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})

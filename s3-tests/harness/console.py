@@ -94,7 +94,10 @@ class Page:
         return self.wait(selector, lambda: self.browser.find_element("css selector", selector))
 
     def text(self):
-        return self.browser.find_element("css selector", "body").text
+        """Returns the visible text, with a space between the cells of a table."""
+        # Selenium's `text` computes this in JavaScript, which takes far longer.
+        text = self.browser.execute_script("return document.body.innerText")
+        return "\n".join(" ".join(line.split()) for line in text.splitlines() if line.strip())
 
     def sees(self, text):
         self.wait(f"{text!r} on the page", lambda: text in self.text())

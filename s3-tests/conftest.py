@@ -28,12 +28,14 @@ gc.set_threshold(50_000)
 
 
 def pytest_collection_modifyitems(config, items):
-    """Deselects the tests that need another kind of server than the one under test."""
+    """Deselects the tests that need another kind of server or of run."""
     unmet = []
     if servers.is_cluster() or servers.is_coded():
         unmet.append("one_directory")
     if "FERROZONE_HAS_BROKERS" not in os.environ:
         unmet.append("brokers")
+    if not servers.has_long_runs():
+        unmet.append("minio_itself")
 
     is_left_out = lambda item: any(map(item.get_closest_marker, unmet))
     config.hook.pytest_deselected(items=[item for item in items if is_left_out(item)])

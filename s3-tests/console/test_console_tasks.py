@@ -399,5 +399,6 @@ def test_no_task_takes_more_steps_than_in_minio(browser, make_server, tmp_path):
     assert page.errors() == []
 
 
+@pytest.mark.minio_itself
 def test_the_manual_has_the_steps_that_minio_takes(browser, minio, tmp_path):
     assert steps_of(InMinio(Page(browser, minio.console), minio, tmp_path)) == documented(2)

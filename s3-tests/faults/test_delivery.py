@@ -143,7 +143,7 @@ def test_the_target_has_every_version_after_both_sides_were_killed(tmp_path, kin
             return put(s3, bucket, key, number.to_bytes(8) * (size // 8))
 
         with Load(write, 3) as load:
-            for site in (first, second) * 3:
+            for site in (first, second) * repetitions(1, 3):
                 load.wait_for_more(150)
                 site.kill()
                 site.start()

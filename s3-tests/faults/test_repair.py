@@ -16,7 +16,7 @@ from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
 from harness.damage import flip, read_outcome
-from harness.server import SMALL_SIZES, merged
+from harness.server import SMALL_SIZES, merged, repetitions
 from harness.waiting import wait_until
 
 BODIES = {key: pattern(100_000, seed=seed) for seed, key in enumerate(["x", "other", "third"])}
@@ -283,13 +283,14 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
 def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
     body, filler = pattern(1 << 20, seed=7), pattern(8 << 20, seed=8)
     # The blocks of a longer filler would be spread over several containers.
-    bodies = {"damaged": body, **BODIES, **{f"filler-{number}": filler for number in range(128)}}
+    fillers = {f"filler-{number}": filler for number in range(repetitions(16, 128))}
+    bodies = {"damaged": body, **BODIES, **fillers}
     config = merged(SMALL_SIZES, {"scm": {"container_size": "2GiB"}})
     cluster, nodes = make_cluster(4, bodies, config)
     name = f"{block_of(cluster)['container']:016x}.container"
     (path,) = (cluster.data / nodes[0].name).rglob(name)
     size = path.stat().st_size
-    assert size > 1 << 30
+    assert size > len(fillers) * len(filler)
     with open(path, "rb") as file:
         flip(path, file.read(4 << 20).find(body) + 500_000)
 

@@ -19,7 +19,7 @@ from harness.disk_set import DEADLINE_S
 from harness.disks import small_disk
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
 from harness.replicas import listing
-from harness.server import SMALL_SIZES, binary, merged
+from harness.server import SMALL_SIZES, binary, merged, repetitions
 from harness.snapshots import Snapshots, bodies_of, set_quota
 from harness.waiting import wait_until
 
@@ -119,7 +119,9 @@ def test_one_command_undoes_all_that_a_stolen_key_can_do(make_disk_server):
     set_quota(server, "box", "--space-quota", "64MiB")
     app = snapshots.caller.new_user(allow("s3:*"))
     large = {f"large/{number}": pattern(MIB, number) for number in range(20)}
-    small = {f"{number % 7}/{number}": pattern(3000, number) for number in range(20, 10_000)}
+    # Even the short version has more keys than one page of a listing or a rollback.
+    numbers = range(20, repetitions(1_200, 10_000))
+    small = {f"{number % 7}/{number}": pattern(3000, number) for number in numbers}
     bodies, to_code = large | small, put_apart(server, app.s3, large)
     # boto3 reuses its connections. One for each request would use up the machine's ports.
     client = app.s3

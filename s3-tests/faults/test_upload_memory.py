@@ -12,7 +12,7 @@ from harness.admin import admin
 from harness.clients import client_of, pattern
 from harness.iam import with_alt
 from harness.raw import Connection, Raw, head_bytes
-from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, peak_mib
+from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, peak_mib, repetitions
 from harness.sigv4 import Signer
 from harness.waiting import wait_until
 
@@ -56,9 +56,11 @@ def blocks_of(server, target):
     return json.loads(admin(server, "where", f"s3:/{target}", "--json"))["blocks"]
 
 
-def test_the_longest_body_needs_little_memory(server):
-    connection, md5 = begin(server, "/box/long", 5 << 30), hashlib.md5()
-    for number in range((5 << 30) // len(PIECE)):
+def test_a_long_body_needs_little_memory(server):
+    # 5 GiB is the most that one PUT may have.
+    length = repetitions(1, 5) << 30
+    connection, md5 = begin(server, "/box/long", length), hashlib.md5()
+    for number in range(length // len(PIECE)):
         piece = number.to_bytes(4) + PIECE[4:]
         connection.send(piece)
         md5.update(piece)

@@ -1,7 +1,8 @@
 """A real MinIO, the server in its place, and `mc` for both.
 
 A test that states MinIO's behaviour takes the fixture `either`, or `make_either` if it needs
-variables. It then runs twice: against the drop-in mode, and as a slow test against MinIO itself.
+variables. It runs against the drop-in mode, and in `ci --release` against MinIO itself too. After
+writing or changing such a test, run it with `FERROZONE_LONG_RUNS=1`.
 """
 
 import json
@@ -152,7 +153,7 @@ def own_session(caller, **parameters):
 
 BOTH = [
     pytest.param(DropIn, id="ours"),
-    pytest.param(RealMinio, id="minio", marks=pytest.mark.slow),
+    pytest.param(RealMinio, id="minio", marks=[pytest.mark.slow, pytest.mark.minio_itself]),
 ]
 
 

@@ -59,9 +59,14 @@ def is_benchmark():
     return "FERROZONE_BENCHMARK" in os.environ
 
 
+def has_long_runs():
+    """Returns whether this is `ci --release`, or another run that may take hours."""
+    return "FERROZONE_LONG_RUNS" in os.environ
+
+
 def repetitions(short, long):
-    """Returns the length of a randomized test: `long` in `ci --release`, and otherwise `short`."""
-    return long if "FERROZONE_LONG_RUNS" in os.environ else short
+    """Returns how often a test repeats its step: `long` in `ci --release`, otherwise `short`."""
+    return long if has_long_runs() else short
 
 
 def make(directory, config=None, environment=None):

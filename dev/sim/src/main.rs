@@ -9,7 +9,8 @@
 //!                            and --om-groups
 //!   sim --seed N --bug X     with a planted bug (in a build with debug assertions)
 //!   sim --planted [BUG...]   checks that planted bugs are caught
-//!   sim --scenarios          runs all cases of all scenarios; --seed 1 --scenario NAME runs one
+//!   sim --scenarios          runs all cases of all scenarios, or at most --cases N of each
+//!   sim --seed N --scenario NAME   runs one case
 //! ```
 //!
 //! Each machine runs the real `Node`, with its gateway, HTTP, Raft and redb. Clients sign S3 and
@@ -58,6 +59,7 @@ mod trace;
 mod workload;
 mod world;
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -92,6 +94,9 @@ struct Args {
     /// Runs all named scenarios.
     #[arg(long, group = "what")]
     scenarios: bool,
+    /// With --scenarios: runs at most this many cases of each scenario, evenly spaced.
+    #[arg(long, requires = "scenarios")]
+    cases: Option<NonZeroU64>,
     /// Lists the planted bugs.
     #[arg(long, group = "what")]
     list_bugs: bool,
@@ -139,7 +144,7 @@ fn main() -> Result<ExitCode> {
     } else if let Some(bugs) = &args.planted {
         planted::check(bugs, args.jobs, args.record)?
     } else if args.scenarios {
-        run_scenarios(args.jobs)?
+        run_scenarios(args.jobs, args.cases.unwrap_or(NonZeroU64::MAX))?
     } else {
         wire::planted::BUGS.iter().for_each(|(name, what)| println!("{name:32} {what}"));
         true
@@ -225,9 +230,11 @@ fn run_many(seeds: Range<u64>, args: &Args) -> Result<bool> {
     Ok(tally(&outcomes.iter().map(|outcome| outcome.has_passed).collect::<Vec<_>>()) && !has_gap)
 }
 
-fn run_scenarios(jobs: usize) -> Result<bool> {
-    let cases_of = |scenario: &Scenario| {
-        (1..=scenario.cases()).map(|seed| (*scenario, seed)).collect::<Vec<_>>()
+fn run_scenarios(jobs: usize, cases_max: NonZeroU64) -> Result<bool> {
+    let cases_of = |&scenario: &Scenario| {
+        let all = scenario.cases();
+        let chosen = all.min(cases_max.get());
+        (0..chosen).map(move |index| (scenario, 1 + index * all / chosen))
     };
     let cases: Vec<_> = Scenario::value_variants().iter().flat_map(cases_of).collect();
     let passed = in_parallel(jobs, &cases, |(scenario, seed)| {

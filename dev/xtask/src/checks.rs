@@ -35,7 +35,8 @@ pub(crate) fn clippy(workspace: &Workspace) -> Result<bool> {
 }
 
 pub(crate) fn rustdoc(workspace: &Workspace) -> Result<bool> {
-    cargo(workspace, "doc --no-deps --workspace --document-private-items --keep-going")
+    let options = "--no-deps --document-private-items --keep-going";
+    cargo(workspace, &format!("doc --workspace --features ferrozone/brokers {options}"))
 }
 
 /// Runs the examples in comments.

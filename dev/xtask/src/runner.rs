@@ -29,10 +29,6 @@ use crate::{OperationsArguments, compose, operations, rust_tests};
 /// The `nice` value of the background lane. It gets only the CPU time that the tests leave.
 const LOWEST_PRIORITY: i32 = 19;
 
-/// Number of tests that pytest runs at once. In a full run most of them wait for timers.
-const QUICK_WORKERS: &str = "2";
-const FULL_WORKERS: &str = "4";
-
 /// One call of cargo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Build {
@@ -100,7 +96,7 @@ impl<'a> Runner<'a> {
         };
         self.report.test(name, || {
             let server = server.context("its build has failed")?;
-            let pytest = |kind| self.pytest(&server, server_profile, kind, level);
+            let pytest = |kind| self.pytest(&server, server_profile, kind, level, stage.workers);
             let has_passed = match stage.work {
                 Work::Build(_) => unreachable!("it was handled above"),
                 Work::RustTests => return rust_tests::run(&rust_tests::build(workspace)?, is_full),
@@ -157,7 +153,7 @@ impl<'a> Runner<'a> {
         let Some(server) = self.build(Build::Server(profile)) else { return };
 
         self.report.test(name, || {
-            let mut command = self.pytest(&server, profile, kind, Level::Full)?;
+            let mut command = self.pytest(&server, profile, kind, Level::Full, stages::WORKERS)?;
             run_pytest(self.workspace, name, command.args(words))
         });
     }
@@ -186,16 +182,16 @@ impl<'a> Runner<'a> {
         profile: Profile,
         kind: ServerKind,
         level: Level,
+        workers: usize,
     ) -> Result<Command> {
         let mut requirements = vec![self.workspace.path("s3-tests/requirements.txt")];
         if level > Level::Test {
             requirements.push(self.workspace.path("s3-tests/requirements-clients.txt"));
         }
-        let workers = if level >= Level::Full { FULL_WORKERS } else { QUICK_WORKERS };
 
         let mut command = Venv::ready(self.workspace, &requirements, &[])?.command();
         command
-            .args(["-m", "pytest", "-q", "-n", workers, "--dist", "worksteal"])
+            .args(["-m", "pytest", "-q", "-n", &workers.to_string(), "--dist", "worksteal"])
             .env("FERROZONE_BIN", server)
             .env("FERROZONE_TRANSPORT", kind.name())
             .envs((profile == Profile::Sim).then_some(("FERROZONE_HAS_BROKERS", "1")))

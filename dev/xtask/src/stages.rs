@@ -17,6 +17,9 @@ use self::Level::{Alone, Full, Quick, Release, Test};
 use crate::checks;
 use crate::runner::{Build, ServerKind};
 
+/// Number of tests that pytest usually runs at once. Each worker has its own server.
+pub(crate) const WORKERS: usize = 2;
+
 /// How much a run covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
@@ -38,9 +41,16 @@ pub(crate) struct Stage {
     /// The runs that include it.
     pub(crate) levels: RangeInclusive<Level>,
     pub(crate) work: Work,
+    /// Number of tests that pytest runs at once.
+    pub(crate) workers: usize,
 }
 
 impl Stage {
+    /// Runs more tests at once, because these mostly wait for timers and disks.
+    const fn mostly_waiting(self) -> Self {
+        Self { workers: 2 * WORKERS, ..self }
+    }
+
     /// Returns whether the stage has no deadlines, and so cannot fail for lack of CPU time.
     pub(crate) fn can_run_in_background(&self) -> bool {
         matches!(self.work, Work::Check(_) | Work::Build(_) | Work::Simulator(_))
@@ -86,7 +96,7 @@ pub(crate) enum Variant {
 }
 
 const fn stage(name: &'static str, levels: RangeInclusive<Level>, work: Work) -> Stage {
-    Stage { name, levels, work }
+    Stage { name, levels, work, workers: WORKERS }
 }
 
 const fn full(name: &'static str, work: Work) -> Stage {
@@ -107,7 +117,8 @@ const FULL_SEEDS: &[&str] = &[
     "--seeds 201..203 --twice",
     // These differ in every run. The simulator prints them.
     "--fresh 10",
-    "--scenarios",
+    // Only the scenarios that try every combination of disks have more cases.
+    "--scenarios --cases 16",
 ];
 const RELEASE_SEEDS: &[&str] = &[
     "--seeds 11..41",
@@ -115,6 +126,7 @@ const RELEASE_SEEDS: &[&str] = &[
     "--seeds 105..111 --om-groups",
     "--seeds 203..211 --twice",
     "--fresh 100",
+    "--scenarios",
 ];
 
 const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
@@ -137,7 +149,7 @@ pub(crate) const STAGES: &[Stage] = &[
     full("rustdoc", Work::Check(checks::rustdoc)),
     full("console-page", Work::Check(checks::console_is_built)),
     full("licenses", Work::Check(checks::dependencies_are_allowed)),
-    full("macos", Work::Check(checks::compiles_for_macos)),
+    release("macos", Work::Check(checks::compiles_for_macos)),
     full("test-build", Work::Build(Build::Tests)),
     full("doctests", Work::Check(checks::doctests)),
     full("release-build", Work::Build(Build::Server(Profile::Release))),
@@ -153,14 +165,15 @@ pub(crate) const STAGES: &[Stage] = &[
     stage("cluster-quick", Quick..=Quick, Work::Pytest(ServerKind::Cluster, CLUSTER_SMOKE_TESTS)),
     stage("console-quick", Quick..=Quick, Work::Pytest(ServerKind::Inprocess, BROWSER_SMOKE_TEST)),
     full("s3", Work::Files(&["s3"])),
-    full("cli", Work::Files(&["cli"])),
+    full("cli", Work::Files(&["cli"])).mostly_waiting(),
     full("deploy", Work::Files(&["deploy"])),
     full("console", Work::Files(&["console"])),
     full("cluster", Work::Pytest(ServerKind::Cluster, &["-m", "cluster"])),
     full("coded", Work::Pytest(ServerKind::Coded, &["-m", "coded"])),
-    full("faults", Work::Files(&["faults"])),
-    full("disks", Work::Files(&["faults/test_disk_set.py", "faults/test_slow_disks.py"])),
-    full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])),
+    full("faults", Work::Files(&["faults"])).mostly_waiting(),
+    full("disks", Work::Files(&["faults/test_disk_set.py", "faults/test_slow_disks.py"]))
+        .mostly_waiting(),
+    full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])).mostly_waiting(),
     full("rust", Work::RustTests),
     full("budget", Work::DefaultBuild),
     release("clients", Work::Files(&["clients"])),

@@ -5,6 +5,7 @@ import itertools
 import json
 import pathlib
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -28,6 +29,7 @@ from harness.disk_set import (
     unmounted,
 )
 from harness.disks import cut_power, mount, mounted_disks, remount, signal_disk
+from harness.iam import OK, outcome
 from harness.ports import free_ports
 from harness.server import is_benchmark, merged, repetitions, to_toml
 from harness.waiting import wait_until
@@ -676,7 +678,17 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
                 keys.append(key)
         print(f"{len(keys) * len(body) / usable:.2f} of the space, then {refusal.value}")
         assert len(keys) * len(body) > 0.6 * usable
-        wait_until("a problem", lambda: any("is full" in p["what"] for p in problems(server)))
+
+        # The first rejection may be temporary: closing a container frees preallocated space.
+        def is_reported_as_full():
+            key = str(len(keys))
+            if (answer := outcome(s3.put_object, Bucket="box", Key=key, Body=body)) == OK:
+                keys.append(key)
+                return False
+            assert answer == (503, "ServiceUnavailable")
+            return any(re.search("(is|are) full", it["what"]) for it in problems(server))
+
+        wait_until("a problem", is_reported_as_full, DEADLINE_S)
 
         # Everything reads without a large disk, and deleting still works.
         server.stop()

@@ -367,6 +367,7 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
     assert keys_of(s3, bucket) == []
 
 
+@pytest.mark.full_browser
 def test_tables_and_papers_are_previewed(page, s3, bucket):
     s3.put_object(Bucket=bucket, Key="a.csv", Body=b'name,note\r\n"x ""y""","<b>,\n2"\r\n')
     s3.put_object(

@@ -1,5 +1,5 @@
-"""This program under the name `mc`. As slow tests, the same scripts run with the real `mc` against
-MinIO.
+"""This program under the name `mc`. In `ci --release`, the same scripts run with the real `mc`
+against MinIO.
 """
 
 import json

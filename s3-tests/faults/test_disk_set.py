@@ -5,7 +5,6 @@ import itertools
 import json
 import pathlib
 import random
-import re
 import shutil
 import signal
 import subprocess
@@ -686,7 +685,7 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
                 keys.append(key)
                 return False
             assert answer == (503, "ServiceUnavailable")
-            return any(re.search("(is|are) full", it["what"]) for it in problems(server))
+            return any("metadata is full" in it["what"] for it in problems(server))
 
         wait_until("a problem", is_reported_as_full, DEADLINE_S)
 

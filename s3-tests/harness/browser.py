@@ -12,12 +12,14 @@ from harness.ports import free_ports
 
 
 @pytest.fixture
-def browser():
+def browser(request):
     webdriver = pytest.importorskip("selenium.webdriver")
-    # The headless shell is Chromium without its user interface, and needs half the CPU time.
-    driver, chromium = shutil.which("chromedriver"), shutil.which("chromium-headless-shell")
+    driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
+    # The headless shell needs half the CPU time, but has no PDF viewer.
+    if not request.node.get_closest_marker("full_browser"):
+        chromium = shutil.which("chromium-headless-shell") or chromium
     if driver is None or chromium is None:
-        advice = "install the Debian packages chromium-headless-shell and chromium-driver"
+        advice = "install the Debian packages chromium and chromium-driver"
         assert "CI" not in os.environ, advice
         pytest.skip(advice)
 

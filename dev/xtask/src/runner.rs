@@ -44,7 +44,7 @@ pub(crate) struct Runner<'a> {
     pub(crate) report: Report,
     /// The profile of the server, instead of that of each stage.
     pub(crate) profile: Option<Profile>,
-    /// Whether randomized tests do their long runs.
+    /// Whether tests that have a short and a long version run the long one.
     pub(crate) has_long_runs: bool,
     /// The path of the server that each build has made, or `None` if the build failed.
     builds: Mutex<BTreeMap<Build, Arc<OnceLock<Option<PathBuf>>>>>,

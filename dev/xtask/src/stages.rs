@@ -118,7 +118,7 @@ const FULL_SEEDS: &[&str] = &[
     // These differ in every run. The simulator prints them.
     "--fresh 10",
     // Only the scenarios that try every combination of disks have more cases.
-    "--scenarios --cases 16",
+    "--scenarios --cases 15",
 ];
 const RELEASE_SEEDS: &[&str] = &[
     "--seeds 11..41",

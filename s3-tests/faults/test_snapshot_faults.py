@@ -116,13 +116,14 @@ def test_one_command_undoes_all_that_a_stolen_key_can_do(make_disk_server):
     server = make_disk_server(config=SMALL_SIZES)
     s3, snapshots = with_box(server)
     admin(server, "coding", "set", "off")
-    set_quota(server, "box", "--space-quota", "64MiB")
     app = snapshots.caller.new_user(allow("s3:*"))
     large = {f"large/{number}": pattern(MIB, number) for number in range(20)}
     # Even the short version has more keys than one page of a listing or a rollback.
     numbers = range(20, repetitions(1_200, 10_000))
     small = {f"{number % 7}/{number}": pattern(3000, number) for number in numbers}
-    bodies, to_code = large | small, put_apart(server, app.s3, large)
+    bodies = large | small
+    set_quota(server, "box", "--space-quota", f"{sum(map(len, bodies.values())) // MIB + 16}MiB")
+    to_code = put_apart(server, app.s3, large)
     # boto3 reuses its connections. One for each request would use up the machine's ports.
     client = app.s3
     assert failing(lambda key: put(client, "box", key, small[key]), small) == []

@@ -29,7 +29,7 @@ from harness.raw import Raw
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 SEED = int(os.environ.get("FERROZONE_GRID_SEED", "1"))
-POLICIES_PER_KIND = servers.repetitions(8, 24)
+POLICIES_PER_KIND = 24
 REQUESTS_PER_POLICY = 40
 DERIVED_KINDS = ["own session", "root's session", "service account", "root's account"]
 AWS_KINDS = ["inline", "role's session"]

@@ -22,8 +22,8 @@ from harness.targets import Webhook
 
 pytest_plugins = ["harness.browser", "harness.minio"]
 
-# botocore's service models are millions of long-lived objects. With the default thresholds, a tenth
-# of the suite's own CPU time goes to scanning them.
+# botocore's service models consist of many long-lived objects, which the garbage collector would
+# otherwise scan very often.
 gc.set_threshold(50_000)
 
 

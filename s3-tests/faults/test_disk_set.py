@@ -678,7 +678,7 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
         print(f"{len(keys) * len(body) / usable:.2f} of the space, then {refusal.value}")
         assert len(keys) * len(body) > 0.6 * usable
 
-        # The first rejection may be temporary: closing a container frees preallocated space.
+        # The first rejection may be temporary, so write until the disks stay full.
         def is_reported_as_full():
             key = str(len(keys))
             if (answer := outcome(s3.put_object, Bucket="box", Key=key, Body=body)) == OK:

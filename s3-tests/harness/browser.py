@@ -15,7 +15,7 @@ from harness.ports import free_ports
 def browser(request):
     webdriver = pytest.importorskip("selenium.webdriver")
     driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
-    # The headless shell needs half the CPU time, but has no PDF viewer.
+    # The headless shell needs about 40 % less CPU time, but has no PDF viewer.
     if not request.node.get_closest_marker("full_browser"):
         chromium = shutil.which("chromium-headless-shell") or chromium
     if driver is None or chromium is None:

@@ -172,7 +172,7 @@ pub(crate) const STAGES: &[Stage] = &[
     full("coded", Work::Pytest(ServerKind::Coded, &["-m", "coded"])),
     full("faults", Work::Files(&["faults"])).mostly_waiting(),
     full("disks", Work::Files(&["faults/test_disk_set.py"])).mostly_waiting(),
-    // These compare the rates of emulated disks, which drop if too many run at once.
+    // These depend on the rates of emulated disks, so few of them run at once.
     full("slow-disks", Work::Files(&["faults/test_slow_disks.py"])),
     full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])).mostly_waiting(),
     full("rust", Work::RustTests),

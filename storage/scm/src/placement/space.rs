@@ -44,14 +44,22 @@ pub(crate) fn is_freeing_space(cluster: &ClusterView<'_>) -> bool {
 
 /// Whether new replicas must wait for conversions. A conversion takes space on more disks than it
 /// frees. If writers took all that it frees, the other disks would soon have none for the next.
+///
+/// Writers do not wait if too few disks are online for the code, because no amount of free space
+/// would let the conversions continue.
 pub(crate) fn must_await_conversions(cluster: &ClusterView<'_>) -> bool {
     let Some(code) = is_freeing_space(cluster).then(|| cluster_code(cluster)).flatten() else {
         return false;
     };
 
     let wanted = cluster.config.container_bytes_max.saturating_mul(ROOM_CONTAINERS_MIN);
-    let mut with_space = cluster.candidates();
-    with_space.retain(|it| it.available_bytes >= wanted.min(cluster.capacity_bytes(it.id) / 10));
-    missing_disks(cluster, code, with_space.iter().map(|it| it.id)).is_some()
+    let has_room = |it: &&PlacementCandidate| {
+        it.available_bytes >= wanted.min(cluster.capacity_bytes(it.id) / 10)
+    };
+    let online = cluster.responsive_nodes();
+    let with_room = online.iter().filter(has_room);
+
+    missing_disks(cluster, code, with_room.map(|it| it.id)).is_some()
+        && missing_disks(cluster, code, online.iter().map(|it| it.id)).is_none()
         && cluster.is_space_short()
 }

@@ -8,9 +8,10 @@ use wire::block::Replication;
 use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::ids::LocalId;
 use wire::operator::{CloseContainer, ListDatanodes, LivenessInfo};
-use wire::scm::{ContainerState, ReplicaReport};
+use wire::scm::{ContainerState, Lease, ReplicaReport, SyncLeases};
+use wire::status::{Failure, Status};
 
-use crate::harness::{TestFleet, TestScm, fleet_config, members_of, replica};
+use crate::harness::{TestFleet, TestScm, WORKER_INTERVAL, fleet_config, members_of, replica};
 
 const MIB: u64 = 1 << 20;
 
@@ -42,6 +43,52 @@ async fn a_container_closes_when_it_takes_more_than_its_disks_have_left() {
 async fn a_container_that_would_not_be_coded_stays_open() {
     assert!(stays_open(6, 2000, 7 * MIB).await, "its objects are small");
     assert!(stays_open(3, 8, 7 * MIB).await, "three disks have no code");
+}
+
+/// Requests a lease while a container is being converted on six disks of 10 GiB, which each have
+/// `free_bytes` left, after the disks in `failed` have failed.
+async fn grant_during_conversion(free_bytes: u64, failed: &[u128]) -> Result<Lease, Failure> {
+    const CAPACITY: u64 = 10 << 30;
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = TestFleet::open(dir.path(), 6).await;
+    let scm = fleet.cluster.scm.clone();
+    let lease = fleet.cluster.grant(Replication::Three, 1, &[]).await.unwrap();
+    let report = ReplicaReport { used_bytes: 8 * MIB, block_count: 8, ..replica(lease.container) };
+    for member in members_of(&lease) {
+        fleet.held.insert((member, lease.container.0), report.clone());
+    }
+    (fleet.capacity_bytes, fleet.foreign_bytes) = (Some(CAPACITY), CAPACITY - free_bytes);
+    fleet.beat().await;
+
+    fleet.cluster.clock.advance_ms(1);
+    call_scm(&*scm, SetCoding { choice: CodeChoice::Auto }).await.unwrap();
+    let is_converting = async || {
+        let synced = call_scm(&*scm, SyncLeases::default()).await.unwrap();
+        synced.coding.is_some_and(|coding| coding.is_freeing_space)
+    };
+    let conversion = async {
+        while !is_converting().await {
+            fleet.beat().await;
+            tokio::time::sleep(WORKER_INTERVAL).await;
+        }
+    };
+    timeout(Duration::from_secs(60), conversion).await.expect("a conversion begins");
+
+    fleet.with_failed_disk = failed.to_vec();
+    fleet.beat().await;
+    let outcome = fleet.cluster.grant(Replication::Three, 2, &[]).await;
+    scm.shutdown().await;
+    outcome
+}
+
+#[tokio::test]
+async fn writers_wait_for_conversions_only_if_the_disks_lack_room_for_them() {
+    let held = grant_during_conversion(48 * MIB, &[]).await;
+    assert_eq!(held.unwrap_err().status, Status::DiskFull);
+
+    // Less than a tenth is free, but that is room for many containers.
+    grant_during_conversion(512 * MIB, &[]).await.unwrap();
+    grant_during_conversion(512 * MIB, &[6]).await.unwrap();
 }
 
 #[tokio::test]

@@ -258,6 +258,8 @@ pub(crate) struct TestFleet {
     pub(crate) count: u128,
     /// If set, each disk has this size and is as full as its replicas make it.
     pub(crate) capacity_bytes: Option<u64>,
+    /// Bytes that other programs use on each disk of that size.
+    pub(crate) foreign_bytes: u64,
     /// Number of copies that were made.
     pub(crate) copies: usize,
     /// The regular calls of the OM groups that run.
@@ -277,6 +279,7 @@ impl TestFleet {
             with_failed_disk: Vec::new(),
             count,
             capacity_bytes: None,
+            foreign_bytes: 0,
             copies: 0,
             om_groups: vec![SyncLeases::default()],
         }
@@ -324,7 +327,8 @@ impl TestFleet {
             let mut disks = vec![disk()];
             if let Some(capacity_bytes) = self.capacity_bytes {
                 disks[0].capacity_bytes = capacity_bytes;
-                disks[0].available_bytes = capacity_bytes - self.used_bytes(number);
+                disks[0].available_bytes =
+                    capacity_bytes - self.foreign_bytes - self.used_bytes(number);
             }
             disks[0].is_failed = self.with_failed_disk.contains(&number);
             let mut reply =

@@ -504,7 +504,7 @@ def fill(server, body, total_bytes, stored=0):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("size", [900_000, MIB - 1, 8 * MIB])
+@pytest.mark.parametrize("size", repetitions([8 * MIB], [900_000, MIB - 1, 8 * MIB]))
 def test_six_disks_of_a_gibibyte_take_three(tmp_path, size):
     with server_on_small_disks(tmp_path, 6) as server:
         fill(server, noise(size, 1), 3 * GIB)
@@ -512,7 +512,7 @@ def test_six_disks_of_a_gibibyte_take_three(tmp_path, size):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("disks, total_mib", [(4, 1400), (6, 2200)])
+@pytest.mark.parametrize("disks, total_mib", repetitions([(4, 1400)], [(4, 1400), (6, 2200)]))
 def test_disks_that_replicas_have_filled_are_coded(tmp_path, disks, total_mib):
     with server_on_small_disks(tmp_path, disks) as server:
         s3, body = client_of(server), noise(MIB - 1, 1)

@@ -65,7 +65,7 @@ def has_long_runs():
 
 
 def repetitions(short, long):
-    """Returns how often a test repeats its step: `long` in `ci --release`, otherwise `short`."""
+    """Returns a test's repetitions, size or cases: `long` in `ci --release`, otherwise `short`."""
     return long if has_long_runs() else short
 
 

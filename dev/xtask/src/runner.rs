@@ -59,7 +59,7 @@ impl<'a> Runner<'a> {
     /// Runs the stages in two concurrent lanes. Each lane keeps their order.
     pub(crate) fn run_in_lanes(&self, stages: &[&Stage]) {
         let (background, foreground): (Vec<&Stage>, Vec<&Stage>) =
-            stages.iter().partition(|stage| stage.can_run_in_background());
+            stages.iter().partition(|stage| stage.is_background);
 
         std::thread::scope(|scope| {
             scope.spawn(|| {

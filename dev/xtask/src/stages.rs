@@ -43,6 +43,9 @@ pub(crate) struct Stage {
     pub(crate) work: Work,
     /// Number of tests that pytest runs at once.
     pub(crate) workers: usize,
+    /// Whether it runs in the second lane of a full run. Such a stage has no deadlines, so it cannot
+    /// fail for lack of CPU time.
+    pub(crate) is_background: bool,
 }
 
 impl Stage {
@@ -51,9 +54,9 @@ impl Stage {
         Self { workers: 2 * WORKERS, ..self }
     }
 
-    /// Returns whether the stage has no deadlines, and so cannot fail for lack of CPU time.
-    pub(crate) fn can_run_in_background(&self) -> bool {
-        matches!(self.work, Work::Check(_) | Work::Build(_) | Work::Simulator(_))
+    /// Keeps the stage in the first lane, because later stages need what it installs.
+    const fn in_foreground(self) -> Self {
+        Self { is_background: false, ..self }
     }
 }
 
@@ -96,7 +99,8 @@ pub(crate) enum Variant {
 }
 
 const fn stage(name: &'static str, levels: RangeInclusive<Level>, work: Work) -> Stage {
-    Stage { name, levels, work, workers: WORKERS }
+    let is_background = matches!(work, Work::Check(_) | Work::Build(_) | Work::Simulator(_));
+    Stage { name, levels, work, workers: WORKERS, is_background }
 }
 
 const fn full(name: &'static str, work: Work) -> Stage {
@@ -147,7 +151,8 @@ pub(crate) const STAGES: &[Stage] = &[
     stage("tidy", Quick..=Release, Work::Check(checks::tidy)),
     stage("clippy", Quick..=Release, Work::Check(checks::clippy)),
     full("rustdoc", Work::Check(checks::rustdoc)),
-    full("console-page", Work::Check(checks::console_is_built)),
+    // It installs axe, with which the stage `console` checks accessibility.
+    full("console-page", Work::Check(checks::console_is_built)).in_foreground(),
     full("licenses", Work::Check(checks::dependencies_are_allowed)),
     release("macos", Work::Check(checks::compiles_for_macos)),
     full("test-build", Work::Build(Build::Tests)),

@@ -37,8 +37,8 @@ use crate::protocol::error::S3Error;
 
 /// Number of chunks in a run. Longer runs save little, and a stalled upload holds one.
 const RUN_CHUNKS: usize = 4;
-/// How long an upload waits for its first block before it gets SlowDown. Most clients wait 30
-/// seconds or more for an answer.
+/// How long an upload waits for the memory of its first block before it gets SlowDown. Most clients
+/// wait 30 seconds or more for a response. If the block is parked, it may wait this long again.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a block may wait for its client in all before it is parked. Others wait meanwhile.
 const CLIENT_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -81,6 +81,8 @@ struct OpenBlock {
     /// The number of the body's bytes that it lacks.
     left: usize,
     memory: OpenMemory,
+    /// Whether it is the first block of its body.
+    is_first: bool,
     /// Only a body's first block has one.
     admission: Option<Admission>,
 }
@@ -103,6 +105,10 @@ impl OpenBlock {
 /// Returns the memory of a block of `bytes` with its parity.
 fn with_parity(bytes: usize, code: Option<ErasureCode>) -> usize {
     code.map_or(bytes, |code| bytes.div_ceil(code.data().into()) * usize::from(code.shards()))
+}
+
+fn overloaded() -> S3Error {
+    S3Error::slow_down("the memory for uploads is used up by others under way")
 }
 
 impl<'a> BodySink<'a> {
@@ -139,8 +145,7 @@ impl<'a> BodySink<'a> {
             sink.block = Some(sink.open_block(true).await?);
             Ok(sink)
         };
-        let busy = |_| S3Error::slow_down("the memory for uploads is used up by others under way");
-        timeout(ADMISSION_TIMEOUT, admitted).await.map_err(busy)?
+        timeout(ADMISSION_TIMEOUT, admitted).await.map_err(|_| overloaded())?
     }
 
     /// Waits for `next`, which receives the next bytes of the body.
@@ -241,7 +246,7 @@ impl<'a> BodySink<'a> {
             // A body of unknown length is often short, and should not wait among the long ones.
             (OpenMemory::Parked(uploads.slow.empty_grant(&self.payer)), None)
         };
-        Ok(OpenBlock { runs: Vec::new(), code, left, memory, admission })
+        Ok(OpenBlock { runs: Vec::new(), code, left, memory, is_first, admission })
     }
 
     /// Adds a whole run to the open block, and writes that if it cannot take another.
@@ -292,7 +297,14 @@ impl<'a> BodySink<'a> {
             OpenMemory::Reserved { memory, .. } => memory,
             OpenMemory::Parked(_grant) => {
                 self.blocks.ready().await?;
-                self.gateway.upload_memory.reserve_for_parked(&self.payer, bytes).await
+                let turn = self.gateway.upload_memory.reserve_for_parked(&self.payer, bytes);
+                if block.is_first {
+                    // Parked blocks can hold more than the disks write before their clients time
+                    // out. Rejecting new uploads keeps the queue short for those in progress.
+                    Box::pin(timeout(ADMISSION_TIMEOUT, turn)).await.map_err(|_| overloaded())?
+                } else {
+                    turn.await
+                }
             }
         };
         memory.begin_write(bytes);

@@ -9,7 +9,8 @@
 //! no more, it is written early.
 //!
 //! Invariants:
-//! * Only the first block can fail for lack of memory, and it does so before the body is read.
+//! * Only the first block can fail for lack of memory, so nothing has been written by then. It fails
+//!   before the body is read, or when it was parked and is full.
 //! * Every block but the last has whole chunks, so none ends inside an encrypted segment.
 //!
 //! Not here: the budgets (`limits::upload_memory`), other digests than MD5 (`store`).
@@ -81,7 +82,7 @@ struct OpenBlock {
     /// The number of the body's bytes that it lacks.
     left: usize,
     memory: OpenMemory,
-    /// Whether it is the first block of its body.
+    /// Whether no part of its body has been written yet.
     is_first: bool,
     /// Only a body's first block has one.
     admission: Option<Admission>,
@@ -283,6 +284,7 @@ impl<'a> BodySink<'a> {
         if !is_parked && let OpenMemory::Reserved { mut memory, .. } = reserved {
             memory.begin_write(with_parity(block.length(), block.code));
             let runs = std::mem::take(&mut block.runs);
+            block.is_first = false;
             self.blocks.push(Block { runs, code: block.code }, memory);
         }
     }
@@ -401,5 +403,25 @@ mod tests {
         assert!(!has_room());
         sink.receive(async {}).await;
         assert!(has_room());
+    }
+
+    #[tokio::test]
+    async fn a_parked_first_block_gets_slow_down_if_the_disks_stay_busy() {
+        let config = GatewayConfig { body_memory_bytes: BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        tokio::time::pause();
+
+        // The client pauses, so another upload takes the memory, and its write never ends.
+        let mut sink = begin(&gateway, "slow").await.unwrap();
+        sink.receive(sleep(2 * CLIENT_WAIT_MAX)).await;
+        let _busy = gateway.upload_memory.reserve(&Payer::user("other"), BLOCK).await;
+
+        let upload = async {
+            sink.push(Bytes::from(vec![0; BLOCK])).await?;
+            sink.finish(Ok).await
+        };
+        let outcome = timeout(2 * ADMISSION_TIMEOUT, upload).await;
+        let error = outcome.expect("the wait is bounded").err().unwrap();
+        assert_eq!(error.code, "SlowDown");
     }
 }

@@ -416,12 +416,10 @@ mod tests {
         sink.receive(sleep(2 * CLIENT_WAIT_MAX)).await;
         let _busy = gateway.upload_memory.reserve(&Payer::user("other"), BLOCK).await;
 
-        let upload = async {
-            sink.push(Bytes::from(vec![0; BLOCK])).await?;
-            sink.finish(Ok).await
-        };
-        let outcome = timeout(2 * ADMISSION_TIMEOUT, upload).await;
-        let error = outcome.expect("the wait is bounded").err().unwrap();
+        // `push` would wait for the MD5 thread, and the paused clock would jump meanwhile.
+        sink.block.as_mut().unwrap().runs.push(ChunkRun::new(Bytes::from(vec![0; BLOCK])));
+        let outcome = timeout(2 * ADMISSION_TIMEOUT, sink.write_block()).await;
+        let error = outcome.expect("the wait is bounded").unwrap_err();
         assert_eq!(error.code, "SlowDown");
     }
 }

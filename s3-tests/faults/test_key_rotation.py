@@ -16,6 +16,7 @@ from harness.admin import admin
 from harness.clients import body_of
 from harness.cluster import Cluster
 from harness.disk_set import ferrozone, unmounted
+from harness.hosts import DEADLINE_S
 from harness.iam import OK, Caller, allow, outcome
 from harness.joining import SAFE, joined
 from harness.targets import Stream, key_of
@@ -179,7 +180,10 @@ def test_a_disk_that_was_away_does_not_bring_the_old_key_back(make_disk_server):
 def test_a_disk_that_is_mounted_late_keeps_its_newer_key(hosts):
     node = hosts[0]
     node.line = node.line.replace("data", "data d2 d3")
-    node.start().sees("ferrozone status", "3 voters")
+    node.start()
+    # OM and SCM both need their third voter, or one of them has no quorum without the first disk.
+    has_all_voters = lambda: node.run("ferrozone status").stdout.count("3 voters") == 2
+    wait_until("three voters in both groups", has_all_voters, DEADLINE_S)
     node.kill()
     disks = [node.home / name for name in ("data", "d2", "d3")]
     with unmounted(disks[:1]):

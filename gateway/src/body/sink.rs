@@ -109,7 +109,7 @@ fn with_parity(bytes: usize, code: Option<ErasureCode>) -> usize {
 }
 
 fn overloaded() -> S3Error {
-    S3Error::slow_down("the memory for uploads is used up by others under way")
+    S3Error::slow_down("too many uploads are in progress")
 }
 
 impl<'a> BodySink<'a> {

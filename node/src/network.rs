@@ -79,7 +79,7 @@ impl Network {
         let replicas = served.peers.clone();
         // Programs from before the first release cannot run beside this one (see `upgrade`).
         verifier.require_level(move || {
-            replicas.iter().map(|it| it.level()).fold(FeatureLevel::FIRST_RELEASE, Ord::max)
+            replicas.iter().map(|it| it.level()).fold(FeatureLevel::V0_5, Ord::max)
         });
 
         let mut router = node_router(node, verifier.clone());

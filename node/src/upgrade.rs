@@ -4,8 +4,9 @@
 //! could go back, and `admin upgrade finalize` has nothing to do. A backup is the way back.
 //!
 //! Invariants:
-//! * A node raises a level only after it has verified a backup of each group that it holds.
-//! * SCM is raised before OM, and no gateway serves before that.
+//! * A node raises a group's level only after it has verified a backup of that group.
+//! * OM group 0 is raised last, and no gateway serves before that. Its voters also back up and
+//!   raise the other OM groups.
 //!
 //! Not here: refusing older nodes (`network`), later upgrades (docs/design/0041).
 
@@ -25,7 +26,7 @@ use crate::backup_schedule::{append_backup, time_text};
 use crate::config::{Config, Group};
 
 /// The lowest level at which this program serves.
-const LEVEL: FeatureLevel = FeatureLevel::FIRST_RELEASE;
+const LEVEL: FeatureLevel = FeatureLevel::V0_5;
 /// Time between two looks at the levels.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The rest after a failure. Each attempt may read all metadata.
@@ -76,8 +77,13 @@ impl Upgrade {
 
     /// Backs up the groups of this node, and raises those whose turn it is.
     async fn advance(&self, is_backed_up: &mut bool) -> anyhow::Result<()> {
+        let known = self.backups.om_client.refresh().await?;
         let held = |group: &&Group| self.backups.stream(**group, true, ScanSpeed::Full).is_some();
-        let groups: Vec<Group> = self.groups.iter().filter(held).copied().collect();
+        let mut groups: Vec<Group> = self.groups.iter().filter(held).copied().collect();
+        if groups.contains(&Group::OM) {
+            let further = known.iter().filter(|it| !it.id.is_first() && it.record.is_founded);
+            groups.splice(..0, further.map(|it| Group::Om(it.id)));
+        }
         if groups.is_empty() {
             return Ok(());
         }
@@ -91,7 +97,12 @@ impl Upgrade {
             call_scm(&*self.backups.scm_client, raise.clone()).await?;
         }
         if groups.contains(&Group::OM) && !self.is_old(Group::Scm).await? {
-            call_om(&**self.backups.om_client.first(), raise).await?;
+            // Group 0 is the last OM group in the list.
+            for group in groups {
+                if let Group::Om(id) = group {
+                    call_om(&*self.backups.om_client.group(id), raise.clone()).await?;
+                }
+            }
         }
         Ok(())
     }

@@ -256,7 +256,7 @@ def test_a_store_of_the_baseline_opens(make_store, make_webhook, shape, end):
 
     store.start()
     check(store)
-    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 5
+    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 6
     check_that_work_goes_on(store, make_webhook())
 
 
@@ -265,7 +265,7 @@ def test_a_store_of_the_baseline_opens(make_store, make_webhook, shape, end):
     "shape",
     ["directory", *(pytest.param(it, marks=pytest.mark.slow) for it in ("disks", "joined"))],
 )
-def test_a_store_of_the_first_release_opens(make_store, make_webhook, shape, end):
+def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
     store, archive = make_store(shape, end), DIRECTORIES / f"0.4.0-{shape}-{end}.tar.xz"
     if os.environ.get("FERROZONE_KEEP_STORES"):
         store.start()

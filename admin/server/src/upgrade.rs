@@ -42,7 +42,7 @@ async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> 
 
     if status.is_finalized() {
         status.obstacles.clear();
-    } else if om_level < FeatureLevel::FIRST_RELEASE {
+    } else if awaits_backup(context).await? {
         status.obstacles.push("the nodes have not backed up the metadata yet".to_owned());
     }
     Ok(status)
@@ -78,7 +78,7 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
         return Ok(None);
     }
 
-    if om_level < FeatureLevel::FIRST_RELEASE {
+    if awaits_backup(context).await? {
         return Ok(Some(critical(
             ProblemCode::UpgradeRequired,
             "S3 is not served until the metadata is backed up and upgraded",
@@ -95,6 +95,11 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
             "when you no longer want to go back: ferrozone admin upgrade finalize",
         )
     }))
+}
+
+/// Returns whether the nodes have yet to back up and upgrade a store from before the first release.
+async fn awaits_backup(context: &AdminContext) -> ApiResult<bool> {
+    Ok(context.om_of(OmGroupId::FIRST, GetFeatureLevel {}).await? < FeatureLevel::V0_5)
 }
 
 /// Returns the levels of OM and SCM, and the OM groups whose levels are unknown.

@@ -28,12 +28,14 @@ impl FeatureLevel {
     /// The level of 0.3.0, which is the oldest that this program supports. Every replica begins
     /// with it.
     pub const BASELINE: Self = Self(4);
-    /// The level of 0.4.0, the first published release. All changes after 0.3.0 share it.
-    pub const FIRST_RELEASE: Self = Self(5);
+    /// The level of 0.4.0, which was not published.
+    pub const V0_4: Self = Self(5);
+    /// The level of 0.5.0, the first published release. All changes after 0.4.0 share it.
+    pub const V0_5: Self = Self(6);
 
     /// Returns the highest level that this program supports.
     pub fn newest() -> Self {
-        Self(Self::FIRST_RELEASE.0 + u32::from(HAS_TEST_LEVEL.load(Ordering::Relaxed)))
+        Self(Self::V0_5.0 + u32::from(HAS_TEST_LEVEL.load(Ordering::Relaxed)))
     }
 
     /// Makes this program support one more level, like the next release. Only the program for tests

@@ -166,7 +166,7 @@ pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), Sto
 
 fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(), StoreError> {
     let row_key = ordinal_row_key(txn.index, txn.next_ordinal());
-    let length = (txn.level >= FeatureLevel::FIRST_RELEASE).then_some(length);
+    let length = (txn.level >= FeatureLevel::V0_4).then_some(length);
     let row = DeletedRow { block, freed_ms: txn.now_ms, length };
     txn.put_bytes(DELETED, &row_key, &encode(&row))
 }

@@ -449,7 +449,7 @@ pub(crate) fn remove(
             return Err(Rejection::BucketNotEmpty.into());
         }
         let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
-        if txn.level >= FeatureLevel::FIRST_RELEASE {
+        if txn.level >= FeatureLevel::V0_4 {
             snapshot::end_all(txn, &bucket, may_delete_snapshots)?;
         }
         txn.delete(BUCKET_ID, &prefix)?;

@@ -97,7 +97,7 @@ impl Apply for CopyKey {
             }
 
             let (write_id, path) = (row.rest.write_id, (bucket.id, &self.key));
-            if txn.level >= FeatureLevel::FIRST_RELEASE {
+            if txn.level >= FeatureLevel::V0_4 {
                 share(txn, &row, (source_bucket.id, &self.source_key), &bucket, &self.key)?;
             } else if !is_itself {
                 share_blocks(txn, &mut row.rest, self.context.write_id(), path)?;

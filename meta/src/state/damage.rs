@@ -488,7 +488,7 @@ impl Apply for DropDamagedKey {
             let row_key = version_row_key(bucket.id, self.key.as_bytes(), *order);
             matches!(txn.get(VERSION, &row_key), Ok(None))
         };
-        if txn.level >= FeatureLevel::FIRST_RELEASE && lost.iter().any(is_dropped) {
+        if txn.level >= FeatureLevel::V0_4 && lost.iter().any(is_dropped) {
             return Err(Rejection::NoSuchKey.into());
         }
 
@@ -555,7 +555,7 @@ fn drop_unreadable(
     for (write_id, count) in counts {
         let row_key = write_id.to_row_key();
         txn.discard(SHARED_WRITE, &row_key)?;
-        if txn.level >= FeatureLevel::FIRST_RELEASE {
+        if txn.level >= FeatureLevel::V0_4 {
             let path = (bucket.id, &command.key);
             let before = bytes_only_saved(txn, *write_id, bucket.id)?;
             if is_held(txn, *write_id)? {
@@ -614,7 +614,7 @@ fn drop_unreadable(
 
 /// Whether `holder` names a key that has the data of a write.
 fn is_held(txn: &Txn<'_, '_>, write_id: WriteId) -> Result<bool, StoreError> {
-    Ok(txn.level >= FeatureLevel::FIRST_RELEASE && may_have_holders(txn, write_id)?)
+    Ok(txn.level >= FeatureLevel::V0_4 && may_have_holders(txn, write_id)?)
 }
 
 /// Like [`holder::has_rows`], but a damaged row counts.

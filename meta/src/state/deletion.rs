@@ -61,7 +61,7 @@ pub(crate) fn retire_version(
 /// Releases the blocks in a write's `layout` rows. The rows stay for the delete grace, because
 /// readers may still page through them.
 pub(crate) fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return work_queue::queue_after_grace(txn, Work::Layout { write_id });
     }
     work_queue::queue(txn, Work::ReleaseLayout { write_id, from: 0 })
@@ -88,7 +88,7 @@ fn release_blocks(
     if entries.is_empty() {
         return Ok(());
     }
-    let is_old = txn.level < FeatureLevel::FIRST_RELEASE;
+    let is_old = txn.level < FeatureLevel::V0_4;
     let rows_max = if is_old { ROWS_BEFORE_QUEUE_IN_0_3 } else { ROWS_BEFORE_QUEUE };
     if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > rows_max {
         let blocks = entries.iter().map(|entry| entry.block).collect();

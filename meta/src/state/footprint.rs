@@ -11,7 +11,7 @@
 //! one can use up.
 //!
 //! Invariant: the footprint of an account is the sum of those of its entities and buckets. What was
-//! stored below the feature level `FIRST_RELEASE` is not part of them.
+//! stored below the feature level `V0_4` is not part of them.
 //!
 //! Not here: the counters of objects (see `usage`), journals (see `journal`).
 
@@ -65,7 +65,7 @@ pub(super) fn create(
     bytes: usize,
     purpose: Purpose,
 ) -> Result<(), StateError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return Ok(());
     }
     let bytes = (bytes + OVERHEAD_BYTES) as u64 + OWN_RESERVE_BYTES;
@@ -81,7 +81,7 @@ pub(super) fn resize(
     [old, new]: [usize; 2],
     purpose: Purpose,
 ) -> Result<(), StateError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE || new <= old {
+    if txn.level < FeatureLevel::V0_4 || new <= old {
         return Ok(adjust(txn, account, holder, [old, new])?);
     }
 
@@ -122,7 +122,7 @@ fn adjust(
     holder: Holder<'_>,
     [old, new]: [usize; 2],
 ) -> Result<(), StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE || new == old {
+    if txn.level < FeatureLevel::V0_4 || new == old {
         return Ok(());
     }
     let before = read(txn, &holder.row_key())?;
@@ -162,7 +162,7 @@ pub(super) fn remove(
     account: &UserId,
     holder: Holder<'_>,
 ) -> Result<FootprintRow, StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return Ok(FootprintRow::default());
     }
     let row = read(txn, &holder.row_key())?;
@@ -191,7 +191,7 @@ pub(super) fn transfer(
 
 /// Returns the owner of a bucket. None if it does not exist, or if footprints are not counted yet.
 fn owner_of(txn: &Txn<'_, '_>, bucket: BucketId) -> Result<Option<UserId>, StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return Ok(None);
     }
     let Some(row_key) = txn.get(BUCKET_ID, &bucket.to_be_bytes())? else { return Ok(None) };

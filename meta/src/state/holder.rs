@@ -92,7 +92,7 @@ pub(crate) fn release(
     key: &KeyName,
 ) -> Result<bool, StoreError> {
     let write_id = row.rest.write_id;
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return Ok(bucket.versioning.is_none() || release_as_in_0_3(txn, write_id)?);
     }
 

@@ -121,7 +121,7 @@ pub(crate) fn record(
 
     let (row_key, value) = (pair(bucket.id.0, journal.next), encode(&change));
     txn.put_bytes(CHANGE, &row_key, &value)?;
-    if txn.level >= FeatureLevel::FIRST_RELEASE {
+    if txn.level >= FeatureLevel::V0_4 {
         journal.largest.change = journal.largest.change.max((row_key.len() + value.len()) as u64);
     }
     journal.next += 1;
@@ -158,7 +158,7 @@ fn trim_before(
 
     let first = needed.unwrap_or(journal.next).max(before).clamp(journal.first, journal.next);
     // The deletion of a bucket may have written a row for each of its snapshots.
-    let written = if txn.level >= FeatureLevel::FIRST_RELEASE { txn.rows_written() } else { 0 };
+    let written = if txn.level >= FeatureLevel::V0_4 { txn.rows_written() } else { 0 };
     if first - journal.first > TRIMMED_AT_ONCE_MAX.saturating_sub(written as u64) {
         work_queue::queue(txn, Work::Changes { bucket, before: first })?;
     } else {

@@ -89,7 +89,7 @@ impl Apply for CreateUpload {
         // Refuse what Complete would refuse. The default retention is added then.
         lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
         let upload = self.context.write_id();
-        if txn.level >= FeatureLevel::FIRST_RELEASE && self.attributes.copy_of().is_some() {
+        if txn.level >= FeatureLevel::V0_4 && self.attributes.copy_of().is_some() {
             abort_earlier_attempt(txn, &bucket, &self)?;
         }
 
@@ -172,7 +172,7 @@ fn footprint_with_parts(
     row: &UploadRow,
 ) -> Result<usize, StoreError> {
     let mut bytes = stored_bytes(row);
-    if txn.level >= FeatureLevel::FIRST_RELEASE {
+    if txn.level >= FeatureLevel::V0_4 {
         let prefix = upload.to_row_key();
         let parts = txn.rows::<PartRow>(PART, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
         bytes += parts.iter().map(|(_, part)| part_footprint(part.size)).sum::<usize>();
@@ -223,7 +223,7 @@ impl Apply for CommitPart {
 
         let mut layout = blocks.own(txn, taken, &bucket, &self.key)?;
         let is_long = self.blocks.len() > PART_BLOCKS_MAX;
-        if layout.is_none() && is_long && txn.level >= FeatureLevel::FIRST_RELEASE {
+        if layout.is_none() && is_long && txn.level >= FeatureLevel::V0_4 {
             let write_id = self.context.write_id();
             layout::append(txn, write_id, 0, &self.blocks)?;
             layout = Some(PartLayout { write_id, bytes: size, entries: self.blocks.len() as u64 });

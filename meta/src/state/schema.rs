@@ -114,28 +114,26 @@ pub(crate) const SUBSCRIPTION: Table = Table::new(32, "subscription");
 /// subscription id, escaped key, sequence number -> [`FailedDelivery`](wire::om::FailedDelivery).
 pub(crate) const FAILURE: Table = Table::new(33, "failure");
 /// 'a', canonical id | 'b', bucket id | 'e', unique id -> [`FootprintRow`].
-pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const FOOTPRINT: Table = Table::new(34, "footprint").since(FeatureLevel::V0_4);
 /// The ids of leaders and eras, which consensus keeps.
-pub(crate) const HISTORY: Table = Table::new(35, "history").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const HISTORY: Table = Table::new(35, "history").since(FeatureLevel::V0_4);
 /// write id, bucket id, key -> how many versions of the key have the data of a shared write.
 /// With the highest bit of the bucket id set, it counts the key's rows in `past`.
-pub(crate) const HOLDER: Table = Table::new(36, "holder").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const HOLDER: Table = Table::new(36, "holder").since(FeatureLevel::V0_4);
 /// write id -> [`StagedRow`].
-pub(crate) const STAGED: Table = Table::new(37, "staged").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const STAGED: Table = Table::new(37, "staged").since(FeatureLevel::V0_4);
 /// bucket id, snapshot id -> [`SnapshotRow`].
-pub(crate) const SNAPSHOT: Table = Table::new(38, "snapshot").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const SNAPSHOT: Table = Table::new(38, "snapshot").since(FeatureLevel::V0_4);
 /// bucket id, escaped key, snapshot id -> the [`KeyRow`] that the key had then, or nothing.
-pub(crate) const PAST: Table = Table::new(39, "past").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const PAST: Table = Table::new(39, "past").since(FeatureLevel::V0_4);
 /// bucket id -> [`SnapshotSchedule`](wire::om::SnapshotSchedule).
-pub(crate) const SCHEDULE: Table = Table::new(40, "schedule").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const SCHEDULE: Table = Table::new(40, "schedule").since(FeatureLevel::V0_4);
 /// bucket id -> [`SweepRow`].
-pub(crate) const SWEEP: Table = Table::new(41, "sweep").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const SWEEP: Table = Table::new(41, "sweep").since(FeatureLevel::V0_4);
 /// canonical id -> the number of the account's manual snapshots.
-pub(crate) const SNAPSHOT_COUNT: Table =
-    Table::new(42, "snapshot_count").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const SNAPSHOT_COUNT: Table = Table::new(42, "snapshot_count").since(FeatureLevel::V0_4);
 /// The row key of an account or volume in `usage` -> the bytes that other OM groups use of it.
-pub(crate) const USED_ELSEWHERE: Table =
-    Table::new(43, "used_elsewhere").since(FeatureLevel::FIRST_RELEASE);
+pub(crate) const USED_ELSEWHERE: Table = Table::new(43, "used_elsewhere").since(FeatureLevel::V0_4);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -203,7 +201,7 @@ pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 pub(crate) const META_LIFECYCLE: &[u8] = b"lifecycle";
 /// The number 1 while an operator has paused lifecycle rules.
 pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
-/// [`ReconciliationRow`], from the feature level `FIRST_RELEASE` on. Without it a pass is due.
+/// [`ReconciliationRow`], from the feature level `V0_4` on. Without it a pass is due.
 pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";

@@ -45,7 +45,7 @@ impl Apply for ChangeSettings {
                 // A new tag can make a lifecycle rule apply, and the source of a replica is not
                 // trusted. So that rule's days count from now.
                 if let Some(since_ms) = &mut row.rest.state.noncurrent_ms
-                    && txn.level >= FeatureLevel::FIRST_RELEASE
+                    && txn.level >= FeatureLevel::V0_4
                     && row.rest.attributes.is_replica()
                     && tags.iter().any(|tag| !settings.tags.contains(tag))
                 {

@@ -35,8 +35,7 @@ impl Apply for StageBlocks {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (session, bytes) = (self.context.session, key::check_entries(&self.blocks)?);
-        let Some(first) = self.blocks.first().filter(|_| txn.level >= FeatureLevel::FIRST_RELEASE)
-        else {
+        let Some(first) = self.blocks.first().filter(|_| txn.level >= FeatureLevel::V0_4) else {
             return Err(Rejection::Invalid("these blocks cannot be staged".to_owned()).into());
         };
         let write_id = self.staged.unwrap_or(self.context.write_id());
@@ -70,7 +69,7 @@ pub(crate) fn find(
     session: SessionId,
     write_id: WriteId,
 ) -> Result<Option<StagedRow>, StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE || write_id.session != session {
+    if txn.level < FeatureLevel::V0_4 || write_id.session != session {
         return Ok(None);
     }
     txn.row(STAGED, &write_id.to_row_key())
@@ -91,7 +90,7 @@ pub(crate) fn release(
 
 /// Releases some of the writes that an ended session has staged. Returns whether there were any.
 pub(crate) fn release_some(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<bool, StoreError> {
-    if txn.level < FeatureLevel::FIRST_RELEASE {
+    if txn.level < FeatureLevel::V0_4 {
         return Ok(false);
     }
 

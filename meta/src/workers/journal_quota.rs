@@ -65,7 +65,7 @@ impl Worker for JournalQuota {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        if om.group().status().level < FeatureLevel::FIRST_RELEASE {
+        if om.group().status().level < FeatureLevel::V0_4 {
             return Ok(Progress::done(0));
         }
         let commands = om.scan(|view, _| Ok(due(view))).await?.map_err(|error| om.fault(&error))?;

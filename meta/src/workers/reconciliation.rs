@@ -307,7 +307,7 @@ async fn save(
     running: Option<(ContainerId, ReconciliationPass)>,
     last: Option<ReconciliationPass>,
 ) -> Result<(), Failure> {
-    if om.group().status().level < FeatureLevel::FIRST_RELEASE {
+    if om.group().status().level < FeatureLevel::V0_4 {
         return Ok(());
     }
     let progress = {

@@ -366,7 +366,7 @@ async fn damaged_versions_go_and_the_others_stay() {
     ));
 
     // Of two calls with the same diagnosis, only one may take effect. 0.3.0 applied both.
-    fixture.call(RaiseFeatureLevel { level: FeatureLevel::FIRST_RELEASE }).await.unwrap();
+    fixture.call(RaiseFeatureLevel { level: FeatureLevel::V0_4 }).await.unwrap();
     let call = || delete_damaged(&fixture, &bucket, "key");
     let (first, second) = tokio::join!(call(), call());
     let deleted: Vec<_> = first.into_iter().chain(second).collect();

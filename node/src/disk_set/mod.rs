@@ -662,7 +662,7 @@ impl DiskSet {
             },
             // A founder that was killed before it logged its level must not get ahead of the store.
             _ if voters.group.added().is_some() => {
-                ReplicaConfig { join: true, first_level: FeatureLevel::FIRST_RELEASE, ..with_peers }
+                ReplicaConfig { join: true, first_level: FeatureLevel::V0_5, ..with_peers }
             }
             _ => ReplicaConfig { join: true, ..with_peers },
         };

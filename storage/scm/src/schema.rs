@@ -42,7 +42,7 @@ pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
 /// The ids of leaders and eras, which consensus keeps.
 pub(crate) const HISTORY: Table =
-    Table::new(10, "history").since(wire::upgrade::FeatureLevel::FIRST_RELEASE);
+    Table::new(10, "history").since(wire::upgrade::FeatureLevel::V0_4);
 
 /// Every table, in order.
 pub const TABLES: &[Table] = &[

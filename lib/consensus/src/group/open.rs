@@ -112,7 +112,7 @@ pub(super) fn recover<M: StateMachine>(
     finish_snapshot_install(&config.dir(), &state, &mut log, &mut progress)?;
     check_log_continues_state(&replica, &log, &progress)?;
     // Until the upgrade, 0.3.0 may still have to rebuild the state from it.
-    if progress.level >= wire::upgrade::FeatureLevel::FIRST_RELEASE {
+    if progress.level >= wire::upgrade::FeatureLevel::V0_4 {
         replica.remove_copy()?;
     }
     Ok(RecoveredReplica { replica, reserve, state, progress, log })

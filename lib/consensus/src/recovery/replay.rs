@@ -72,7 +72,7 @@ pub(super) fn build<M: StateMachine + Default>(
         conf_state: ConfState { voters: vec![me.raft_id], ..ConfState::default() },
         members: vec![me],
         installed: true,
-        level: progress.level.max(FeatureLevel::FIRST_RELEASE),
+        level: progress.level.max(FeatureLevel::V0_5),
         position,
         ..progress
     };

@@ -828,7 +828,7 @@ mod tests {
 
     #[test]
     fn a_table_is_named_only_from_its_level_on() {
-        const LATER: &[Table] = &[FRUIT, Table::new(1, "later").since(FeatureLevel::FIRST_RELEASE)];
+        const LATER: &[Table] = &[FRUIT, Table::new(1, "later").since(FeatureLevel::V0_4)];
         let disk = SimulatedDisk::new(64 << 20);
         drop(StateFile::create(&config(&disk, LATER)).unwrap());
         drop(StateFile::open(&config(&disk, LATER)).unwrap());

@@ -290,7 +290,7 @@ impl Apply for InterveneInBucket {
                 for kind in ACCESS_DOCUMENTS.iter().chain([&NOTIFICATION, &REPLICATION, &WATCHED]) {
                     bucket_config::remove(txn, row.id, &mut row.settings, kind)?;
                 }
-                if txn.level >= FeatureLevel::FIRST_RELEASE {
+                if txn.level >= FeatureLevel::V0_4 {
                     for kind in row.settings.documents.clone() {
                         if ![&BLOCKED, &ENCRYPTION, &HAS_SNAPSHOTS, &TAGS].contains(&&kind) {
                             bucket_config::remove(txn, row.id, &mut row.settings, &kind)?;

@@ -63,7 +63,7 @@ pub(super) fn note_change(
 ) -> Result<(), StoreError> {
     let entity = &row.entity;
     let is_principal = matches!(entity.kind, EntityKind::User | EntityKind::Role);
-    if txn.level < FeatureLevel::FIRST_RELEASE || !is_principal || row.has_new_arn {
+    if txn.level < FeatureLevel::V0_4 || !is_principal || row.has_new_arn {
         return Ok(());
     }
 

@@ -293,7 +293,7 @@ fn the_holder_of_an_arn_at_the_upgrade_never_changes() {
     for command in commands("none").into_iter().take(2) {
         assert!(!matches!(core.apply(command), Reply::Rejected(_)));
     }
-    core.level = FeatureLevel::FIRST_RELEASE;
+    core.level = FeatureLevel::V0_4;
 
     let account = wire::om::account_id("team");
     let holders = |core: &TestState, lookup| {

@@ -176,8 +176,7 @@ impl Scm {
 
     /// Proposes commands together, so that they share the syncs of the log.
     pub(crate) async fn propose_all(&self, mut commands: Vec<Command>) -> Result<(), Failure> {
-        let must_wait =
-            |command: &Command| command.awaits_confirmation(FeatureLevel::FIRST_RELEASE);
+        let must_wait = |command: &Command| command.awaits_confirmation(FeatureLevel::V0_4);
         if commands.iter().any(must_wait) && self.is_restore_unconfirmed()? {
             commands.retain(|command| !must_wait(command));
         }

@@ -95,7 +95,7 @@ pub(super) fn new_row(
             source: None,
         })
         .collect();
-    let base = if level < FeatureLevel::FIRST_RELEASE { LocalId(0) } else { LocalId::LEVEL_5_BASE };
+    let base = if level < FeatureLevel::V0_4 { LocalId(0) } else { LocalId::LEVEL_5_BASE };
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
@@ -152,7 +152,7 @@ pub(super) fn seal(
     command: &SealContainer,
 ) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
-    let needs_all = level < FeatureLevel::FIRST_RELEASE && !row.is_coded();
+    let needs_all = level < FeatureLevel::V0_4 && !row.is_coded();
     let awaits_replica = needs_all && row.valid().any(|it| !command.sealed.contains(&it.key()));
     if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) && !awaits_replica
     {

@@ -36,7 +36,7 @@ pub(super) fn grant(
     }
 
     // An open container can lose a member when an operator has its datanode forgotten.
-    let has_own_pipeline = level >= FeatureLevel::FIRST_RELEASE;
+    let has_own_pipeline = level >= FeatureLevel::V0_4;
     let has_members =
         |row: &ContainerRow| row.valid().count() >= containers::replicas_min(row.replication);
     let chosen = match command.container.filter(|id| id.group() == command.group) {

@@ -29,7 +29,7 @@ pub(super) fn create(
 ) -> Result<PipelineId, StoreError> {
     members.sort();
     assert!(members.windows(2).all(|pair| pair[0] != pair[1]), "a datanode is twice in a pipeline");
-    if level >= FeatureLevel::FIRST_RELEASE {
+    if level >= FeatureLevel::V0_4 {
         return next_number(batch, meta::LAST_PIPELINE).map(PipelineId);
     }
 

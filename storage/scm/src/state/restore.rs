@@ -53,7 +53,7 @@ impl Command {
     /// Whether it deletes or moves data, and so must wait until a restore is confirmed.
     pub(crate) fn awaits_confirmation(&self, level: FeatureLevel) -> bool {
         match self {
-            Self::BeginCopy(_) | Self::RebuildShard(_) => level < FeatureLevel::FIRST_RELEASE,
+            Self::BeginCopy(_) | Self::RebuildShard(_) => level < FeatureLevel::V0_4,
             Self::LogDeletions(_)
             | Self::RetireContainer(_)
             | Self::DeleteReplicas(_)

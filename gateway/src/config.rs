@@ -220,7 +220,7 @@ impl GatewayConfig {
     /// Returns the replication type of new keys with this storage class.
     pub(crate) fn replication_of(&self, class: StorageClass, bucket: &BucketInfo) -> Replication {
         if self.single_replica_classes.contains(&class) {
-            Replication::One
+            Replication::PinnedOne
         } else {
             bucket.replication
         }

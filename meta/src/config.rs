@@ -70,9 +70,11 @@ pub struct OmConfig {
     /// move objects from one of them only to another, because nothing would make the replicas that
     /// other classes promise.
     pub single_replica_classes: Vec<StorageClass>,
-    /// Replication of new keys, until the state names one. The first leader of a cluster logs this
-    /// value once. Afterwards operators change it with `SetDefaultReplication`.
+    /// Replication of new keys in a new store. If it is three, it also replaces an initial default
+    /// of one. Operators change the default with `SetDefaultReplication`.
     pub default_replication: Replication,
+    /// Whether an initial default of one replica becomes three once the store has two datanodes.
+    pub grows_to_three_replicas: bool,
     /// Maximum size of a block, which write tokens state. Several blocks must fit into a container.
     pub block_bytes_max: u64,
     /// Replication types for which OM always holds leases, besides the default one.
@@ -125,6 +127,7 @@ impl OmConfig {
             new_bucket_snapshots: None,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             default_replication: Replication::One,
+            grows_to_three_replicas: false,
             block_bytes_max: BLOCK_BYTES_MAX,
             replications: Vec::new(),
             shared_clock: None,

@@ -75,6 +75,7 @@ mod tests {
                         vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
                     let (end, unknown_to_om) = (Vec::new(), Vec::new());
                     Ok(ScmReply::SyncLeases(LeasesSynced {
+                        datanodes: 1,
                         is_unused: true,
                         end,
                         unknown_to_om,

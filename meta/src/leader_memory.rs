@@ -139,6 +139,13 @@ impl LeaseDemand {
         }
         self.replications.insert(replication);
     }
+
+    fn effective(&self, requested: Replication) -> Replication {
+        match (requested, self.expected) {
+            (Replication::One, Some(Replication::Three)) => Replication::Three,
+            _ => requested,
+        }
+    }
 }
 
 impl LeaderMemory {
@@ -278,6 +285,12 @@ impl LeaderMemory {
         self.demand.lock().expect(replication);
     }
 
+    /// Returns the type of lease that serves a request. A write that began under a default of one
+    /// replica continues with three once the default is three.
+    pub(crate) fn effective(&self, requested: Replication) -> Replication {
+        self.demand.lock().effective(requested)
+    }
+
     /// Records that leases of this type are needed and which containers to avoid, and wakes the
     /// lease keeper.
     pub(crate) fn request_leases(&self, replication: Replication, avoid: &BTreeSet<ContainerId>) {
@@ -294,7 +307,9 @@ impl LeaderMemory {
         let now_ms = steady_ms();
         let mut demand = self.demand.lock();
         demand.avoid.retain(|_, until| *until > now_ms);
-        (demand.replications.iter().copied().collect(), demand.avoid.keys().copied().collect())
+        let needed: BTreeSet<_> =
+            demand.replications.iter().map(|requested| demand.effective(*requested)).collect();
+        (needed.into_iter().collect(), demand.avoid.keys().copied().collect())
     }
 
     /// Records why there are no more leases of a type, or with `of` None, why leases cannot be

@@ -129,6 +129,7 @@ pub(crate) fn om_config(
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
         default_replication: replication.into(),
+        grows_to_three_replicas: config.joined.is_some(),
         ..OmConfig::new(disk, cluster.clone())
     })
 }

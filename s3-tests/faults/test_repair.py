@@ -356,7 +356,6 @@ def test_three_replicas_are_refused_on_one_datanode(make_server):
     for words in (
         "om set-replication three",
         "om set-replication three --bucket box",
-        "container raise",
     ):
         done = run(server, *words.split())
         assert done.returncode == 3 and "need three datanodes" in done.stderr, words

@@ -8,7 +8,7 @@ use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
     CodingInfo, ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview,
-    ListDatanodes, ListPipelines, PipelineInfo, RepairInfo, ReplicationRaised, ScmOverview,
+    ListDatanodes, ListPipelines, PipelineInfo, RepairInfo, ScmOverview,
 };
 use wire::scm::ContainerState;
 
@@ -199,23 +199,6 @@ pub struct CloseContainer {
 impl Endpoint for CloseContainer {
     const ROUTE: (Method, &str) = (Method::POST, "/api/v1/containers/{id}/close");
     type Response = ();
-}
-
-/// Gives containers with one replica two more.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct RaiseReplication {
-    /// Only containers with higher ids than this.
-    #[serde(default)]
-    pub after: ContainerId,
-    /// The maximum number of containers to change, by default 1000.
-    pub max: Option<u32>,
-}
-
-impl Endpoint for RaiseReplication {
-    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/containers/raise");
-    type Response = ReplicationRaised;
 }
 
 /// The datanode whose state was changed.

@@ -221,6 +221,10 @@ pub struct Damage {
     /// away.
     #[serde(default)]
     pub unreachable: KeyList,
+    /// Keys whose data is intact, but has fewer replicas or shards than it should. Status leaves
+    /// this empty.
+    #[serde(default)]
+    pub under_replicated: KeyList,
     /// The OM groups that do not answer. Their keys and rows are missing here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_om_groups: Vec<OmGroupId>,

@@ -4,6 +4,7 @@
 //! * They are only unreachable while a datanode or disk that may have the data is away. The same
 //!   holds for all keys of a container without a reachable replica.
 //! * Keys with other damaged or missing data are at risk until repair has restored it.
+//! * Keys in containers with too few replicas are under-replicated.
 //! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the
 //!   key.
 //!
@@ -23,6 +24,7 @@ use wire::reconcile::GetRestoreUnconfirmed;
 use crate::api::AdminContext;
 use crate::error::ApiResult;
 use crate::routes::Route;
+use crate::scm;
 
 /// Maximum number of keys that are named.
 const KEYS_MAX: usize = 10_000;
@@ -32,7 +34,41 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
-    find(context, KEYS_MAX).await
+    let mut damage = find(context, KEYS_MAX).await?;
+    let mut keys = under_replicated_keys(context, &damage.silent_om_groups).await?;
+
+    let worse = [&damage.unreadable_keys, &damage.unreachable.keys, &damage.at_risk.keys];
+    keys.keys.retain(|key| worse.iter().all(|list| list.binary_search(key).is_err()));
+    keys.truncate(KEYS_MAX);
+    damage.under_replicated = keys;
+    Ok(damage)
+}
+
+async fn under_replicated_keys(context: &AdminContext, silent: &[OmGroupId]) -> ApiResult<KeyList> {
+    let (mut found, mut after) = (KeySet::default(), ContainerId(0));
+    let is_pair = scm::is_pair(context).await?;
+    loop {
+        let health = ContainerHealth::UnderReplicated;
+        let page = context.scm(containers_with(health, after)).await?;
+        let is_last = page.len() < PAGE_MAX as usize;
+
+        for mut details in page {
+            after = details.container;
+            if is_pair {
+                scm::accept_two_replicas(&mut details);
+            }
+            if details.health.contains(&health) && !silent.contains(&after.group()) {
+                found.add_container(context, after, KEYS_MAX).await?;
+            }
+        }
+        if is_last || found.has_more {
+            return Ok(found.into_list());
+        }
+    }
+}
+
+fn containers_with(health: ContainerHealth, after: ContainerId) -> ListContainers {
+    ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: Some(health) }
 }
 
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
@@ -57,6 +93,7 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
         rows,
         at_risk,
         unreachable,
+        under_replicated: KeyList::default(),
         silent_om_groups: silent,
     })
 }
@@ -89,6 +126,29 @@ impl KeySet {
         let named = context.om(ListKeysOfBlocks { blocks }).await?;
         self.keys
             .extend(named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }));
+        Ok(())
+    }
+
+    /// Adds the keys with data in a container, until there are more than `enough`.
+    async fn add_container(
+        &mut self,
+        context: &AdminContext,
+        container: ContainerId,
+        enough: usize,
+    ) -> ApiResult<()> {
+        let mut after = Some(LocalId(0));
+        while let Some(last) = after {
+            if self.keys.len() > enough {
+                self.has_more = true;
+                break;
+            }
+
+            let page =
+                context.om(ListContainerKeys { container, after: last, max: PAGE_MAX }).await?;
+            after = page.blocks.last().filter(|_| page.is_truncated).map(|block| block.local);
+            let live = page.blocks.into_iter().filter(|block| !block.is_freed);
+            self.keys.extend(live.map(|block| KeyRef { bucket: block.bucket, key: block.key }));
+        }
         Ok(())
     }
 
@@ -185,15 +245,8 @@ async fn add_keys_of_missing(
     enough: usize,
     silent: &[OmGroupId],
 ) -> ApiResult<()> {
-    let health = Some(ContainerHealth::Missing);
-    let request = ListContainers {
-        after: ContainerId(0),
-        max: PAGE_MAX,
-        state: None,
-        datanode: None,
-        health,
-    };
-    let mut missing = context.scm(request).await?;
+    let mut missing =
+        context.scm(containers_with(ContainerHealth::Missing, ContainerId(0))).await?;
     if missing.is_empty() {
         return Ok(());
     }
@@ -206,19 +259,7 @@ async fn add_keys_of_missing(
     for ContainerDetails { container, replicas, .. } in missing {
         let is_away = is_restored || replicas.iter().any(|replica| may_return(replica, &datanodes));
         let found = if is_away { &mut *unreachable } else { &mut *lost };
-        let mut after = Some(LocalId(0));
-        while let Some(last) = after {
-            if found.keys.len() > enough {
-                found.has_more = true;
-                break;
-            }
-
-            let page =
-                context.om(ListContainerKeys { container, after: last, max: PAGE_MAX }).await?;
-            after = page.blocks.last().filter(|_| page.is_truncated).map(|block| block.local);
-            let live = page.blocks.into_iter().filter(|block| !block.is_freed);
-            found.keys.extend(live.map(|block| KeyRef { bucket: block.bucket, key: block.key }));
-        }
+        found.add_container(context, container, enough).await?;
     }
     Ok(())
 }

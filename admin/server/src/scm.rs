@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, GetStatus, KeyList, ListContainers, Loss,
-    Page, RaiseReplication, Reason, RecommissionDatanode, StartMaintenance,
+    Page, Reason, RecommissionDatanode, StartMaintenance,
 };
 use wire::domain::SetFailureDomain;
 use wire::erasure::{GetCoding, SetCoding};
@@ -13,7 +13,7 @@ use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
     self, CodingInfo, ContainerDetails, ContainerHealth, DamageScope, DatanodeChange, DatanodeInfo,
     GetContainers, GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo,
-    OperationalInfo, PAGE_MAX, RepairInfo, ReplicaInfo, ReplicationRaised, SetDatanode,
+    OperationalInfo, PAGE_MAX, RepairInfo, ReplicaInfo, SetDatanode,
 };
 use wire::scm::ContainerState;
 
@@ -47,7 +47,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(list_containers),
         Route::new(get_container),
         Route::new(close_container),
-        Route::new(raise),
     ]
 }
 
@@ -78,13 +77,13 @@ pub(crate) async fn get_repair(
 }
 
 /// Returns whether this is a server with two disks, on which two replicas count as enough.
-async fn is_pair(context: &AdminContext) -> ApiResult<bool> {
+pub(crate) async fn is_pair(context: &AdminContext) -> ApiResult<bool> {
     let Some(set) = context.disk_set().filter(|set| set.disks == 2) else { return Ok(false) };
     Ok(tolerance::has_two_disks(Some(&set), &context.scm(ListDatanodes {}).await?))
 }
 
 /// Removes `under_replicated` from the health of a container that is on both of two disks.
-fn accept_two_replicas(container: &mut ContainerDetails) {
+pub(crate) fn accept_two_replicas(container: &mut ContainerDetails) {
     let counts = |replica: &&ReplicaInfo| {
         replica.state == "valid" && !replica.is_unhealthy && replica.liveness == LivenessInfo::Live
     };
@@ -331,10 +330,4 @@ async fn get_container(
 
 async fn close_container(context: &AdminContext, request: CloseContainer) -> ApiResult<()> {
     context.scm(operator::CloseContainer { container: request.id }).await
-}
-
-async fn raise(context: &AdminContext, request: RaiseReplication) -> ApiResult<ReplicationRaised> {
-    let max = request.max.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
-    check_three_datanodes(context).await?;
-    context.scm(operator::RaiseReplication { after: request.after, max }).await
 }

@@ -371,6 +371,13 @@ pub(crate) fn diagnose(
     now_ms: UnixMs,
     disk_full_percent: u64,
 ) -> ClusterStatus {
+    // SCM learns of a new default a moment after OM.
+    if status.default_replication() == Some(Replication::Three)
+        && let Some(repair) = &mut status.repair
+    {
+        repair.under_replicated += repair.redundancy.single_by_default;
+    }
+
     let mut problems = om_group::problems(&status);
     tolerance::conclude(&mut status);
     problems.extend(tolerance::disk_problems(&status));
@@ -538,7 +545,7 @@ fn check_containers(
     let copyable = repair.under_replicated.saturating_sub(repair.missing + broken);
     if copyable > 0 {
         let promise = "they are copied once an intact replica and a datanode with room answer: \
-                       ferrozone admin repair";
+                       ferrozone admin repair. List their objects with: ferrozone admin damage";
         let action = unless_paused(paused, "repair", promise);
         problems.push(warning(
             ProblemCode::ContainersUnderReplicated,
@@ -1183,6 +1190,7 @@ pub(crate) mod tests {
             rows,
             at_risk: Default::default(),
             unreachable: Default::default(),
+            under_replicated: Default::default(),
         });
 
         let status = diagnose(status, &BTreeSet::new(), 0, 90);

@@ -159,7 +159,7 @@ fn losses_survived(status: &ClusterStatus, groups: &[&GroupInfo]) -> u32 {
         groups.iter().copied().map(copies).fold(disks.min(3), usize::min).saturating_sub(1) as u32;
 
     let Some(coding) = &status.coding else { return most.min(1) };
-    let redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
+    let redundant = coding.stored.iter().filter(|it| it.replication.width() > 1);
     let of_new = coding.code.map(|code| code.parity().into());
     redundant.map(|it| it.data_disk_losses).chain(of_new).fold(most, u32::min)
 }
@@ -173,7 +173,7 @@ fn data_survives_two(status: &ClusterStatus, kind: FailureDomain) -> bool {
     let losses = |it: &StoredData| if is_disk { it.disk_losses } else { it.node_losses };
 
     // If there are fewer nodes than shards, some hold several.
-    let mut redundant = coding.stored.iter().filter(|it| it.replication != Replication::One);
+    let mut redundant = coding.stored.iter().filter(|it| it.replication.width() > 1);
     domains >= DOMAINS_FOR_TWO_LOSSES
         && coding
             .code

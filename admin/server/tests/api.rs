@@ -409,9 +409,6 @@ impl ScmService for FakeServices {
             Q::SetCoding(_) => ScmReply::SetCoding(()),
             Q::SetFailureDomain(_) => ScmReply::SetFailureDomain(()),
             Q::CloseContainer(_) => ScmReply::CloseContainer(()),
-            Q::RaiseReplication(_) => {
-                ScmReply::RaiseReplication(ReplicationRaised { containers: 1, next: None })
-            }
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
             Q::StartScrub(_) => ScmReply::StartScrub(7),
             Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
@@ -900,13 +897,6 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "",
         "scm ListContainers",
     ),
-    (
-        "POST",
-        "/api/v1/containers/raise",
-        "/api/v1/containers/raise",
-        r#"{"after":1}"#,
-        "scm RaiseReplication",
-    ),
     ("GET", "/api/v1/containers/{id}", "/api/v1/containers/1", "", "scm GetContainers"),
     ("GET", "/api/v1/containers/{id}/keys", "/api/v1/containers/1/keys", "", "scm GetContainers"),
     (
@@ -1243,7 +1233,7 @@ async fn refusals_say_code_and_cause() {
         ("GET", "/api/v1/where?bucket=A&key=k", "", 400, "not a legal bucket name"),
         ("POST", "/api/v1/volumes", "{", 400, "the body"),
         ("POST", "/api/v1/volumes", r#"{"nam":"abc"}"#, 400, "unknown field"),
-        ("POST", "/api/v1/containers/raise", r#"{"max":-1}"#, 400, "the body"),
+        ("PUT", "/api/v1/lifecycle/paused", r#"{"is_paused":-1}"#, 400, "the body"),
     ] {
         let (found, json) = api.call(method, path, body).await;
         let message = json["message"].as_str().unwrap().to_owned();

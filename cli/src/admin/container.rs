@@ -2,7 +2,6 @@
 
 use admin_api::{
     CloseContainer, GetContainer, GetDatanode, ListContainerKeys, ListContainers, Page,
-    RaiseReplication,
 };
 use anyhow::Context;
 use clap::Subcommand;
@@ -15,7 +14,7 @@ use wire::operator::{
 };
 
 use super::{CliContext, word};
-use crate::show::{ago, count, fields, replica_count, short, size, table};
+use crate::show::{ago, fields, replica_count, short, size, table};
 
 /// Number of keys shown if `--max` is not given.
 const KEYS_DEFAULT: u32 = 100;
@@ -58,8 +57,6 @@ pub(super) enum ContainerCommand {
         /// Id of the container.
         id: u64,
     },
-    /// Give containers with one replica three, after a cluster has grown. Repair makes the copies.
-    Raise,
 }
 
 #[derive(Debug, Clone, clap::Args)]
@@ -122,7 +119,6 @@ pub(super) async fn run(context: &CliContext, command: ContainerCommand) -> anyh
                 &format!("Container {id} is closing or closed: nothing more is written to it."),
             )
         }
-        ContainerCommand::Raise => raise(context).await,
     }
 }
 
@@ -160,24 +156,6 @@ fn capitalised(word: &str) -> String {
     let mut letters = word.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters.flat_map(char::to_lowercase)).collect()
-}
-
-/// Raises all containers, page by page.
-async fn raise(context: &CliContext) -> anyhow::Result<()> {
-    let mut raised = 0;
-    let mut next = Some(ContainerId(0));
-    while let Some(after) = next {
-        let page = context.api.call(RaiseReplication { after, max: None }).await?;
-        raised += page.containers;
-        next = page.next;
-    }
-
-    let text = format!(
-        "{} raised to three replicas. Repair makes the copies: `ferrozone admin repair` shows \
-         how far it is.",
-        count(raised, "container")
-    );
-    context.done(&json!({ "containers": raised }), &text)
 }
 
 /// Parses a variant of an enum by its name in the API.

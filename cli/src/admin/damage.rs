@@ -33,7 +33,8 @@ pub(super) async fn delete(
 
 pub(super) fn text(damage: &Damage) -> String {
     let keys = &damage.unreadable_keys;
-    if !damage.names_keys() && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
+    let has_keys = damage.names_keys() || !damage.under_replicated.keys.is_empty();
+    if !has_keys && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
 
@@ -59,6 +60,13 @@ pub(super) fn text(damage: &Damage) -> String {
         let head = "Objects at risk: a replica of their data is damaged or missing.\nIf this \
                     lasts, download them and put them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
+    }
+
+    if !damage.under_replicated.keys.is_empty() {
+        let more = if damage.under_replicated.has_more { "There are more.\n" } else { "" };
+        let head = "Under-replicated objects: they can be read, but have too few replicas.\nRepair \
+                    copies them once enough disks are available: ferrozone admin repair";
+        parts.push(format!("{head}\n\n{}{more}", key_table(&damage.under_replicated.keys)));
     }
 
     if damage.rows.count > 0 {
@@ -100,6 +108,7 @@ mod tests {
             silent_om_groups: Vec::new(),
             at_risk: Default::default(),
             unreachable: Default::default(),
+            under_replicated: Default::default(),
             rows: DamagedRows { count: 1, rows: vec![row] },
         };
 

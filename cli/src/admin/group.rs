@@ -130,7 +130,13 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         Some(requested) => format!("on {}", replicas(requested)),
         None => "where the cluster's default says".to_owned(),
     };
-    context.done(&(), &format!("New objects{of} lie {on}. Those that exist stay as they are."))
+    let existing = match requested {
+        Some(Replication::Three) if of.is_empty() => {
+            "Objects that were written with a default of one replica are copied in the background."
+        }
+        _ => "Those that exist stay as they are.",
+    };
+    context.done(&(), &format!("New objects{of} lie {on}. {existing}"))
 }
 
 async fn confirm_time(context: &CliContext) -> anyhow::Result<()> {

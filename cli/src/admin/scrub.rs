@@ -367,6 +367,7 @@ mod tests {
                 rows: DamagedRows { count: 0, rows: Vec::new() },
                 at_risk: Default::default(),
                 unreachable: Default::default(),
+                under_replicated: Default::default(),
             },
         }
     }

@@ -152,6 +152,10 @@ impl Hooks for NodeHooks {
             config.replica.first_level = first_level;
             *om = Arc::new(FirstGroupTap { log: self.log.clone(), om: om.clone() });
         }
+        if self.settings.grows {
+            config.default_replication = wire::block::Replication::One;
+            config.grows_to_three_replicas = true;
+        }
         config.session_silence_ms = self.settings.session_silence_ms;
         config.reconciliation_interval_ms = self.settings.check_period_ms;
     }

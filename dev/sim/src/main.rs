@@ -41,6 +41,7 @@ mod coding_log;
 mod disks;
 mod faults;
 mod group_scenarios;
+mod growth;
 mod hardware;
 mod hooks;
 mod logs;

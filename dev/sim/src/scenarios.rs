@@ -21,7 +21,7 @@ use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
 use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, audit_buckets, try_perform};
-use crate::{group_scenarios, seed, slowness};
+use crate::{group_scenarios, growth, seed, slowness};
 
 /// Length of a long upload in bytes. It has two blocks.
 pub(crate) const LONG_BYTES: u64 = 16 << 20;
@@ -65,6 +65,8 @@ pub(crate) enum Scenario {
     LateReservation,
     /// Two OM groups reclaim space beside each other's closed containers.
     ForeignContainers,
+    /// A store with one datanode grows under uploads, and then loses its first disk.
+    StoreGrows,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
     /// Two of four disks are destroyed.
@@ -145,7 +147,7 @@ impl Scenario {
             Self::SlowDisk if seed == 1 => (StoreKind::Disks, 3, 5_000_000),
             Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
-            Self::Pause => (StoreKind::Roles, 3, 100_000_000),
+            Self::Pause | Self::StoreGrows => (StoreKind::Roles, 3, 100_000_000),
             Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
@@ -176,6 +178,7 @@ impl Scenario {
         (settings.dead_silence_ms, settings.repair_delay_ms) = (150_000, 1000);
         (settings.is_old, settings.block_bytes) = (false, 8 << 20);
         match self {
+            Self::StoreGrows => (settings.grows, settings.block_bytes) = (true, 640 << 10),
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
             // Small logs would force a checkpoint after every few keys.
             Self::GroupsScale | Self::SharedChecks => {
@@ -201,9 +204,14 @@ impl Scenario {
             (OmGroupId((variant % self.om_groups()) as u8), variant / self.om_groups());
 
         run::run(seed, self.plan(seed, variant), is_verbose, async |run| {
-            run.found().await;
+            match self {
+                Self::StoreGrows => growth::found(run).await,
+                _ => run.found().await,
+            }
             within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
-            audit::serves(run).await;
+            if self != Self::StoreGrows {
+                audit::serves(run).await;
+            }
             run.cluster.may_need_recovery.set(self.is_accident());
             match self {
                 Self::DisksPause => disks_pause(run).await,
@@ -227,6 +235,7 @@ impl Scenario {
                 Self::LateChecks => group_scenarios::late_checks(run).await,
                 Self::LateReservation => group_scenarios::late_reservation(run).await,
                 Self::ForeignContainers => accidents::foreign_containers(run).await,
+                Self::StoreGrows => growth::grow_and_lose_first_disk(run).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
                 }

@@ -141,6 +141,8 @@ pub(crate) struct NodeSettings {
     pub(crate) commit_blocks_max: usize,
     /// Whether the store is founded at the feature level of 0.3.0, and so must be upgraded.
     pub(crate) is_old: bool,
+    /// Whether a cluster begins with a default of one replica, like a server that others join.
+    pub(crate) grows: bool,
 }
 
 impl NodeSettings {
@@ -159,6 +161,7 @@ impl NodeSettings {
             coding_delay_ms: 24 * 3600 * 1000,
             coded_body_bytes_min: u64::MAX,
             body_memory_bytes: pick(rng, [16 << 20, 96 << 20]),
+            grows: false,
             is_old: rng.random_ratio(1, 6),
             block_bytes: pick(rng, [128 << 10, 640 << 10, 8 << 20, 8 << 20]),
             commit_blocks_max: pick(rng, [1, 2, 128]),

@@ -271,7 +271,8 @@ impl BlockWrite<'_> {
                 self.loans.leave(block.container);
                 // One closing container is usual. After two, the other loans are probably old too.
                 if before > 0 {
-                    self.loans.return_all(pipeline.replication);
+                    let coded = pipeline.replication.code().map(Replication::Coded);
+                    self.loans.return_all(coded.unwrap_or(self.replication));
                 }
                 return;
             }

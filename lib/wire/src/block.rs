@@ -34,11 +34,15 @@ pub struct BlockEntry {
 }
 
 /// How a container's data is made redundant (Ozone's replication type). It is encoded as the string
-/// `One` or `Three`, or as its code.
+/// `One`, `PinnedOne` or `Three`, or as its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Replication {
-    /// One replica.
+    /// One replica, because that is the store's default. SCM raises such a container to
+    /// [`Self::Three`] as soon as the default is three.
     One,
+    /// One replica by the owner's choice, made with a storage class or a bucket's setting. It is
+    /// never raised. Since feature level 6.
+    PinnedOne,
     /// Three replicas.
     Three,
     /// One replica of each shard of an erasure code. Only containers have this type. Keys and
@@ -51,14 +55,14 @@ impl Replication {
     pub const fn code(self) -> Option<ErasureCode> {
         match self {
             Self::Coded(code) => Some(code),
-            Self::One | Self::Three => None,
+            Self::One | Self::PinnedOne | Self::Three => None,
         }
     }
 
     /// Returns the number of datanodes that should hold a container.
     pub const fn width(self) -> usize {
         match self {
-            Self::One => 1,
+            Self::One | Self::PinnedOne => 1,
             Self::Three => 3,
             Self::Coded(code) => code.shards() as usize,
         }
@@ -67,7 +71,7 @@ impl Replication {
     /// Returns how many of them are needed to read it.
     pub const fn needed(self) -> usize {
         match self {
-            Self::One | Self::Three => 1,
+            Self::One | Self::PinnedOne | Self::Three => 1,
             Self::Coded(code) => code.data() as usize,
         }
     }
@@ -77,6 +81,7 @@ impl Serialize for Replication {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::One => serializer.serialize_str("One"),
+            Self::PinnedOne => serializer.serialize_str("PinnedOne"),
             Self::Three => serializer.serialize_str("Three"),
             Self::Coded(code) => code.serialize(serializer),
         }
@@ -91,13 +96,14 @@ impl<'de> Deserialize<'de> for Replication {
             type Value = Replication;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("`One`, `Three` or an erasure code")
+                f.write_str("`One`, `PinnedOne`, `Three` or an erasure code")
             }
 
             fn visit_str<E: de::Error>(self, name: &str) -> Result<Replication, E> {
                 let unknown = |_| E::invalid_value(de::Unexpected::Str(name), &self);
                 match name {
                     "One" => Ok(Replication::One),
+                    "PinnedOne" => Ok(Replication::PinnedOne),
                     "Three" => Ok(Replication::Three),
                     code => code.parse().map(Replication::Coded).map_err(unknown),
                 }
@@ -116,7 +122,8 @@ impl JsonSchema for Replication {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "string",
-            "description": "`One` or `Three` replicas, or a container's code such as `rs-4-2`.",
+            "description": "`One` or `Three` replicas, or a container's code such as `rs-4-2`. \
+                            `PinnedOne` is one replica by the owner's choice.",
         })
     }
 }
@@ -310,6 +317,7 @@ fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
         claim.generation.0,
         match claim.replication {
             Replication::One => 1,
+            Replication::PinnedOne => 2,
             Replication::Three => 3,
             Replication::Coded(code) => u64::from(code.data()) << 8 | u64::from(code.parity()),
         },

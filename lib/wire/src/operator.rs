@@ -260,26 +260,6 @@ pub struct CloseContainer {
     pub container: ContainerId,
 }
 
-/// Gives containers with one replica two more, for a cluster that has grown. The copies are made
-/// later.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaiseReplication {
-    /// Only containers with higher ids than this.
-    pub after: ContainerId,
-    /// The maximum number of containers to change in this call.
-    pub max: u32,
-}
-
-/// The answer to [`RaiseReplication`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ReplicationRaised {
-    /// The number of containers that were changed.
-    pub containers: u64,
-    /// The value of `after` for the next call. None if no containers are left.
-    pub next: Option<ContainerId>,
-}
-
 /// Lists all pipelines with open containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -383,6 +363,9 @@ pub struct Redundancy {
     /// Those with replicas on several disks of one node, and on fewer than three nodes.
     #[serde(default)]
     pub sharing_node: u64,
+    /// Those whose type is [`Replication::One`]. They lack replicas if the store's default is three.
+    #[serde(default)]
+    pub single_by_default: u64,
 }
 
 /// Asks for a summary of SCM's state.

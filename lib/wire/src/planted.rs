@@ -71,6 +71,7 @@ bugs! {
     group_not_stamped "stamps leave out all OM groups but the first",
     wiped_voter_returns "an empty directory takes its configured raft id without asking",
     recovery_skips_fence "a recovery leaves the stamps of the other disks and nodes as they are",
+    open_container_not_raised "a container that is open when the store grows keeps one replica",
 }
 
 #[cfg(not(debug_assertions))]

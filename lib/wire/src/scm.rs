@@ -23,8 +23,7 @@ use crate::ids::{
 use crate::operator::{
     CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
-    PipelineInfo, RaiseReplication, RepairInfo, ReplicationRaised, ScmOverview, SetDatanode,
-    TransferLeadership,
+    PipelineInfo, RepairInfo, ScmOverview, SetDatanode, TransferLeadership,
 };
 use crate::reconcile::{
     ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
@@ -111,8 +110,10 @@ pub struct SyncLeases {
     pub group: OmGroupId,
     /// Whether the group's lists may lack live blocks, because its metadata awaits a confirmation.
     /// Group 0 sets this only for a doubt, because SCM is recovered and confirmed with it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
+    /// The store's default replication. Only group 0 reports it, and not while it is about to
+    /// change.
+    pub default_replication: Option<Replication>,
 }
 
 /// The answer to [`SyncLeases`].
@@ -135,6 +136,8 @@ pub struct LeasesSynced {
     /// Whether SCM has never granted the group a lease, so that no datanode has a block of it.
     #[serde(default)]
     pub is_unused: bool,
+    /// The number of datanodes in service, whether or not they are running.
+    pub datanodes: u32,
     /// How long bodies are coded. None if they get replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coding: Option<WriteCoding>,
@@ -292,7 +295,6 @@ service_calls! {
     read ListContainers => Vec<ContainerDetails>,
     read GetContainers => Vec<ContainerDetails>,
     change CloseContainer => (),
-    change RaiseReplication => ReplicationRaised,
     read ListPipelines => Vec<PipelineInfo>,
     read GetRepair => RepairInfo,
     change StartScrub => u64,

@@ -69,8 +69,8 @@ impl Handle for TakeLoan {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Loan, CallError> {
         let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
         let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
-        let filter = LeaseFilter {
-            replication: self.replication,
+        let mut filter = LeaseFilter {
+            replication: memory.effective(self.replication),
             avoid: &avoid,
             avoid_datanodes: &avoid_datanodes,
             full_datanodes: &self.full_datanodes,
@@ -89,6 +89,7 @@ impl Handle for TakeLoan {
         tokio::pin!(timeout);
         loop {
             changed.mark_seen();
+            filter.replication = memory.effective(self.replication);
             if let Some(lease) = om.choose_lease(filter).await?
                 && memory.check_token_keys().is_ok()
             {
@@ -99,17 +100,17 @@ impl Handle for TakeLoan {
                 }
             }
 
-            let lease_error = memory.lease_error_of(self.replication);
+            let lease_error = memory.lease_error_of(filter.replication);
             if has_asked && lease_error.is_some_and(|error| error.status == Status::DiskFull) {
-                return Err(no_lease(memory, self.replication).into());
+                return Err(no_lease(memory, filter.replication).into());
             }
 
             has_asked = true;
-            memory.request_leases(self.replication, &avoid);
+            memory.request_leases(filter.replication, &avoid);
             tokio::select! {
                 biased;
                 _ = changed.changed() => {}
-                () = &mut timeout => return Err(no_lease(memory, self.replication).into()),
+                () = &mut timeout => return Err(no_lease(memory, filter.replication).into()),
             }
         }
     }

@@ -48,6 +48,11 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
                 "a code is chosen for the whole cluster, with `ferrozone admin coding set`".into(),
             ));
         }
+        OmRequest::SetDefaultReplication(set)
+            if set.replication == Some(wire::block::Replication::PinnedOne) =>
+        {
+            return Err(Rejection::Invalid("the replication must be One or Three".into()));
+        }
         OmRequest::RefreshLocations(refresh) => {
             at_most(refresh.containers.len(), LAYOUT_PAGE_ENTRIES_MAX, "containers to locate")?;
         }

@@ -36,9 +36,9 @@ use wire::version_id::VersionIdKey;
 use crate::state::command::{Apply, DirectCall, InitDefaults};
 use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{
-    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
-    OWNER, SCHEDULE, SNAPSHOT, SnapshotRow, UPLOAD, VERSION, Work, bucket_of_row_key,
-    bucket_row_key, corrupt, decode, encode, owner_row_key, pair,
+    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_INITIAL_DEFAULTS,
+    META_VERSION_ID_KEY, OWNER, SCHEDULE, SNAPSHOT, SnapshotRow, UPLOAD, VERSION, Work,
+    bucket_of_row_key, bucket_row_key, corrupt, decode, encode, owner_row_key, pair,
 };
 use crate::state::{
     Bucket, ClusterSettings, RowsExt, StateError, Txn, access, after, bucket_config, end_of,
@@ -123,7 +123,8 @@ pub(crate) fn check_name(
 /// entry, which lacks the policy and must never be cached.
 fn replaced(name: &BucketName, row: BucketRow) -> Rejection {
     let row = BucketRow { id: BucketId(0), ..row };
-    Rejection::StaleBucket(Box::new(row.info(name.clone(), DefaultsRow::default())))
+    let unset = ClusterSettings { is_before_pinning: true, ..ClusterSettings::default() };
+    Rejection::StaleBucket(Box::new(row.info(name.clone(), unset)))
 }
 
 /// Like [`resolve_reader`], but may return an entry of the directory.
@@ -237,10 +238,7 @@ pub(crate) fn check_reader(
 
     let config_version = row.config_version + current.defaults.version;
     if row.id != bucket.id || config_version != bucket.config_version {
-        return Err(Rejection::StaleBucket(Box::new(
-            row.info(bucket.name.clone(), current.defaults),
-        ))
-        .into());
+        return Err(Rejection::StaleBucket(Box::new(row.info(bucket.name.clone(), current))).into());
     }
 
     if let Some(name) = &bucket.snapshot {
@@ -260,7 +258,7 @@ pub(crate) fn get(
     access::check_reader(rows, current, &authority.access_key, authority.access_version)?;
     let (found, row) = resolve_reader(rows, s3_volume(), name.clone())?;
     let source = Some(found.name).filter(|source| source != name);
-    Ok(BucketInfo { source, ..row.info(name.clone(), current.defaults) })
+    Ok(BucketInfo { source, ..row.info(name.clone(), current) })
 }
 
 impl Apply for CreateBucket {
@@ -296,7 +294,7 @@ impl Apply for CreateBucket {
         if let Some(schedule) = schedule {
             txn.put(SCHEDULE, &row.id.to_be_bytes(), &schedule)?;
         }
-        Ok(row.info(self.name, txn.current.defaults))
+        Ok(row.info(self.name, txn.current))
     }
 }
 
@@ -525,6 +523,12 @@ fn set_defaults(
     Ok(())
 }
 
+/// Returns whether the store still has the default replication that it began with.
+pub(crate) fn has_initial_defaults(rows: &impl Rows) -> Result<bool, StoreError> {
+    let initial: Option<u64> = rows.row(META, META_INITIAL_DEFAULTS)?;
+    Ok(rows.current()?.defaults.version == initial.unwrap_or(0))
+}
+
 /// Sets the cluster's defaults from the configuration, unless they were set before.
 impl Apply for InitDefaults {
     type Output = ();
@@ -574,7 +578,7 @@ pub(crate) fn list(
             Err(StateError::Reject(_)) => row(rows, &s3_volume(), &name)?,
             Err(fault) => return Err(fault),
         };
-        buckets.extend(own.map(|row| row.info(name, current.defaults)));
+        buckets.extend(own.map(|row| row.info(name, current)));
     }
     Ok(BucketPage { buckets, is_truncated })
 }

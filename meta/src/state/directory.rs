@@ -84,7 +84,7 @@ impl Apply for ReserveName {
         let owner = access::known_user(txn, &owner.id)?.unwrap_or(owner);
         let row = BucketRow::new(BucketId(group.id(txn.index)), owner, txn.now_ms, String::new());
         bucket::add(txn, &volume, &name, &row)?;
-        Ok(row.info(name, txn.current.defaults))
+        Ok(row.info(name, txn.current))
     }
 }
 

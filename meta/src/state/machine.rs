@@ -5,6 +5,7 @@ use consensus::{
     CommandSummary, Entry, ReadView, Restoration, StateMachine, StoreError, Table, WriteBatch,
 };
 use wire::limits::COMMAND_ROWS_MAX;
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::Command;
 use crate::state::schema::{ClockRow, HISTORY, META, META_CLOCK, TABLES, encode};
@@ -38,6 +39,7 @@ impl StateMachine for OmState {
         }
         self.clock_is_dirty |= self.clock != before;
 
+        let is_before_pinning = entry.level < FeatureLevel::V0_5;
         let mut txn = Txn {
             batch,
             index: entry.index,
@@ -47,7 +49,7 @@ impl StateMachine for OmState {
             given_time: None,
             retention_ms: now_ms.max(stamp.floors.retention_ms),
             order_ms: self.clock.order_ms,
-            current: self.current,
+            current: ClusterSettings { is_before_pinning, ..self.current },
             pending: &self.usage,
             usage: UsageDeltas::default(),
             ignores_quotas: false,

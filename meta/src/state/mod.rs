@@ -188,6 +188,9 @@ pub(crate) struct ClusterSettings {
     pub(crate) access_version: u64,
     /// The cluster's defaults.
     pub(crate) defaults: DefaultsRow,
+    /// Whether a log entry from before feature level 6 is being applied. Its stored reply must keep
+    /// its bytes, so it cannot name [`wire::block::Replication::PinnedOne`].
+    pub(crate) is_before_pinning: bool,
 }
 
 /// Reading decoded rows.
@@ -322,6 +325,7 @@ pub(crate) trait RowsExt: Rows {
         Ok(ClusterSettings {
             access_version: self.row(META, META_ACCESS_VERSION)?.unwrap_or(0),
             defaults: self.row(META, META_DEFAULTS)?.unwrap_or_default(),
+            is_before_pinning: false,
         })
     }
 }

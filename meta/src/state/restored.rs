@@ -20,12 +20,12 @@ use crate::state::command::{Apply, DirectCall, EndLeases, NoteReconciliation, No
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
     META_ACCESS_VERSION, META_DEFAULTS, META_DOUBT, META_HANDOVER, META_HANDOVER_BATCH,
-    META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_RESTORED_HERE, META_SALVAGED,
-    SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key, encode,
-    work_row_key,
+    META_INITIAL_DEFAULTS, META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED,
+    META_RESTORED_HERE, META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow,
+    access_row_key, encode, work_row_key,
 };
 use crate::state::{
-    ClusterSettings, RowsExt, StateError, Txn, end_of, groups, session, subscription,
+    ClusterSettings, RowsExt, StateError, Txn, bucket, end_of, groups, session, subscription,
 };
 
 /// Prepares the rows of a restored backup.
@@ -134,7 +134,7 @@ fn end_leases_and_sessions(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result
 /// Raises the counts in the rows of a restored backup.
 fn raise_counts(batch: &mut WriteBatch<'_>, floor: u64, is_closed: bool) -> Result<(), StoreError> {
     let raised = |count: u64| floor.max(count + 1);
-    let ClusterSettings { access_version, mut defaults } = batch.current()?;
+    let ClusterSettings { access_version, mut defaults, .. } = batch.current()?;
     let access_version = raised(access_version);
     batch.put(META, META_ACCESS_VERSION, &encode(&access_version))?;
 
@@ -163,6 +163,9 @@ fn raise_counts(batch: &mut WriteBatch<'_>, floor: u64, is_closed: bool) -> Resu
     // writes the row before there are buckets.
     if batch.contains(META, META_DEFAULTS)? {
         (defaults.version, defaults.is_closed) = (raised(defaults.version), is_closed);
+        if bucket::has_initial_defaults(batch)? {
+            batch.put(META, META_INITIAL_DEFAULTS, &encode(&defaults.version))?;
+        }
         batch.put(META, META_DEFAULTS, &encode(&defaults))?;
     }
 

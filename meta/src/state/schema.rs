@@ -189,6 +189,9 @@ pub(crate) const META_CLOCK: &[u8] = b"clock";
 pub(crate) const META_ACCESS_VERSION: &[u8] = b"access_version";
 /// [`DefaultsRow`].
 pub(crate) const META_DEFAULTS: &[u8] = b"defaults";
+/// The [`DefaultsRow::version`] at which the default replication was still the initial one, if a
+/// restore has raised that version. Otherwise it is 0.
+pub(crate) const META_INITIAL_DEFAULTS: &[u8] = b"initial_defaults";
 /// [`HandoverRow`], while a batch of freed blocks is on its way to SCM.
 pub(crate) const META_HANDOVER: &[u8] = b"handover";
 /// The number of the last batch handed to SCM.
@@ -413,15 +416,19 @@ impl BucketRow {
         self.source.is_some() && self.snapshots.shown.is_none()
     }
 
-    pub(crate) fn info(self, name: BucketName, defaults: DefaultsRow) -> BucketInfo {
+    pub(crate) fn info(self, name: BucketName, current: super::ClusterSettings) -> BucketInfo {
+        let replication = match self.replication {
+            Some(Replication::One) if !current.is_before_pinning => Replication::PinnedOne,
+            chosen => chosen.unwrap_or(current.defaults.replication),
+        };
         BucketInfo {
             id: self.id,
             name,
             owner: self.owner,
             created_ms: self.created_ms,
             location: self.location,
-            config_version: self.config_version + defaults.version,
-            replication: self.replication.unwrap_or(defaults.replication),
+            config_version: self.config_version + current.defaults.version,
+            replication,
             settings: self.settings,
             source: None,
         }

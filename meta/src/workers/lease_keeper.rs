@@ -4,6 +4,8 @@
 //! ended here too. Leases that SCM granted to an earlier leader, but that were never logged, are
 //! returned.
 //!
+//! The comparison also tells SCM the store's default replication, to which SCM raises containers.
+//!
 //! Not here: which lease a loan comes from (see `calls::loan`).
 
 use std::collections::BTreeSet;
@@ -15,6 +17,7 @@ use tokio::sync::Notify;
 use wire::block::Replication;
 use wire::ids::{ContainerId, LeaseId};
 use wire::limits::LEASE_IDS;
+use wire::operator::SetDefaultReplication;
 use wire::reconcile::{ConfirmRestore, OrphanHold};
 use wire::scm::{GrantLease, SyncLeases};
 use wire::status::Failure;
@@ -26,7 +29,7 @@ use crate::server::Om;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
 use crate::state::lease::LeaseFilter;
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
-use crate::state::{RowsExt, hold, lease};
+use crate::state::{RowsExt, bucket, hold, lease};
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;
@@ -90,11 +93,36 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
         om.propose(NoteSalvage { leases: Vec::new() }).await.map_err(failure_of)?;
         replication = om.config().default_replication;
         om.propose(InitDefaults { replication }).await.map_err(failure_of)?;
+    } else if om.config().default_replication == Replication::Three && may_grow(om)? {
+        return grow(om, memory).await;
     }
     // A further group gets the store's default with its number.
     if current.defaults.group == om.config().group {
         memory.expect(replication);
     }
+    Ok(())
+}
+
+/// Whether the default is one replica only because the store began with one disk. This is judged
+/// from the rows on every turn, so it also holds after a restore of an early backup.
+fn may_grow(om: &Om) -> Result<bool, Failure> {
+    let (config, view) = (om.config(), om.applied_view()?);
+    let defaults = view.current().map_err(|error| om.fault(&error))?.defaults;
+    Ok(config.group.is_first()
+        && (config.grows_to_three_replicas || config.default_replication == Replication::Three)
+        && defaults.replication == Replication::One
+        && bucket::has_initial_defaults(&view).map_err(|error| om.fault(&error))?)
+}
+
+/// Makes three replicas the store's default.
+async fn grow(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
+    let three = SetDefaultReplication { bucket: None, replication: Some(Replication::Three) };
+    om.propose(three).await.map_err(failure_of)?;
+    tracing::info!("the store has several disks now, so its default is three replicas");
+
+    memory.expect(Replication::Three);
+    // SCM learns of it in the next turn.
+    memory.keeper_wakeup.notify_one();
     Ok(())
 }
 
@@ -133,7 +161,11 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
         Some(OrphanHold::Restore | OrphanHold::Salvage) => !group.is_first(),
         Some(OrphanHold::DamagedRows) | None => false,
     };
-    let request = SyncLeases { held, ended: returned.clone(), group, is_unconfirmed };
+    let may_grow = may_grow(om)?;
+    let defaults = om.applied_view()?.current().map_err(|error| om.fault(&error))?.defaults;
+    let default_replication = (group.is_first() && !may_grow).then_some(defaults.replication);
+    let ended = returned.clone();
+    let request = SyncLeases { held, ended, group, is_unconfirmed, default_replication };
     let synced = memory.call(request.clone()).await?;
     if synced.is_unused && holds_unknown_blocks(om)? {
         om.propose(ConfirmRestore {}).await.map_err(failure_of)?;
@@ -144,6 +176,10 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     *memory.coding.lock() = synced.coding;
     *memory.wanted_lists.lock() = synced.wanted_lists;
     memory.lists_wakeup.notify_one();
+
+    if may_grow && synced.datanodes > 1 {
+        grow(om, memory).await?;
+    }
 
     let mut done = 0;
     if !returned.is_empty() {

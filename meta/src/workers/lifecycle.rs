@@ -162,12 +162,12 @@ fn buckets_with_rules(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
 
 /// Returns those of the named buckets that have rules and are not blocked.
 fn with_rules(view: &ReadView, names: Vec<BucketName>) -> Result<Vec<BucketInfo>, StoreError> {
-    let defaults = view.current()?.defaults;
+    let current = view.current()?;
     let mut buckets_with_rules = Vec::new();
     for name in names {
         match bucket::resolve(view, bucket::s3_volume(), name.clone()) {
             Ok((_, row)) if row.settings.is_active(&LIFECYCLE) => {
-                buckets_with_rules.push(row.info(name, defaults))
+                buckets_with_rules.push(row.info(name, current))
             }
             Ok(_) | Err(StateError::Reject(_) | StateError::Fault(StoreError::Corrupt { .. })) => {}
             Err(StateError::Fault(error)) => return Err(error),

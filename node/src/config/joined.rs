@@ -33,8 +33,6 @@ pub(crate) struct NodeRecord {
     pub(crate) address: HostPort,
     /// Whether the store began here. Its first replicas have the raft id 1.
     pub(crate) is_founder: bool,
-    /// Whether objects get three replicas as soon as there is a second datanode.
-    pub(crate) must_raise: bool,
     /// Every node has the authority's key, so that any of them can admit another.
     pub(crate) authority: KeyedCertificate,
     own: KeyedCertificate,
@@ -59,7 +57,6 @@ impl NodeRecord {
             name,
             address: address.clone(),
             is_founder: false,
-            must_raise: false,
             authority,
             own: KeyedCertificate::default(),
             former_fingerprints: Vec::new(),
@@ -78,11 +75,7 @@ impl NodeRecord {
     ) -> anyhow::Result<Self> {
         let authority = CertificateAuthority::random(&cluster.to_string())?;
         let authority = (authority.certificate().to_owned(), authority.key());
-        Ok(Self {
-            is_founder: true,
-            must_raise: true,
-            ..Self::new(cluster, authority, name, address)?
-        })
+        Ok(Self { is_founder: true, ..Self::new(cluster, authority, name, address)? })
     }
 
     /// Sets the address, and makes a certificate for it. The name stays.

@@ -1,4 +1,4 @@
-//! Lets voters and replicas follow the nodes of a cluster that grows by joining.
+//! Lets voters follow the nodes of a cluster that grows by joining.
 //!
 //! A node *serves* while SCM lists a datanode of it that is not being decommissioned, unless it
 //! runs without the roles OM and SCM. Three of these nodes have voters, or five if there are that
@@ -117,8 +117,7 @@ impl ServingNodes {
     }
 }
 
-/// Keeps the node's record on all its disks, and gives objects three replicas once they can have
-/// more than one.
+/// Keeps the node's record on all its disks.
 pub(super) struct GrowthKeeper {
     pub(super) node: Arc<JoinedNode>,
     /// The revision that was last written, and the disks that were in service then.
@@ -144,11 +143,6 @@ impl GrowthKeeper {
                     );
                 }
             }
-        }
-
-        if record.must_raise && set.datanodes().await.is_some_and(|all| all.len() > 1) {
-            set.raise_replication().await?;
-            self.node.update(|record| record.must_raise = false);
         }
         Ok(())
     }

@@ -60,9 +60,9 @@ pub(super) struct DiskList {
     /// The disks that were last seen in `metadata_dirs`.
     #[serde(default)]
     pub(super) for_metadata: BTreeSet<Uuid>,
-    /// Whether what was stored with one replica, before there were several disks, has been raised
-    /// to three.
-    pub(super) is_raised: bool,
+    /// Whether the store has served with several data disks. It must not start with one afterwards.
+    #[serde(rename = "is_raised")]
+    pub(super) has_several_data_disks: bool,
     /// The hardware that was last seen at each path. A disk that is dead cannot tell.
     #[serde(default)]
     pub(super) drives: BTreeMap<PathBuf, Drive>,

@@ -9,19 +9,15 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::service::{call_om, call_scm};
 use platform::task;
 use tokio::time::{Instant, sleep, timeout};
-use wire::block::Replication;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::host::HostPort;
-use wire::ids::ContainerId;
-use wire::operator::{PAGE_MAX, RaiseReplication, SetDefaultReplication};
 
 use super::disk::Disk;
 use super::growth::VOTERS;
 use super::voters::{Replica, Voters};
-use super::{DiskSet, POLL_INTERVAL, PROBE_INTERVAL, only_copy, recover_command};
+use super::{DiskSet, POLL_INTERVAL, only_copy, recover_command};
 use crate::config::Group;
 
 /// How long the start waits for the datanodes. One that recovers longer joins when it is done.
@@ -168,14 +164,9 @@ impl DiskSet {
             return self.wait_for_any_datanode().await;
         }
 
-        if let Err(error) = self.raise_replication().await {
-            tracing::warn!(%error, "the replication is not raised to three yet");
-            let set = self.clone();
-            self.spawn(async move {
-                while set.raise_replication().await.is_err() {
-                    sleep(PROBE_INTERVAL).await;
-                }
-            });
+        let mut list = self.list.lock().await;
+        if !std::mem::replace(&mut list.has_several_data_disks, true) {
+            self.save_list(&mut list).await;
         }
         Ok(())
     }
@@ -314,29 +305,6 @@ impl DiskSet {
             tracing::error!(%error, "the server restarts");
             platform::abort::restart(&error.to_string());
         }
-    }
-
-    /// Gives three replicas to all that a plain server has stored, and to all new objects. This
-    /// happens once, so that an operator can choose otherwise later.
-    pub(super) async fn raise_replication(&self) -> anyhow::Result<()> {
-        let mut list = self.list.lock().await;
-        if list.is_raised {
-            return Ok(());
-        }
-
-        let default = SetDefaultReplication { bucket: None, replication: Some(Replication::Three) };
-        call_om(&*self.links.om, default).await?;
-        let mut next = Some(ContainerId(0));
-        while let Some(after) = next {
-            next =
-                call_scm(&*self.links.scm, RaiseReplication { after, max: PAGE_MAX }).await?.next;
-        }
-
-        list.is_raised = true;
-        if !self.config.has_one_directory() {
-            self.save_list(&mut list).await;
-        }
-        Ok(())
     }
 }
 

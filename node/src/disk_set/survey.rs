@@ -259,7 +259,9 @@ pub(super) async fn survey(
     }
 
     // With one data disk, new objects would get one replica, and the metadata one voter.
-    if config.data_disk_count() == 1 && newest.as_ref().is_some_and(|file| file.list.is_raised) {
+    if config.data_disk_count() == 1
+        && newest.as_ref().is_some_and(|file| file.list.has_several_data_disks)
+    {
         bail!("this store has several data disks, but only one is named. Nothing was changed");
     }
     if config.is_alone() {
@@ -276,7 +278,8 @@ pub(super) async fn survey(
 
     let mut list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
         cluster,
-        is_raised: (to_found.contains(&Group::OM) || !has_data) && config.data_disk_count() > 1,
+        has_several_data_disks: (to_found.contains(&Group::OM) || !has_data)
+            && config.data_disk_count() > 1,
         ..DiskList::default()
     });
     drop(locks);

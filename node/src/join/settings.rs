@@ -109,8 +109,7 @@ pub(super) fn internal_address(config: &Config, address: &HostPort) -> SocketAdd
 }
 
 pub(super) fn configure(config: &mut Config, joined: JoinedNode) {
-    let NodeRecord { name, address, is_founder, must_raise, cluster, .. } =
-        joined.record.lock().clone();
+    let NodeRecord { name, address, is_founder, cluster, .. } = joined.record.lock().clone();
 
     // An address that the operator has chosen stays, because it may be closed on purpose.
     let (ip, port) = (listen_ip(config, address.host()), address.port());
@@ -128,7 +127,7 @@ pub(super) fn configure(config: &mut Config, joined: JoinedNode) {
     config.internal.advertise = Some(address.clone());
     config.internal.transport = Transport::Http;
 
-    if !must_raise || joined.new_peers > 1 || config.data_disk_count() > 1 {
+    if !is_founder || joined.new_peers > 1 || config.data_disk_count() > 1 {
         config.om.replication = Replicas::Three;
     }
     if is_founder {

@@ -39,6 +39,8 @@ const SEAL_BYTES: usize = 48;
 const FLAG_COPY: u16 = 1;
 /// What a header has as its replication type if it is that of a shard.
 const CODED: u8 = 2;
+/// The value of `replication` in the header of a container that keeps one replica by choice.
+const PINNED_ONE: u8 = 4;
 
 /// Random bytes of a container that never leave the node. They make headers and trailers
 /// unforgeable.
@@ -261,6 +263,7 @@ impl ContainerHeader {
         let mut page = vec![0; PAGE_BYTES as usize];
         let replication = match self.replication {
             Replication::One => 1,
+            Replication::PinnedOne => PINNED_ONE,
             Replication::Three => 3,
             Replication::Coded(_) => CODED,
         };
@@ -297,6 +300,7 @@ impl ContainerHeader {
 
         let replication = match bytes[12] {
             1 => Replication::One,
+            PINNED_ONE => Replication::PinnedOne,
             3 => Replication::Three,
             CODED => Replication::Coded(ErasureCode::new(bytes[72], bytes[73]).ok()?),
             _ => return None,

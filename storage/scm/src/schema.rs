@@ -379,7 +379,7 @@ pub(crate) fn replicating_containers(rows: &impl Rows) -> Result<Vec<ContainerId
 }
 
 /// Calls `visit` for every container after `after`, ascending, until it breaks.
-pub(crate) fn each_container(
+fn each_container(
     rows: &impl Rows,
     after: ContainerId,
     mut visit: impl FnMut(ContainerId, ContainerRow) -> Result<ControlFlow<()>, StoreError>,

@@ -16,7 +16,7 @@ export function codeOf(name?: string | null): Code | undefined {
 
 /** `3 replicas`, `rs-4-2`. */
 function storedAs(replication: Replication): string {
-  return codeOf(replication)?.name ?? count(replication === "One" ? 1 : 3, "replica");
+  return codeOf(replication)?.name ?? count(replication === "Three" ? 3 : 1, "replica");
 }
 
 /** Says how much is still to be converted, and why coding waits. Nothing if all is done. */

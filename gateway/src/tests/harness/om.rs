@@ -297,6 +297,7 @@ impl ScmService for GrantingScm {
                 }))
             }
             ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {
+                datanodes: 1,
                 is_unused: true,
                 end: Vec::new(),
                 unknown_to_om: Vec::new(),

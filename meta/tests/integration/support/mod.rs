@@ -118,6 +118,7 @@ impl ScmService for FakeScm {
                 let end = end.copied().collect();
                 let token_keys = vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
                 Ok(ScmReply::SyncLeases(LeasesSynced {
+                    datanodes: 1,
                     is_unused: true,
                     end,
                     unknown_to_om: Vec::new(),

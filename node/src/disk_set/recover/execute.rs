@@ -391,24 +391,6 @@ impl Recovery {
                     }
                 }
             }
-
-            // Old metadata may be from before the server had several disks.
-            let is_backup = self.groups[0].group == Group::OM
-                && self.groups.iter().any(|findings| !self.is_in_place(findings));
-            if let Some(mut file) =
-                at.list.clone().filter(|_| is_backup && !self.options.sources.is_empty())
-            {
-                file.list.is_raised = false;
-                file.list.advance();
-                if let Err(error) = file.write(&at.path) {
-                    *text += &format!(
-                        "{} cannot be written: {error:#}. If the backup is from a time with one \
-                         disk, run `ferrozone admin om set-replication three` and `ferrozone admin \
-                         container raise` before you confirm.\n",
-                        at.path.display()
-                    );
-                }
-            }
         }
     }
 }

@@ -99,10 +99,6 @@ impl Recovery {
                      before you open the store.\n";
         }
         text += "  * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
-        if self.config.is_cluster() && has_lost_containers {
-            text += "  * Containers that were raised to three replicas have one again. If you have run \
-                     `ferrozone admin container raise` since, repeat it before you confirm.\n";
-        }
         let locked = om.plan.as_ref().map(|plan| plan.notable()).unwrap_or_default();
         if !locked.is_empty() {
             let names = list(locked.iter().take(LISTED_MAX));

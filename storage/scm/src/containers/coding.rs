@@ -73,7 +73,7 @@ impl CodingGoal {
         let is_active = matches!(state, ContainerState::Open | ContainerState::Closing);
 
         match container.row.replication {
-            Replication::One => false,
+            Replication::One | Replication::PinnedOne => false,
             Replication::Three => {
                 (is_closed || (is_active && container.row.created_ms < self.chosen_ms))
                     && saves_a_fifth(self.code, Contents::of(container))

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use wire::block::DatanodeAddress;
+use wire::block::{DatanodeAddress, Replication};
 use wire::domain::FailureDomain;
 use wire::erasure::ErasureCode;
 use wire::health::{DiskFigures, Health, ProbeTargets, ReportLinks, judge};
@@ -100,6 +100,8 @@ pub(crate) struct Fleet {
     links: Links,
     /// When replicas were last seen being converted to a code, on the steady clock.
     pub(crate) converting_ns: Option<u64>,
+    /// The store's default replication. `None` until OM has reported it to this leader.
+    pub(crate) default_replication: Option<Replication>,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -131,6 +133,7 @@ impl Fleet {
             invited_ns: BTreeMap::new(),
             rows: BTreeMap::new(),
             rows_index: None,
+            default_replication: None,
             auto_code: Cell::default(),
             copies: BTreeMap::new(),
             links: Links::default(),

@@ -122,6 +122,11 @@ impl<'a> ClusterView<'a> {
         *self.is_space_short.get_or_init(|| self.responsive_nodes().iter().any(is_short))
     }
 
+    /// Returns the number of datanodes in service, including dead ones.
+    pub(crate) fn in_service_count(&self) -> usize {
+        self.nodes.values().filter(|row| row.operational == OperationalState::InService).count()
+    }
+
     /// Returns the datanodes in service that are not known to be dead.
     pub(crate) fn alive_in_service(&self) -> impl Iterator<Item = DatanodeId> + Clone {
         let alive = self.nodes.iter().filter(|(id, row)| {

@@ -125,7 +125,7 @@ fn awaited(replication: Replication, live: usize) -> String {
     let wanted = replication.width();
     let missing = wanted.saturating_sub(live);
     let name = match replication {
-        Replication::One => "ONE".to_owned(),
+        Replication::One | Replication::PinnedOne => "ONE".to_owned(),
         Replication::Three => "THREE".to_owned(),
         Replication::Coded(code) => code.to_string(),
     };

@@ -132,9 +132,7 @@ impl Attention {
 
     /// Returns the datanodes that have changed since the last call. Owes a pass if the cluster has.
     pub(super) fn changed_datanodes(&mut self, cluster: &ClusterView<'_>) -> Vec<DatanodeId> {
-        let in_service =
-            cluster.nodes.values().filter(|row| row.operational == OperationalState::InService);
-        let layout = (in_service.count(), cluster.domain, cluster.coding);
+        let layout = (cluster.in_service_count(), cluster.domain, cluster.coding);
         // Fewer datanodes are no better place for any replica.
         let is_covered = |old: &ClusterFacts| {
             old.layout.0 >= layout.0 && (old.layout.1, old.layout.2) == (layout.1, layout.2)

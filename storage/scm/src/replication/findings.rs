@@ -49,12 +49,13 @@ pub(crate) enum Label {
     Unhealthy,
     /// It is unhealthy, and neither a repair nor a copy can do more.
     BeyondRepair,
-    /// This and the next four are the fields of `Redundancy`.
+    /// This and the next five are the fields of `Redundancy`.
     Unconfirmed,
     Single,
     Replicated,
     BelowTwo,
     SharingNode,
+    SingleByDefault,
     /// Its shards are being built.
     Converting,
     /// It has a task that copies a replica or repairs blocks.
@@ -314,7 +315,7 @@ fn redundancy(
     container: &ContainerView<'_>,
     is_short: bool,
     node_losses: u8,
-) -> [(Label, bool); 5] {
+) -> [(Label, bool); 6] {
     let ContainerView { cluster, row, .. } = container;
     let (width, needed) = (row.replication.width(), row.replication.needed());
     let disks = container.count(Replica::is_confirmed);
@@ -332,6 +333,7 @@ fn redundancy(
         (Label::Replicated, row.valid().count() > 1),
         (Label::BelowTwo, width > 1 && disks <= needed),
         (Label::SharingNode, shares_node),
+        (Label::SingleByDefault, row.replication == Replication::One),
     ]
 }
 

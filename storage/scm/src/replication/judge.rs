@@ -6,7 +6,7 @@
 //! Not here: which events mark what (`attention`), beginning tasks (`manager`).
 
 use consensus::{Rows, StoreError};
-use wire::block::DatanodeAddress;
+use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::scm::{BlocksReadBack, LiveBlockList};
 
@@ -73,6 +73,19 @@ impl ReplicationManager {
     fn note_return(&mut self, id: DatanodeId, was: Liveness) {
         self.attention.note_return(id, was);
         self.attention.mark(self.findings.on(id));
+    }
+
+    /// Records the default replication that OM has reported. A change concerns every container
+    /// that follows the default.
+    pub(crate) fn set_default_replication(
+        &mut self,
+        fleet: &mut Fleet,
+        default: Option<Replication>,
+    ) {
+        let has_changed = std::mem::replace(&mut fleet.default_replication, default) != default;
+        if has_changed && self.findings.count(Label::SingleByDefault) > 0 {
+            self.attention.owe_pass();
+        }
     }
 
     /// Records a list of live blocks that a read-back has asked OM for.

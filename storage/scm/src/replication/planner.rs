@@ -12,11 +12,15 @@
 //! * A sealed replica that can be read is invalidated or dropped only if those that stay have read
 //!   back every live chunk that it can read (`ReadBacks::may_give_up`). A copy that is given up
 //!   deletes only itself.
+//! * A container that has one replica only because of the store's default is raised to three
+//!   whenever that default is three. This is a standing rule and not an event, so it also covers
+//!   late writes and restored metadata.
 //! * No replica is invalidated because its datanode is away. It cannot have missed a committed block,
 //!   so it serves again as soon as the datanode is back, unless another has replaced it by then.
 //!
 //! Not here: when a task begins (`manager`), on which datanodes (`copies`, `conversion`).
 
+use wire::block::Replication;
 use wire::ids::{DatanodeId, Generation};
 use wire::scm::{ContainerState, ReplicaCondition};
 
@@ -53,6 +57,11 @@ pub(super) fn plan(
     goal: Option<CodingGoal>,
     activity: &Activity,
 ) -> Plan {
+    // Everything else depends on the number of replicas, so it waits for the next plan.
+    if let Some(raise) = raise_to_default(container) {
+        return Plan { commands: vec![raise], ..Plan::default() };
+    }
+
     let mut commands = Vec::new();
     match container.row.state {
         ContainerState::Open | ContainerState::Closing => {
@@ -83,6 +92,18 @@ pub(super) fn plan(
         tasks.retain(|task| task.kind != TaskKind::Replicate);
     }
     Plan { must_close: must_close(container), commands, tasks }
+}
+
+/// Raises a container to three replicas if it follows the store's default, and that is three.
+fn raise_to_default(container: &ContainerView<'_>) -> Option<Command> {
+    let ContainerView { cluster, id, row, .. } = *container;
+    let is_due = row.replication == Replication::One
+        && cluster.fleet.default_replication == Some(Replication::Three)
+        && !row.is_retired()
+        && !(row.state == ContainerState::Open && wire::planted::open_container_not_raised());
+
+    let raise = || command::RaiseContainers { containers: vec![id], now_ms: cluster.now_ms };
+    is_due.then(|| Command::RaiseContainers(raise()))
 }
 
 /// Returns the work that needs slots on disks.
@@ -293,6 +314,11 @@ fn surplus(container: &ContainerView<'_>, activity: &Activity) -> Vec<(DatanodeI
     let ContainerView { cluster, id, row, .. } = container;
     let wanted = row.replicas_per_shard();
     let mut surplus = Vec::new();
+
+    // Restored metadata may have forgotten that the container was raised.
+    if row.replication == Replication::One && cluster.fleet.default_replication.is_none() {
+        return surplus;
+    }
 
     for index in (0..row.shard_count()).filter(|index| container.shard(*index).count() > wanted) {
         let mut healthy: Vec<_> = container.shard(index).filter(|it| it.is_healthy()).collect();

@@ -101,6 +101,11 @@ impl Scm {
             self.propose(command, Priority::Freeing).await?;
         }
 
+        if request.group.is_first() {
+            let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
+            manager.set_default_replication(&mut fleet, request.default_replication);
+        }
+
         let view = self.read().await?;
         let ((end, unknown_to_om), is_space_short) = self.decide(leader, &view, |cluster| {
             let compared = leases::compare_leases(cluster, &*view, &request)?;
@@ -117,8 +122,11 @@ impl Scm {
             read_backs.wanted_lists(request.group, now_ns)
         };
         let is_unused = is_unused(&*view, request.group).map_err(store_failure)?;
-        let coding = self.decide(leader, &view, |cluster| Ok(write_coding(cluster)))?;
+        let (coding, datanodes) = self.decide(leader, &view, |cluster| {
+            Ok((write_coding(cluster), cluster.in_service_count() as u32))
+        })?;
         Ok(LeasesSynced {
+            datanodes,
             end,
             unknown_to_om,
             token_keys,
@@ -526,9 +534,6 @@ impl Scm {
             }
             Q::CloseContainer(request) => {
                 self.close_container(request).await.map(A::CloseContainer)
-            }
-            Q::RaiseReplication(request) => {
-                self.raise_replication(request).await.map(A::RaiseReplication)
             }
             Q::ListPipelines(_) => self.list_pipelines().await.map(A::ListPipelines),
             Q::GetRepair(_) => self.get_repair(leader).await.map(A::GetRepair),

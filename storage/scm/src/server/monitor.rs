@@ -214,6 +214,9 @@ fn log_state_change(command: &Command) {
         Command::SealContainer(seal) => {
             tracing::info!(container = seal.container.0, "container closed")
         }
+        Command::RaiseContainers(raise) => {
+            tracing::info!(containers = ?raise.containers, "raising containers to three replicas");
+        }
         Command::InvalidateReplicas(out) => {
             tracing::info!(
                 container = out.container.0,

@@ -15,11 +15,8 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use consensus::{Priority, ReadView};
-use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::{
-    CloseContainer, DatanodeChange, PAGE_MAX, RaiseReplication, ReplicationRaised, SetDatanode,
-};
+use wire::operator::{CloseContainer, DatanodeChange, SetDatanode};
 use wire::status::{Failure, Status};
 
 use super::Scm;
@@ -29,7 +26,7 @@ use crate::containers::ContainerView;
 use crate::error::store_failure;
 use crate::nodes::{ClusterView, Liveness};
 use crate::replication::health::is_lost_without;
-use crate::schema::{OperationalState, container, each_container};
+use crate::schema::{OperationalState, container};
 use crate::state::Reply;
 
 /// Maximum number of containers named in a refusal.
@@ -215,39 +212,6 @@ impl Scm {
         let close =
             command::CloseContainers { containers: vec![id], now_ms: self.clock().now_ms() };
         self.propose_checked(Command::CloseContainers(close)).await
-    }
-
-    pub(crate) async fn raise_replication(
-        &self,
-        request: RaiseReplication,
-    ) -> Result<ReplicationRaised, Failure> {
-        let view = self.read().await?;
-        let max = request.max.clamp(1, PAGE_MAX) as usize;
-
-        let mut containers = Vec::new();
-        let mut next = None;
-        each_container(&*view, request.after, |id, row| {
-            if row.replication != Replication::One || row.is_retired() {
-                return Ok(ControlFlow::Continue(()));
-            }
-            if containers.len() == max {
-                next = containers.last().copied();
-                return Ok(ControlFlow::Break(()));
-            }
-            containers.push(id);
-            Ok(ControlFlow::Continue(()))
-        })
-        .map_err(store_failure)?;
-        drop(view);
-
-        for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
-            let command = command::RaiseContainers {
-                containers: part.to_vec(),
-                now_ms: self.clock().now_ms(),
-            };
-            self.propose_checked(Command::RaiseContainers(command)).await?;
-        }
-        Ok(ReplicationRaised { containers: containers.len() as u64, next })
     }
 
     /// Returns why a request should be refused, with what would be lost.

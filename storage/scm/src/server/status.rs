@@ -152,6 +152,7 @@ impl Scm {
                     replicated: count(Label::Replicated),
                     below_two: count(Label::BelowTwo),
                     sharing_node: count(Label::SharingNode),
+                    single_by_default: count(Label::SingleByDefault),
                 },
                 misplaced: count(Label::MisReplicated),
                 beyond_repair: count(Label::BeyondRepair),

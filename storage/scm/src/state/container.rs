@@ -54,7 +54,7 @@ pub(super) const FIRST_GENERATION: Generation = Generation(1);
 /// under-replicated at first.
 pub(crate) const fn replicas_min(replication: Replication) -> usize {
     match replication {
-        Replication::One => 1,
+        Replication::One | Replication::PinnedOne => 1,
         Replication::Three => 2,
         Replication::Coded(code) => code.shards() as usize,
     }

@@ -9,7 +9,7 @@ use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId
 use wire::operator::{
     CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview,
     ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo,
-    RaiseReplication, SetDatanode,
+    SetDatanode,
 };
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, GENERATION_UNKNOWN, ListRetirable, LogDeletions,
@@ -403,18 +403,29 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_of_one_are_raised_to_three() {
+async fn containers_follow_the_default_unless_they_are_pinned() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = TestFleet::open(dir.path(), 3).await;
-    let lease = fleet.cluster.grant(Replication::One, 1, &[]).await.unwrap();
-    let member = lease.pipeline.members[0].id.0.as_u128();
-    fleet.held.insert((member, lease.container.0), replica(lease.container));
+    let open = async |fleet: &mut TestFleet, replication, request| {
+        let lease = fleet.cluster.grant(replication, request, &[]).await.unwrap();
+        let member = lease.pipeline.members[0].id.0.as_u128();
+        fleet.held.insert((member, lease.container.0), replica(lease.container));
+        lease.container
+    };
+    let pinned = open(&mut fleet, Replication::PinnedOne, 1).await;
+    let early = open(&mut fleet, Replication::One, 2).await;
+
+    fleet.om_groups[0].default_replication = Some(Replication::Three);
+    fleet.until(early, |details| is_whole_on(details, &[1, 2, 3])).await;
+
+    // An OM group that lags behind can still open a container with one replica.
+    let late = open(&mut fleet, Replication::One, 3).await;
+    fleet.until(late, |details| is_whole_on(details, &[1, 2, 3])).await;
 
     let scm = fleet.cluster.scm.clone();
-    let after = ContainerId(0);
-    assert_eq!(call_scm(&*scm, RaiseReplication { after, max: 10 }).await.unwrap().containers, 1);
-    assert_eq!(call_scm(&*scm, RaiseReplication { after, max: 10 }).await.unwrap().containers, 0);
-    fleet.until(lease.container, |details| is_whole_on(details, &[1, 2, 3])).await;
+    let found = call_scm(&*scm, GetContainers { containers: vec![pinned] }).await.unwrap();
+    assert_eq!((found[0].replication, found[0].replicas.len()), (Replication::PinnedOne, 1));
+    assert_eq!(found[0].health, [ContainerHealth::Healthy]);
     scm.shutdown().await;
 }
 

@@ -312,7 +312,7 @@ impl FakeOm {
             .filter(|node| !state.out.contains(node) && !without.contains(node))
             .collect();
         let (wanted, least) = match replication {
-            Replication::One => (1, 1),
+            Replication::One | Replication::PinnedOne => (1, 1),
             Replication::Coded(code) => (code.shards().into(), code.shards().into()),
             Replication::Three => (3, if keeps_width { 3 } else { 2 }),
         };

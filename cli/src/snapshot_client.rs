@@ -31,6 +31,9 @@ pub(crate) struct SnapshotListing {
     pub(crate) schedule: Option<SnapshotSchedule>,
     /// The bytes that only snapshots hold.
     pub(crate) held_bytes: u64,
+    /// Whether the bucket has snapshots, or may have, that the caller is not allowed to use.
+    #[serde(skip)]
+    pub(crate) is_denied: bool,
 }
 
 impl SnapshotListing {
@@ -98,10 +101,9 @@ pub(crate) struct SnapshotClient<'a> {
 }
 
 impl SnapshotClient<'_> {
-    /// Lists the snapshots, or returns `None` if the server offers none. Some callers may only ask
-    /// for their own `prefix`.
-    pub(crate) async fn list(self, prefix: &str) -> Result<Option<SnapshotListing>, Error> {
-        match self.send(Method::GET, "", &[("prefix", prefix)]).await {
+    /// Lists the snapshots, or returns `None` if the server offers none.
+    pub(crate) async fn list(self) -> Result<Option<SnapshotListing>, Error> {
+        match self.send(Method::GET, "", &[]).await {
             Ok(body) if body.starts_with(b"{") => parse(&body),
             // Other servers list the objects, or refuse the unknown parameter.
             Ok(_) => Ok(None),
@@ -111,11 +113,32 @@ impl SnapshotClient<'_> {
     }
 
     /// Like [`Self::list`], for commands that work without snapshots or the right to list them.
-    pub(crate) async fn visible(self, prefix: &str) -> Result<SnapshotListing, Error> {
-        match self.list(prefix).await {
-            Err(Error::S3(error)) if error.status == 403 => Ok(SnapshotListing::default()),
+    pub(crate) async fn visible(self) -> Result<SnapshotListing, Error> {
+        match self.list().await {
+            Err(Error::S3(error)) if error.status == 403 => Ok(self.denied().await),
             listing => listing.map(Option::unwrap_or_default),
         }
+    }
+
+    /// Like [`Self::visible`], for commands that also read the snapshots below a prefix.
+    pub(crate) async fn readable(self, prefix: &str) -> Result<SnapshotListing, Error> {
+        let listing = self.visible().await?;
+        let Some(newest) = listing.snapshots.last() else { return Ok(listing) };
+        match self.diff_page(&newest.name, prefix, &[("max-keys", "1")]).await {
+            Err(Error::S3(error)) if error.status == 403 => {
+                Ok(SnapshotListing { is_denied: true, ..SnapshotListing::default() })
+            }
+            _ => Ok(listing),
+        }
+    }
+
+    /// Returns the listing for a caller who may not list snapshots.
+    async fn denied(self) -> SnapshotListing {
+        let place = (self.bucket, "");
+        let head = self.s3.request(Method::HEAD, place, &[], HeaderMap::new(), Payload::empty());
+        let has_none =
+            head.await.is_ok_and(|(head, _)| !head.contains_key("x-ferrozone-has-snapshots"));
+        SnapshotListing { is_denied: !has_none, ..SnapshotListing::default() }
     }
 
     /// Returns a page of the differences from a snapshot. `more` has the optional parameters.

@@ -528,11 +528,11 @@ const ROUTES: &[Route] = routes! {
             snapshots::by_name(SnapshotChange::Create);
         POST when Value "action" "delete" => DeleteSnapshot [DeleteSnapshot]
             snapshots::by_name(SnapshotChange::Delete);
-        POST when Value "action" "rollback" => BeginRollback [RollbackSnapshot]
+        POST when Value "action" "rollback" => BeginRollback [RollbackSnapshot ReadSnapshot]
             snapshots::by_name(SnapshotChange::BeginRollback);
-        POST when Value "action" "link" => LinkSnapshot [LinkSnapshot]
+        POST when Value "action" "link" => LinkSnapshot [LinkSnapshot ReadSnapshot]
             snapshots::with_other(SnapshotChange::Link);
-        POST when Value "action" "clone" => BeginClone [CloneSnapshot]
+        POST when Value "action" "clone" => BeginClone [CloneSnapshot ReadSnapshot]
             snapshots::with_other(snapshots::begin_clone);
         POST when Value "action" "finish-clone" => FinishClone [CloneSnapshot]
             snapshots::with_other(SnapshotChange::FinishClone);
@@ -614,7 +614,8 @@ const ROUTES: &[Route] = routes! {
             [RollbackSnapshot (source GetObject) PutObject (PutObjectTagging if SetsTags)]
             {Snapshot AsStored}
             rollback::restore;
-        POST when Value "action" "remove" => RemoveForRollback [RollbackSnapshot DeleteObject]
+        POST when Value "action" "remove" => RemoveForRollback
+            [RollbackSnapshot ReadSnapshot DeleteObject]
             rollback::remove;
         POST when Value "action" "clone" => CloneObject
             [(source CloneSnapshot) (source GetObject) PutObject (PutObjectTagging if SetsTags)]

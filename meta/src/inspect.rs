@@ -79,6 +79,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::STAGED => text::<schema::StagedRow>(table, row_key, value),
         schema::SNAPSHOT => text::<schema::SnapshotRow>(table, row_key, value),
         schema::PAST => debug_text(crate::state::past::decode(row_key, value)),
+        schema::LAST_TAGS => text::<schema::LastTagsRow>(table, row_key, value),
         schema::SCHEDULE => text::<wire::om::SnapshotSchedule>(table, row_key, value),
         schema::SWEEP => text::<schema::SweepRow>(table, row_key, value),
         schema::SNAPSHOT_COUNT => text::<u64>(table, row_key, value),

@@ -491,7 +491,8 @@ def test_a_key_for_an_application_has_no_say(server, bucket, snapshots):
     assert app.outcome("schedule", **DAILY) == app.outcome("unschedule") == DENIED
 
 
-def test_a_bucket_policy_neither_gives_nor_takes_the_actions(root, alt_root, s3, bucket, snapshots):
+def test_a_bucket_policy_gives_no_action_and_binds_no_root(
+root, alt_root, s3, bucket, snapshots):
     user, keeper = root.new_user(), root.new_user(allow("*"))
     snapshots.call("create", "a")
     bucket_policy(s3, bucket, allow, "*", {"AWS": [user.arn, alt_root.arn]})
@@ -503,10 +504,66 @@ def test_a_bucket_policy_neither_gives_nor_takes_the_actions(root, alt_root, s3,
     assert foreign.outcome("clone", "a", key="k", source=bucket) == DENIED
 
     bucket_policy(s3, bucket, deny, "*")
-    for caller in (root, keeper):
-        snapshots.by(caller).call("create", "b")
-        assert snapshots.by(caller).names() == ["a", "b"]
-        snapshots.by(caller).call("delete", "b")
+    assert snapshots.by(keeper).outcome("delete", "a") == DENIED
+    snapshots.call("create", "b")
+    assert snapshots.names() == ["a", "b"]
+    snapshots.call("delete", "b")
+
+
+@pytest.mark.parametrize("place", ["identity", "bucket"])
+@pytest.mark.parametrize(("action", "may_create"), [("s3:*", False), ("s3:Delete*", True)])
+def test_a_denial_of_s3_covers_snapshots(root, s3, bucket, snapshots, place, action, may_create):
+    link, other = snapshots.take("a"), Snapshots(root, root.new_bucket())
+    on_bucket = [s3_arn(bucket), s3_arn(f"{bucket}/*")]
+    user = root.new_user(allow("*"), *[deny(action, on_bucket)] * (place == "identity"))
+    if place == "bucket":
+        bucket_policy(s3, bucket, deny, action)
+
+    assert snapshots.by(user).outcome("delete", "a") == DENIED
+    assert snapshots.by(user).outcome("create", "b") == (OK if may_create else DENIED)
+    assert other.by(user).outcome("create", "b") == other.by(user).outcome("delete", "b") == OK
+    assert body_of(s3, link, "k") == KEPT["k"]
+
+
+@pytest.mark.parametrize("grant", ["read", "list", "read,write,delete", "s3:*", "readonly"])
+def test_an_ordinary_grant_reads_no_snapshot(server, root, s3, bucket, snapshots, grant):
+    link = snapshots.take("a")
+    delete(s3, bucket)
+    if grant == "s3:*":
+        caller = root.new_user(allow("s3:*"))
+    elif grant == "readonly":
+        name = fresh_name()
+        caller, policy = root.new_user(name=name), "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"
+        root.iam.attach_user_policy(UserName=name, PolicyArn=policy)
+    else:
+        words = ["--user", fresh_name(), "--allow", grant, "--bucket", bucket]
+        keys = dict(re.findall(r"(\w+)=(\S+)", admin(server, "key", "create", *words)))
+        caller = Caller(server, keys["AWS_ACCESS_KEY_ID"], keys["AWS_SECRET_ACCESS_KEY"])
+
+    source = snapshots.by(caller)
+    assert source.outcome() == source.outcome("diff", "a") == DENIED
+    for method, key in (("GET", "k"), ("HEAD", "k"), ("GET", "missing"), ("GET", None)):
+        assert source.request(method, key, snapshotName="a").status == 403
+    assert source.request("GET", "k", snapshotName="a", tagging="").status == 403
+    assert caller.reads(link) == (DENIED if grant == "list" else OK)
+
+
+def test_links_clones_and_rollbacks_need_the_right_to_read(root, s3, bucket, snapshots):
+    snapshots.call("create", "a")
+    put(s3, bucket, "added", b"1")
+    undo = snapshots.call("rollback", "a")["name"]
+    rights = ["s3:*", "snapshot:Link", "snapshot:Clone", "snapshot:Rollback"]
+    user = root.new_user(allow(rights))
+
+    def outcomes():
+        calls = [("link", {"bucket": fresh_name()}), ("clone", {"bucket": fresh_name()})]
+        calls += [("rollback", {}), ("restore", {"key": "k", "undo": undo})]
+        calls += [("remove", {"key": "added", "undo": undo})]
+        return {snapshots.by(user).outcome(action, "a", **query) for action, query in calls}
+
+    assert outcomes() == {DENIED}
+    root.set_policy(user, allow([*rights, "snapshot:Read"]))
+    assert outcomes() == {OK}
 
 
 def ways_to_read(caller, bucket, link):
@@ -521,7 +578,7 @@ def ways_to_read(caller, bucket, link):
     }
     calls = (s3.list_objects, s3.list_objects_v2, s3.list_object_versions)
     listings = {outcome(call, Bucket=link)[0] for call in calls}
-    listings |= {source.request("GET", snapshotName="a").status, source.send().status}
+    listings |= {source.request("GET", snapshotName="a").status}
     return reads, listings | {source.send("diff", "a").status}
 
 
@@ -529,12 +586,13 @@ def ways_to_read(caller, bucket, link):
     "action", ["GetObject", "GetObjectVersion", "ListBucket", "ListBucketVersions"]
 )
 def test_a_reader_needs_both_actions_under_the_present_policy(root, s3, bucket, snapshots, action):
-    link, on_source = snapshots.take("a"), allow("s3:*", s3_arn(f"{bucket}*"))
+    link, on_source = snapshots.take("a"), allow(["s3:*", "snapshot:Read"], s3_arn(f"{bucket}*"))
     delete(s3, bucket)
     expected = ({403}, {200}) if action.startswith("Get") else ({200}, {403})
 
     user = root.new_user(
-        {"Effect": "Allow", "NotAction": [f"s3:{action}", "snapshot:*"], "Resource": "*"}
+        {"Effect": "Allow", "NotAction": [f"s3:{action}", "snapshot:*"], "Resource": "*"},
+        allow("snapshot:Read"),
     )
     assert ways_to_read(user, bucket, link) == expected
     root.set_policy(user, on_source)
@@ -572,7 +630,7 @@ def test_a_take_over_keeps_snapshots_and_ends_links_and_the_schedule(server, roo
 
 def test_rights_on_the_name_of_a_link_give_nothing(root, bucket, snapshots):
     link = snapshots.take("a")
-    user = root.new_user(allow("s3:*", s3_arn(f"{link}*")), allow("s3:PutObject"))
+    user = root.new_user(allow("*", s3_arn(f"{link}*")), allow("s3:PutObject"))
     assert ways_to_read(user, bucket, link) == ({403}, {403})
 
 
@@ -581,10 +639,82 @@ def test_the_right_to_list_a_prefix_shows_only_its_changes(root, s3, bucket, sna
     for key in ("k", "own/k", "secret"):
         put(s3, bucket, key, b"new")
     condition = {"StringLike": {"s3:prefix": "own/*"}}
-    user = snapshots.by(root.new_user(allow("s3:ListBucket*", Condition=condition)))
-    assert (user.outcome(), user.outcome("diff", "a")) == (DENIED, DENIED)
-    assert user.outcome(prefix="own/") == OK
+    user = snapshots.by(root.new_user(allow("s3:ListBucket*", Condition=condition), allow("snapshot:Read")))
+    assert (user.outcome(prefix="own/"), user.outcome("diff", "a")) == (DENIED, DENIED)
     assert user.diff("a", prefix="own/", **{"start-after": "a"}) == {"own/k": "added"}
+
+
+def set_tags(s3, bucket, key, tags, **version):
+    tag_set = [{"Key": name, "Value": value} for name, value in tags.items()]
+    s3.put_object_tagging(Bucket=bucket, Key=key, Tagging={"TagSet": tag_set}, **version)
+
+
+@pytest.mark.parametrize("change", ["secret is added", "public is withdrawn"])
+@pytest.mark.parametrize(
+    "history",
+    [
+        "tag",
+        "tag delete",
+        "tag overwrite",
+        "tag snapshot delete",
+        "tag rename",
+        "rename tag delete",
+        "rename snapshot rename tag",
+        "copy-onto-itself delete",
+        "version overwrite tag-version delete-version",
+        "tag copy-and-retag",
+    ],
+)
+def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, change, history):
+    if change == "secret is added":
+        before, after = {}, {"class": "secret"}
+        condition = {"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}
+        user = root.new_user(allow("*"), deny("s3:GetObject", Condition=condition))
+    else:
+        before, after = {"class": "public"}, {}
+        condition = {"StringEquals": {"s3:ExistingObjectTag/class": "public"}}
+        reads = allow(["s3:GetObject", "s3:GetObjectVersion"], Condition=condition)
+        user = root.new_user(reads, allow(["snapshot:Read", "s3:PutObject*"]))
+    set_tags(s3, bucket, "k", before)
+    link, key = snapshots.take("a"), "k"
+    assert ways_to_read(user, bucket, link)[0] == {200}
+
+    def copy(target, tags):
+        tagging = "&".join(f"{name}={value}" for name, value in tags.items())
+        directives = {"MetadataDirective": "REPLACE", "TaggingDirective": "REPLACE"}
+        source = f"{bucket}/{key}"
+        s3.copy_object(Bucket=bucket, Key=target, CopySource=source, Tagging=tagging, **directives)
+
+    for step in history.split():
+        match step:
+            case "tag":
+                set_tags(s3, bucket, key, after)
+            case "delete":
+                delete(s3, bucket, key)
+            case "overwrite":
+                put(s3, bucket, key, b"another object")
+                set_tags(s3, bucket, key, before)
+            case "snapshot":
+                snapshots.call("create", "b")
+            case "rename":
+                s3.rename_object(Bucket=bucket, Key=f"{key}2", RenameSource=key)
+                key += "2"
+            case "copy-onto-itself":
+                copy(key, after)
+            case "copy-and-retag":
+                copy("other", before)
+            case "version":
+                set_versioning(s3, bucket, "Enabled")
+            case "tag-version":
+                set_tags(s3, bucket, key, after, VersionId="null")
+            case "delete-version":
+                s3.delete_object(Bucket=bucket, Key=key, VersionId="null")
+
+    assert ways_to_read(user, bucket, link)[0] == {403}
+    assert body_of(s3, link, "k") == KEPT["k"]
+    assert s3.get_object_tagging(Bucket=link, Key="k")["TagSet"] == [
+        {"Key": name, "Value": value} for name, value in before.items()
+    ]
 
 
 def test_a_condition_sees_the_tags_in_the_snapshot(root, s3, bucket, snapshots):

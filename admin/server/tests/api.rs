@@ -166,6 +166,7 @@ fn key_blocks() -> KeyBlocks {
     };
 
     let info = KeyInfo {
+        last_tags: None,
         version: VersionId::default(),
         head,
         attributes: KeyAttributes::default(),

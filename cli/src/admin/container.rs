@@ -6,7 +6,7 @@ use admin_api::{
 use anyhow::Context;
 use clap::Subcommand;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+
 use wire::clock::{self, UnixMs};
 use wire::ids::{ContainerId, LocalId};
 use wire::operator::{

@@ -554,7 +554,7 @@ pub(crate) async fn show_all(args: &ConnectionArgs, place: &S3Address) -> anyhow
         }
     }
 
-    let listing = snapshots.visible("").await?;
+    let listing = snapshots.visible().await?;
     if !listing.is_empty() {
         lines.push(("only in snapshots".to_owned(), size(listing.held_bytes)));
         result.insert("snapshot_bytes".to_owned(), listing.held_bytes.into());

@@ -104,7 +104,7 @@ impl Setting {
         bucket: &BucketName,
     ) -> anyhow::Result<Option<Value>> {
         if self.field == SNAPSHOTS {
-            let listing = SnapshotClient { s3, bucket: bucket.as_str() }.list("").await;
+            let listing = SnapshotClient { s3, bucket: bucket.as_str() }.list().await;
             let listing = listing.with_context(|| format!("list the snapshots of {bucket}"))?;
             return Ok(listing.and_then(|listing| listing.schedule).map(schedule_value));
         }

@@ -222,7 +222,7 @@ async fn measure(
     }
 
     let snapshots = match place.key.is_empty() {
-        true => SnapshotClient { s3: client, bucket: &place.bucket }.visible("").await?,
+        true => SnapshotClient { s3: client, bucket: &place.bucket }.visible().await?,
         false => SnapshotListing::default(),
     };
     Ok((folders.open.first().map(|(_, whole)| *whole).unwrap_or_default(), snapshots))
@@ -250,7 +250,7 @@ fn line(
     }
 
     if is_json {
-        let snapshots = snapshots.map(|SnapshotListing { snapshots, schedule, held_bytes }| {
+        let snapshots = snapshots.map(|SnapshotListing { snapshots, schedule, held_bytes, .. }| {
             json!({"snapshots": snapshots.len(), "snapshot_size": held_bytes, "schedule": schedule})
         });
         let line = Line { bucket: &place.bucket, prefix: &place.key, usage, snapshots };

@@ -37,7 +37,7 @@ use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
 use crate::output::{not_found, warn};
 use crate::show::{count, printable};
-use crate::snapshot_client::{SnapshotClient, SnapshotEntry};
+use crate::snapshot_client::{SnapshotClient, SnapshotEntry, SnapshotListing};
 
 const UNDELETE_EXAMPLES: &str = "\
 Examples:
@@ -457,10 +457,16 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
 
     let versioning = s3.bucket_versioning(bucket).await?;
     let is_versioned = versioning == Versioning::Enabled;
-    let mut snapshots = client.visible(&selector.key).await?.snapshots;
+    let SnapshotListing { mut snapshots, is_denied, .. } = client.readable(&selector.key).await?;
+    if is_denied {
+        warn(&format!(
+            "snapshots of s3://{bucket} were skipped, because using them needs the permissions \
+             snapshot:List and snapshot:Read"
+        ));
+    }
     if !is_versioned && snapshots.is_empty() {
         return Err(Refusal::conflict(format!(
-            "versioning of bucket {bucket} is not enabled, and you can list no snapshot of it. \
+            "versioning of bucket {bucket} is not enabled, and you can read no snapshot of it. \
              Restoring an object could overwrite its data for good; enable versioning first"
         ))
         .into());

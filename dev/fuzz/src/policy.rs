@@ -56,7 +56,8 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
     let text = &*String::from_utf8_lossy(value);
     let settings =
         KeySettings { tags: vec![("team".into(), text.into())], ..KeySettings::default() };
-    let object = ObjectAccessInfo { owner: "owner", acl: None, tags: &settings.tags };
+    let object =
+        ObjectAccessInfo { owner: "owner", acl: None, tags: &settings.tags, last_tags: None };
     let user = UserIdentity {
         access_key: "key".into(),
         user_id: "user".into(),

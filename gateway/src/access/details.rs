@@ -33,7 +33,9 @@ impl<'a> VersionDetails<'a> {
         let Self { key, version_id, details } = self;
         let settings = details.settings.clone();
         let (acl, tags) = (settings.acl.as_ref(), &settings.tags);
-        let object = Some(ObjectAccessInfo { owner: &details.owner.0, acl, tags });
+        // A listing lacks the last tags, so it hides whatever depends on an object in a snapshot.
+        let object = ObjectAccessInfo { owner: &details.owner.0, acl, tags, last_tags: None };
+        let object = Some(object).filter(|_| !rules.is_snapshot);
         let is_hidden = |action: Action| {
             let action = if version_id.is_some() { action.on_version() } else { action };
             let query = AccessQuery { action, key: Some(key), version_id, object, ..*reader };

@@ -284,6 +284,7 @@ pub(super) fn object_of(info: &KeyInfo) -> ObjectAccessInfo<'_> {
         owner: &info.head.owner.0,
         acl: info.settings.acl.as_ref(),
         tags: &info.settings.tags,
+        last_tags: info.last_tags.as_deref(),
     }
 }
 

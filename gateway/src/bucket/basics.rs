@@ -10,8 +10,8 @@ use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
-    Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, NewBucketOptions, Rejection,
-    UserId,
+    Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, HAS_SNAPSHOTS, NewBucketOptions,
+    Rejection, UserId,
 };
 use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 use wire::version_id::VersionIdKey;
@@ -332,6 +332,9 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
         let name = HeaderName::from_static("x-ferrozone-snapshot-of");
         response::set(headers, name, bucket.info.source_name().as_str());
         return Ok(response);
+    }
+    if bucket.info.settings.documents.contains(&HAS_SNAPSHOTS) {
+        response::set(headers, HeaderName::from_static("x-ferrozone-has-snapshots"), "true");
     }
     if !context.headers().contains_key(ASKS_FOR_USAGE) {
         return Ok(response);

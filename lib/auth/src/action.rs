@@ -43,6 +43,14 @@ macro_rules! actions {
                 }
             }
 
+            /// Returns the name that an action on snapshots would have in S3, in lower case.
+            fn alias_in_s3(self) -> Option<String> {
+                match self {
+                    $(Action::$own => Some(concat!("s3:", stringify!($own)).to_ascii_lowercase()),)*
+                    _ => None,
+                }
+            }
+
             /// Returns the kind of resource that the action is about.
             pub const fn scope(self) -> ActionScope {
                 match self {
@@ -176,6 +184,7 @@ actions! {
     DeleteSnapshot "Delete"
     LinkSnapshot "Link"
     ListSnapshots "List"
+    ReadSnapshot "Read"
     RollbackSnapshot "Rollback"
     ScheduleSnapshots "Schedule"
 }
@@ -288,6 +297,15 @@ impl ActionSet {
     pub(crate) fn of(is_wanted: impl Fn(Action) -> bool) -> Self {
         let wanted = Action::ALL.iter().filter(|action| is_wanted(**action));
         Self(wanted.fold(0, |bits, action| bits | bit(*action)))
+    }
+
+    /// Returns the actions on snapshots that a denial of S3's actions covers. `matches` tells
+    /// whether the denial's patterns match a name in lower case. So `s3:*` covers all of them, and
+    /// `s3:Delete*` covers `snapshot:Delete`.
+    pub(crate) fn of_snapshots_denied(matches: impl Fn(&str) -> bool) -> Self {
+        let is_denied = |action: &&Action| action.alias_in_s3().is_some_and(|it| matches(&it));
+        let denied = Action::ON_SNAPSHOTS.iter().filter(is_denied);
+        Self(denied.fold(0, |bits, action| bits | bit(*action)))
     }
 
     /// Returns the set of this one action.

@@ -23,8 +23,9 @@
 //! matter of the bucket's owner.
 //!
 //! Snapshots have stricter rules, because they keep what was deleted. Only the owner's root and the
-//! policies of its users decide who manages them. A reader also needs the action for versions, and
-//! gets nothing from an ACL or a statement for everybody.
+//! policies of its users allow the actions `snapshot:*`. A reader needs `snapshot:Read`, unless it
+//! reads through a link. It also needs the action for versions, gets nothing from an ACL or a
+//! statement for everybody, and must pass with both the saved and the last tags of the object.
 //!
 //! The gateway asks before it has looked the object up. If the answer depends on the object, it is
 //! [`AccessVerdict::NeedsObject`], and the gateway asks again with the object.
@@ -46,7 +47,7 @@ use crate::action::{Action, ActionScope};
 use crate::identity::UserIdentity;
 use crate::permissions::{OwnVerdict, Permissions};
 use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
-use crate::question::{AccessQuery, ListingArguments, Requester};
+use crate::question::{AccessQuery, ListingArguments, ObjectAccessInfo, Requester};
 use crate::verdict::{AccessVerdict, VerdictReason};
 use wire::om::{Acl, Grantee, Permission};
 
@@ -98,43 +99,53 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     }
 
     if let Some(source) = rules.source.filter(|_| rules.is_snapshot_link) {
-        let rules = AccessRules { source: question.bucket, is_snapshot_link: false, ..*rules };
+        let rules = &AccessRules { source: question.bucket, is_snapshot_link: false, ..*rules };
         // Deleting the link does nothing to the source.
         let is_unlink = question.action == Action::DeleteBucket;
         let action = if is_unlink { Action::LinkSnapshot } else { question.action };
-        authorize(&AccessQuery { bucket: Some(source), action, ..*question }, &rules)
+        let question = &AccessQuery { bucket: Some(source), action, ..*question };
+        match action.is_on_snapshots() {
+            true => authorize_snapshot_action(question, rules),
+            false => authorize_in_snapshot(question, rules),
+        }
     } else if question.action.is_on_snapshots() {
         authorize_snapshot_action(question, rules)
     } else if rules.is_snapshot {
-        authorize_in_snapshot(question, rules)
+        let action = Action::ReadSnapshot;
+        let read = AccessQuery { action, key: None, version_id: None, ..*question };
+        match authorize_snapshot_action(&read, rules) {
+            AccessVerdict::Allowed(_) => authorize_in_snapshot(question, rules),
+            refusal => refusal,
+        }
     } else {
         authorize_action(question, rules)
     }
 }
 
-/// Decides one of [`Action::ON_SNAPSHOTS`]. The bucket's rules have no say, because an
-/// application's key may be able to change them.
+/// Decides one of [`Action::ON_SNAPSHOTS`]. An application's key may be able to change the bucket's
+/// policy. So that policy allows none of them, and its denials do not bind the root.
 fn authorize_snapshot_action(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     let AccessRules { owner, source, permissions, .. } = *rules;
     let own = AccessRules { owner, source, permissions, ..AccessRules::default() };
-    match authorize_action(question, &own) {
-        // Who may list what is in snapshots may also learn their names.
-        AccessVerdict::Denied(
-            VerdictReason::NoRule
-            | VerdictReason::NoIdentityPolicy
-            | VerdictReason::NoSessionPolicy,
-        ) if question.action == Action::ListSnapshots => authorize_in_snapshot(
-            &AccessQuery { action: Action::ListBucket, ..*question },
-            &AccessRules { is_snapshot: true, ..*rules },
-        ),
-        // A service account of MinIO is an application's key, even one of the root.
-        AccessVerdict::Allowed(_)
-            if question.action != Action::ListSnapshots
-                && question.requester.user().is_some_and(|user| user.is_s3_only()) =>
-        {
-            AccessVerdict::Denied(VerdictReason::NoIdentityPolicy)
+    let question = &AccessQuery { object: Some(ObjectAccessInfo::MISSING), ..*question };
+    let verdict = authorize_action(question, &own);
+    let (AccessVerdict::Allowed(_), Some(user)) = (verdict, question.requester.user()) else {
+        return verdict;
+    };
+
+    // A service account of MinIO is an application's key, even one of the root.
+    if user.is_s3_only() {
+        return AccessVerdict::Denied(VerdictReason::NoIdentityPolicy);
+    }
+    let Some(policy) = rules.policy.filter(|_| user.iam().is_some()) else { return verdict };
+    let question = &AccessQuery { bucket: Some(policy.bucket()), ..*question };
+    match policy.find(Effect::Deny, &own.context(question, owner)) {
+        PolicyMatch::Nothing => verdict,
+        PolicyMatch::Statement(position) => {
+            AccessVerdict::Denied(VerdictReason::Statement(position))
         }
-        verdict => verdict,
+        PolicyMatch::Unknown => AccessVerdict::Denied(VerdictReason::NoRule),
+        PolicyMatch::TooCostly => AccessVerdict::Denied(VerdictReason::TooCostly),
     }
 }
 
@@ -149,13 +160,20 @@ fn authorize_in_snapshot(question: &AccessQuery<'_>, rules: &AccessRules<'_>) ->
             && !question.requester.user().is_some_and(is_owner)
     });
 
+    // A tag that was added or withdrawn after the snapshot must take effect in it too.
+    let retagged = question
+        .object
+        .and_then(|object| Some(Some(ObjectAccessInfo { tags: object.last_tags?, ..object })));
+
     let mut verdict = AccessVerdict::Denied(VerdictReason::NoRule);
     for rules in std::iter::once(&without_acls).chain(with_acls) {
-        for action in question.action.in_snapshot() {
-            match authorize_action(&AccessQuery { action, ..*question }, rules) {
-                denied @ AccessVerdict::Denied(_) => return denied,
-                _ if verdict == AccessVerdict::NeedsObject => {}
-                other => verdict = other,
+        for object in std::iter::once(question.object).chain(retagged) {
+            for action in question.action.in_snapshot() {
+                match authorize_action(&AccessQuery { action, object, ..*question }, rules) {
+                    denied @ AccessVerdict::Denied(_) => return denied,
+                    _ if verdict == AccessVerdict::NeedsObject => {}
+                    other => verdict = other,
+                }
             }
         }
     }
@@ -485,7 +503,7 @@ mod tests {
     }
 
     fn object<'a>(owner: &'a str, acl: Option<&'a Acl>) -> Option<ObjectAccessInfo<'a>> {
-        Some(ObjectAccessInfo { owner, acl, tags: &[] })
+        Some(ObjectAccessInfo { owner, acl, ..ObjectAccessInfo::MISSING })
     }
 
     /// Asks for a user, or for an anonymous requester if the id is empty.

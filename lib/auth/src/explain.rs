@@ -33,7 +33,8 @@ pub fn explain(
 
     let what = match question.action.in_snapshot().map(Action::name) {
         [one, other] if rules.is_snapshot && one != other => {
-            format!("{what} (a snapshot needs {one} and {other} on its bucket)")
+            let read = if rules.is_snapshot_link { "" } else { "snapshot:Read, " };
+            format!("{what} (a snapshot needs {read}{one} and {other} on its bucket)")
         }
         _ => what,
     };

@@ -155,11 +155,13 @@ pub struct ObjectAccessInfo<'a> {
     pub acl: Option<&'a Acl>,
     /// Its tags.
     pub tags: &'a [(String, String)],
+    /// For an object in a snapshot, the last tags that it had in the bucket, if they differ.
+    pub last_tags: Option<&'a [(String, String)]>,
 }
 
 impl ObjectAccessInfo<'static> {
     /// Stands for a key without an object.
-    pub const MISSING: Self = Self { owner: "", acl: None, tags: &[] };
+    pub const MISSING: Self = Self { owner: "", acl: None, tags: &[], last_tags: None };
 }
 
 /// The parameters of a listing.

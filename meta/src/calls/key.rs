@@ -17,7 +17,9 @@ use super::{Handle, check_bucket, check_reader};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::subscription::StatusUse;
-use crate::state::{StateError, block, bucket, layout, lock, multipart, subscription, version};
+use crate::state::{
+    StateError, block, bucket, last_tags, layout, lock, multipart, subscription, version,
+};
 
 impl Handle for CommitKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<KeyCommitted, CallError> {
@@ -102,7 +104,13 @@ impl Handle for LookupKey {
             StatusUse::Display,
         )
         .map_err(|error| om.store_error(&error))?;
-        let (info, data) = row.into_info();
+        let last_tags = match bucket.snapshots.shown {
+            Some(_) => last_tags::of(view.as_ref(), bucket.id, &self.key, &row)
+                .map_err(|error| om.store_error(&error))?,
+            None => None,
+        };
+        let (mut info, data) = row.into_info();
+        info.last_tags = last_tags;
 
         let page = match self.layout_from {
             None => None,

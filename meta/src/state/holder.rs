@@ -25,7 +25,7 @@ use wire::upgrade::FeatureLevel;
 use crate::state::schema::{
     HOLDER, KeyRow, SHARED_WRITE, UsageRow, holder_of_row_key, holder_row_key,
 };
-use crate::state::{Bucket, RowsExt, Txn, end_of};
+use crate::state::{Bucket, RowsExt, Txn, end_of, last_tags};
 
 /// A bucket and a key.
 pub(crate) type KeyPath<'a> = (BucketId, &'a KeyName);
@@ -158,6 +158,9 @@ pub(crate) fn set(
     count: u64,
 ) -> Result<(), StoreError> {
     let row_key = holder_row_key(write_id, path);
+    if count == 0 && bucket_of(path.0).1 {
+        last_tags::forget(txn, &row_key)?;
+    }
     match count {
         0 => txn.delete(HOLDER, &row_key).map(drop),
         _ => txn.put(HOLDER, &row_key, &count),

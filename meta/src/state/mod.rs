@@ -37,6 +37,7 @@ pub(crate) mod holder;
 pub(crate) mod iam;
 pub(crate) mod journal;
 pub(crate) mod key;
+pub(crate) mod last_tags;
 pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod lifecycle;

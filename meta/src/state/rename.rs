@@ -5,7 +5,7 @@ use wire::om::{KeyCommitted, Rejection, RenameKey, WriteCondition, WriteContext}
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::UsageRow;
 use crate::state::version::{self, ChangeCause};
-use crate::state::{StateError, Txn, bucket, condition, copy, usage};
+use crate::state::{StateError, Txn, bucket, condition, copy, last_tags, usage};
 
 impl Apply for RenameKey {
     type Output = KeyCommitted;
@@ -40,11 +40,12 @@ impl Apply for RenameKey {
         txn.ignores_quotas = true;
         version::replace_current(txn, &bucket, &key, ChangeCause::Copy, condition, |txn| {
             copy::share(txn, &row, (bucket.id, &source_key), &bucket, &key)?;
-            Ok(Some(row))
+            Ok(Some(row.clone()))
         })?;
         if !wire::planted::rename_keeps_source() {
             version::delete(txn, &bucket, &source_key, WriteCondition::None)?;
         }
+        last_tags::record_move(txn, &bucket, (&source_key, &key), &row)?;
         txn.ignores_quotas = false;
         usage::check_quota(txn, &bucket, UsageRow::default())?;
         Ok(committed)

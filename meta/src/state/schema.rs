@@ -134,6 +134,8 @@ pub(crate) const SWEEP: Table = Table::new(41, "sweep").since(FeatureLevel::V0_4
 pub(crate) const SNAPSHOT_COUNT: Table = Table::new(42, "snapshot_count").since(FeatureLevel::V0_4);
 /// The row key of an account or volume in `usage` -> the bytes that other OM groups use of it.
 pub(crate) const USED_ELSEWHERE: Table = Table::new(43, "used_elsewhere").since(FeatureLevel::V0_4);
+/// The key of a count of saved rows in `holder` -> [`LastTagsRow`].
+pub(crate) const LAST_TAGS: Table = Table::new(44, "last_tags").since(FeatureLevel::V0_5);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -181,6 +183,7 @@ pub(crate) const TABLES: &[Table] = &[
     SWEEP,
     SNAPSHOT_COUNT,
     USED_ELSEWHERE,
+    LAST_TAGS,
 ];
 
 /// [`ClockRow`].
@@ -711,6 +714,7 @@ impl KeyRow {
                 settings: state.settings,
                 changed_index: state.changed_index,
                 renamed_by: state.renamed_by,
+                last_tags: None,
             },
             data,
         )
@@ -1263,6 +1267,14 @@ pub(crate) struct IdRow {
     pub(crate) access_version: u64,
     /// The row key of the entity. None for an account.
     pub(crate) entity: Option<ByteBuf>,
+}
+
+/// What has become of an object that a snapshot has saved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastTagsRow {
+    /// Its last key, which differs from the saved one after a rename.
+    pub(crate) key: KeyName,
+    pub(crate) tags: Vec<(String, String)>,
 }
 
 /// An encryption key.

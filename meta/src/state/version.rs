@@ -43,8 +43,8 @@ use crate::state::schema::{
 };
 use crate::state::subscription::StatusUse;
 use crate::state::{
-    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, lock, past,
-    subscription, usage,
+    Bucket, RowsExt, StateError, Txn, condition, deletion, end_of, holder, journal, last_tags,
+    lock, past, subscription, usage,
 };
 
 /// Why the current version of a key changes.
@@ -274,7 +274,11 @@ fn write_current(
     key: &KeyName,
     new: Option<&KeyRow>,
 ) -> Result<(), StoreError> {
+    last_tags::record_untracked(txn, bucket, key)?;
     past::save(txn, bucket, key, new.is_none())?;
+    if let Some(new) = new {
+        last_tags::record(txn, bucket, key, new)?;
+    }
     let row_key = key_row_key(bucket.id, key.as_bytes());
     match new {
         Some(new) => txn.put_bytes(KEY, &row_key, &new.encode()),
@@ -590,6 +594,7 @@ pub(crate) fn put_back(
     match location {
         VersionLocation::Current => write_current(txn, bucket, key, Some(&row)),
         VersionLocation::Noncurrent(order) => {
+            last_tags::record(txn, bucket, key, &row)?;
             let row_key = version_row_key(bucket.id, key.as_bytes(), order);
             txn.put_bytes(VERSION, &row_key, &VersionRow::Object(row).encode())
         }

@@ -21,7 +21,7 @@ import { Confirm, Name, Problem, Size } from "./components";
 import { count, exact, localInput, since } from "./format";
 import { type Route, address, go } from "./route";
 import { BucketHead, Field, text, useLoaded } from "./setting";
-import { listSnapshots } from "./snapshot-api";
+import { readableSnapshots } from "./snapshot-api";
 import { SnapshotFolder } from "./snapshot-folder";
 
 /** Maximum number of rows. The sums cover all objects. */
@@ -85,13 +85,11 @@ export function Past({ place }: { place: Route }) {
   const { value } = useLoaded(() =>
     Promise.all([
       versioning(bucket).catch(() => undefined),
-      listSnapshots(bucket, prefix).then(
-        ({ snapshots }) => snapshots,
-        () => [],
-      ),
+      readableSnapshots(bucket, prefix).catch(() => undefined),
     ]),
   );
-  const [state, snapshots = []] = value ?? [];
+  const [state, readable] = value ?? [];
+  const { snapshots = [], areSkipped = false } = readable ?? {};
   const snapshot = snapshots.filter(({ created }) => new Date(created) <= at).at(-1);
   const linkTo = ({ name }: { name: string }) => (
     <a href={address({ page: "snapshots", bucket, prefix, snapshot: name })}>{name}</a>
@@ -104,9 +102,15 @@ export function Past({ place }: { place: Route }) {
   return (
     <div class="page">
       <BucketHead bucket={bucket} page="past" prefix={prefix} at={place.at} />
+      {areSkipped && (
+        <p class="note">
+          Snapshots were skipped, because using them needs the permissions snapshot:List and
+          snapshot:Read.
+        </p>
+      )}
       {!value ? (
         <p class="quiet">Loading</p>
-      ) : state === "" && snapshots.length === 0 ? (
+      ) : state === "" && areSkipped ? null : state === "" && snapshots.length === 0 ? (
         <p class="verdict">
           This bucket keeps no old versions and has no snapshots, so its past is not known.{" "}
           <a href={address({ page: "bucket", bucket })}>

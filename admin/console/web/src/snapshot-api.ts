@@ -1,6 +1,6 @@
 // Ferrozone's requests for snapshots. They go to S3's port, but their answers are JSON.
 
-import { s3, target } from "./api";
+import { Failure, s3, target } from "./api";
 
 export type Snapshot = {
   name: string;
@@ -29,9 +29,22 @@ export function snapshotAction(bucket: string, action: string, query: Query = {}
   return s3(target(bucket, key, { snapshots: "", action, ...query }), { method: "POST" });
 }
 
-/** A user who may list only a prefix must name it. */
-export function listSnapshots(bucket: string, prefix?: string): Promise<SnapshotList> {
-  return get(bucket, { prefix });
+export function listSnapshots(bucket: string): Promise<SnapshotList> {
+  return get(bucket, {});
+}
+
+/** Returns the snapshots that the user may read below a prefix, and whether any were skipped. */
+export async function readableSnapshots(bucket: string, prefix: string) {
+  try {
+    const { snapshots } = await listSnapshots(bucket);
+    const snapshotName = snapshots.at(-1)?.name;
+    if (snapshotName) await get(bucket, { action: "diff", snapshotName, prefix, "max-keys": "1" });
+    return { snapshots, areSkipped: false };
+  } catch (error) {
+    if (!(error instanceof Failure && error.status === 403)) throw error;
+    const head = await s3(target(bucket), { method: "HEAD" }).catch(() => undefined);
+    return { snapshots: [], areSkipped: head?.headers.has("x-ferrozone-has-snapshots") ?? true };
+  }
 }
 
 export async function setSchedule(bucket: string, { every_seconds, keep }: Schedule) {

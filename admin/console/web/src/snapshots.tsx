@@ -36,7 +36,7 @@ function described(schedule: Schedule | null): string {
 
 export function Snapshots({ place }: { place: Route }) {
   const { bucket = "", prefix, snapshot, to } = place;
-  const { value, problem, reload } = useLoaded(() => listSnapshots(bucket, prefix));
+  const { value, problem, reload } = useLoaded(() => listSnapshots(bucket));
   return (
     <div class="page">
       <BucketHead bucket={bucket} page="snapshots" prefix={prefix} snapshot={snapshot} to={to} />

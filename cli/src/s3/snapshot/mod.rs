@@ -144,7 +144,7 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
             print_result(is_json, &snapshot, &format!("took snapshot {name} of s3://{bucket}\n"))?;
         }
         SnapshotVerb::List { bucket } => {
-            let listing = list(of(bucket.as_str()), "").await?;
+            let listing = list(of(bucket.as_str())).await?;
             print_result(is_json, &listing, &list_text(&listing))?;
             warn_if_full(&listing);
         }
@@ -159,7 +159,7 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
         }
         SnapshotVerb::Rollback { keys, dry_run, yes } => {
             let SnapshotKeysArgs { place: S3Address { bucket, key }, name, .. } = keys;
-            if !list(of(bucket), key).await?.snapshots.iter().any(|it| it.name == *name) {
+            if !list(of(bucket)).await?.snapshots.iter().any(|it| it.name == *name) {
                 return Err(not_found(format!("s3://{bucket} has no snapshot {name}")));
             }
             let report = RestoreReport::new(*dry_run, is_json);
@@ -184,14 +184,14 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
             let schedule = given.transpose().map_err(|error| usage(error.to_string()))?;
             let client = of(bucket.as_str());
             if let Some(schedule) = schedule.filter(|_| !yes) {
-                refuse_shorter(&client.visible("").await?, schedule)?;
+                refuse_shorter(&client.visible().await?, schedule)?;
             }
             let listing = match *off || schedule.is_some() {
                 true => {
                     client.set_schedule(schedule).await?;
-                    SnapshotListing { schedule, ..client.visible("").await? }
+                    SnapshotListing { schedule, ..client.visible().await? }
                 }
-                false => list(client, "").await?,
+                false => list(client).await?,
             };
             warn_if_full(&listing);
 
@@ -203,8 +203,8 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(client: SnapshotClient<'_>, prefix: &str) -> anyhow::Result<SnapshotListing> {
-    let listing = client.list(prefix).await?;
+async fn list(client: SnapshotClient<'_>) -> anyhow::Result<SnapshotListing> {
+    let listing = client.list().await?;
     listing.with_context(|| format!("the server offers no snapshots of s3://{}", client.bucket))
 }
 
@@ -212,6 +212,13 @@ async fn list(client: SnapshotClient<'_>, prefix: &str) -> anyhow::Result<Snapsh
 /// month.
 fn refuse_shorter(listing: &SnapshotListing, new: SnapshotSchedule) -> Result<(), Refusal> {
     let period = |it: SnapshotSchedule| u64::from(it.every_seconds) * u64::from(it.keep);
+    if listing.is_denied {
+        return Err(Refusal::conflict(
+            "nothing was changed. Without the permission snapshot:List, it is unknown whether this \
+             schedule would delete older snapshots. To confirm it, give --yes"
+                .to_owned(),
+        ));
+    }
     if listing.schedule.is_none_or(|old| period(new) < period(old))
         && listing.snapshots.iter().any(|it| it.kind == "scheduled")
     {
@@ -306,9 +313,16 @@ async fn clone(
 
 /// Fails if snapshots would stop the removal of a bucket even after it was emptied.
 pub(super) async fn require_removable(client: SnapshotClient<'_>) -> anyhow::Result<()> {
-    let (listing, bucket) = (client.visible("").await?, client.bucket);
+    let (listing, bucket) = (client.visible().await?, client.bucket);
     let refusal =
         |why| Err(Refusal::conflict(format!("nothing was deleted, because {why}")).into());
+
+    if listing.is_denied {
+        return refusal(format!(
+            "s3://{bucket} may have snapshots that prevent its removal, and checking that needs the \
+             permission snapshot:List"
+        ));
+    }
 
     let kept = listing.snapshots.iter().filter(|it| it.kind != "scheduled" || !it.links.is_empty());
     let names = Vec::from_iter(kept.map(|snapshot| &*snapshot.name)).join(", ");

@@ -144,6 +144,11 @@ impl Condition {
         Ok(Self { key, set, if_exists, is_negated, test, dependence })
     }
 
+    /// Returns whether it holds, or `None` if the question does not say enough yet.
+    pub(super) fn result(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> Option<bool> {
+        (!self.is_unknown(context)).then(|| self.holds(context, work))
+    }
+
     /// Returns whether it cannot be judged yet. See [`ConditionKey::is_unknown`].
     pub(super) fn is_unknown(&self, context: &PolicyContext<'_>) -> bool {
         self.keys().any(|key| key.is_unknown(context))

@@ -216,12 +216,22 @@ fn parse_statement(
         resources: PolicyElement { is_negated: false, list: vec![Resource::Everything] },
         conditions: Vec::new(),
     };
+    let denied_snapshots = match effect == Effect::Deny && !is_opposite {
+        true => ActionSet::of_snapshots_denied(|name| {
+            actions.iter().any(|text| like(&text.to_ascii_lowercase())(name))
+        }),
+        false => ActionSet::default(),
+    };
     let actions = PolicyElement { is_negated: is_opposite, list: actions };
     match kind {
         PolicyKind::Bucket(bucket) => {
             complete_for_bucket(&mut statement, &object, actions, bucket, has_variables)?
         }
         _ => complete_for_iam(&mut statement, &object, actions, kind, has_variables)?,
+    }
+
+    if kind != PolicyKind::Trust {
+        statement.actions = statement.actions.union(denied_snapshots);
     }
 
     // A denial with an unknown key always holds. For S3 that would lock its user out by surprise.

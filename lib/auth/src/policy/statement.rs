@@ -185,25 +185,38 @@ impl Statement {
         context: &PolicyContext<'_>,
         work: &WorkBudget,
     ) -> ConditionMatch {
-        let mut is_unknown = false;
-        for condition in
-            self.conditions.iter().filter(|condition| condition.dependence == dependence)
-        {
-            // A condition on an unknown version holds in a denial, and never in a permission.
-            if context.is_snapshot
-                && context.question.action.scope() == ActionScope::Object
-                && condition.keys().any(ConditionKey::is_version_id)
-            {
-                if self.effect == Effect::Allow {
-                    return ConditionMatch::No;
-                }
-            } else if condition.is_unknown(context) {
-                is_unknown = true;
-            } else if !condition.holds(context, work) {
-                return ConditionMatch::No;
+        self.all_hold(context, |_, condition| match condition.dependence == dependence {
+            true => condition.result(context, work),
+            false => Some(true),
+        })
+    }
+
+    /// Joins the results of its conditions. `evaluate` gets each with its position, and returns
+    /// `None` if the result is not known yet. AWS's and MinIO's readings both go through this, so
+    /// rules that hold in both belong here.
+    pub(super) fn all_hold(
+        &self,
+        context: &PolicyContext<'_>,
+        mut evaluate: impl FnMut(usize, &Condition) -> Option<bool>,
+    ) -> ConditionMatch {
+        let is_any_version =
+            context.is_snapshot && context.question.action.scope() == ActionScope::Object;
+
+        let mut result = ConditionMatch::Yes;
+        for (position, condition) in self.conditions.iter().enumerate() {
+            // An object in a snapshot may be any version. So a condition on its version holds in
+            // a denial, and never in a permission.
+            let holds = match is_any_version && condition.keys().any(ConditionKey::is_version_id) {
+                true => Some(self.effect == Effect::Deny),
+                false => evaluate(position, condition),
+            };
+            match holds {
+                Some(true) => {}
+                Some(false) => return ConditionMatch::No,
+                None => result = ConditionMatch::Unknown,
             }
         }
-        if is_unknown { ConditionMatch::Unknown } else { ConditionMatch::Yes }
+        result
     }
 
     /// Returns whether it allows something to everybody who fulfils its conditions.

@@ -41,6 +41,7 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
         key: Some("home/file"),
         version_id: Some("version"),
         object: Some(ObjectAccessInfo {
+            last_tags: None,
             owner: "owner",
             acl: None,
             tags: leak(tags(&[("Team", "red"), ("team", "blue")])),

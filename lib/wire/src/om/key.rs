@@ -145,8 +145,10 @@ pub struct KeyInfo {
     #[serde(default)]
     pub changed_index: u64,
     /// The rename that has made this version, if it had a client token.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renamed_by: Option<RenameReceipt>,
+    /// For an object in a snapshot, the last tags that it had in the bucket, if they differ.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_tags: Option<Vec<(String, String)>>,
 }
 
 impl KeyInfo {

@@ -546,6 +546,10 @@ fn samples() -> (String, String) {
     let row_key = schema::layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
     core.store.write(|batch| batch.put(schema::LAYOUT, &row_key, &encode(&[part]))).unwrap();
 
+    let key = KeyName::new("renamed").unwrap();
+    let last = schema::LastTagsRow { key, tags: vec![("class".into(), "secret".into())] };
+    core.store.write(|batch| batch.put(schema::LAST_TAGS, &row_key, &encode(&last))).unwrap();
+
     let tables = [schema::META, schema::BUCKET, schema::USED_ELSEWHERE];
     let of_groups = super::groups::samples().map(|core| tables_text(&core, &tables));
     (rows_text(core) + &of_groups.concat(), commands_text)

@@ -19,11 +19,11 @@ use crate::state::multipart::runs_contain;
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
     BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, HOLDER, KEY,
-    KeyRow, LOAN, LoanRow, NULL_VERSION, PART, PAST, PartRow, SCHEDULE, SESSION, SESSION_NONCE,
-    SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP, SessionRow, SnapshotRow, StagedRow,
-    SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK,
-    Work, WorkRow, bucket_of_row_key, document_row_key, holder_of_row_key, snapshot_of_row_key,
-    version_order_of,
+    KeyRow, LAST_TAGS, LOAN, LastTagsRow, LoanRow, NULL_VERSION, PART, PAST, PartRow, SCHEDULE,
+    SESSION, SESSION_NONCE, SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP, SessionRow,
+    SnapshotRow, StagedRow, SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME,
+    VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key,
+    holder_of_row_key, snapshot_of_row_key, version_order_of,
 };
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
@@ -362,6 +362,9 @@ fn check_snapshots(view: &ReadView) {
         if let Some(account) = row.counted_for {
             *counts.entry(account.0.into_bytes()).or_default() += 1;
         }
+    }
+    for (row_key, _) in all::<LastTagsRow>(view, LAST_TAGS) {
+        assert!(view.contains(HOLDER, &row_key).unwrap(), "last tags go with their saved rows");
     }
     assert_eq!(all::<u64>(view, SNAPSHOT_COUNT), Vec::from_iter(counts), "accounts count them");
 

@@ -122,6 +122,12 @@ impl ActionPatterns {
         Action::ALL.iter().copied().filter(is_named).collect()
     }
 
+    /// Returns whether the statement names an action, whose name is given in lower case.
+    pub(super) fn matches_in_any_case(&self, name: &str) -> bool {
+        let lower = |texts: &[String]| texts.iter().map(|it| it.to_ascii_lowercase()).collect();
+        Self { included: lower(&self.included), excluded: lower(&self.excluded) }.matches(name)
+    }
+
     /// Returns whether MinIO applies the statement to the requests for which Ferrozone asks about
     /// this action. An action that MinIO lacks goes by its own name.
     pub(super) fn decides(&self, action: Action, is_denial: bool) -> bool {

@@ -126,8 +126,11 @@ impl MinioStatement {
             }));
         }
 
+        let of_snapshots =
+            ActionSet::of_snapshots_denied(|name| is_denial && patterns.matches_in_any_case(name));
         Self {
-            actions: ActionSet::of(|action| patterns.decides(action, is_denial)),
+            actions: ActionSet::of(|action| patterns.decides(action, is_denial))
+                .union(of_snapshots),
             paths: included.iter().chain(&excluded).filter_map(path).collect(),
             has_not_resource: !excluded.is_empty(),
             is_of_bucket,
@@ -154,19 +157,10 @@ impl MinioStatement {
             return ConditionMatch::No;
         }
 
-        let mut result = ConditionMatch::Yes;
-        for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
-            let holds = match is_ignored {
-                true => (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work)),
-                false => condition.holds(on_aws, context, work),
-            };
-            match holds {
-                Some(true) => {}
-                Some(false) => return ConditionMatch::No,
-                None => result = ConditionMatch::Unknown,
-            }
-        }
-        result
+        on_aws.all_hold(context, |position, on_aws| match is_ignored {
+            true => on_aws.result(context, work),
+            false => self.conditions.get(position)?.holds(on_aws, context, work),
+        })
     }
 
     /// Like [`Self::applies`], but AWS's reading of the actions and resources does not count.
@@ -185,23 +179,18 @@ impl MinioStatement {
 
         // If one reading has this result, the other one does not count.
         let stricter = Some(on_aws.effect == Effect::Deny);
-        let mut result = ConditionMatch::Yes;
-        for (condition, on_aws) in self.conditions.iter().zip(&on_aws.conditions) {
-            let mut holds = condition.holds(on_aws, context, work);
+        on_aws.all_hold(context, |position, on_aws| {
+            let condition = self.conditions.get(position)?;
+            let holds = condition.holds(on_aws, context, work);
             // Such a condition is why the block of public access lets the policy pass.
             let keeps_private = self.is_of_bucket && on_aws.fixes_origin();
-            if holds != stricter && (keeps_private || !condition.is_verified(on_aws, context, work))
+            if holds == stricter || (!keeps_private && condition.is_verified(on_aws, context, work))
             {
-                let other = (!on_aws.is_unknown(context)).then(|| on_aws.holds(context, work));
-                holds = if other == stricter { other } else { holds.and(other) };
+                return holds;
             }
-            match holds {
-                Some(true) => {}
-                Some(false) => return ConditionMatch::No,
-                None => result = ConditionMatch::Unknown,
-            }
-        }
-        result
+            let other = on_aws.result(context, work);
+            if other == stricter { other } else { holds.and(other) }
+        })
     }
 
     /// Returns whether the request has no signature, and this statement of a bucket's policy can

@@ -370,6 +370,7 @@ impl Case {
     /// sets.
     fn ask(&self, is_complete: bool) -> AccessVerdict {
         let object = ObjectAccessInfo {
+            last_tags: None,
             owner: self.object_owner,
             acl: self.object_acl.as_ref(),
             tags: &self.object_tags,

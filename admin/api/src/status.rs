@@ -221,6 +221,12 @@ pub struct Damage {
     /// away.
     #[serde(default)]
     pub unreachable: KeyList,
+    /// Those of `unreadable_keys` whose encryption key was lost in a recovery.
+    #[serde(default)]
+    pub undecryptable: KeyList,
+    /// Whether the search for such keys is still in progress.
+    #[serde(default)]
+    pub is_checking_encryption: bool,
     /// Keys whose data is intact, but has fewer replicas or shards than it should. Status leaves
     /// this empty.
     #[serde(default)]

@@ -4,6 +4,7 @@
 //! * They are only unreachable while a datanode or disk that may have the data is away. The same
 //!   holds for all keys of a container without a reachable replica.
 //! * Keys with other damaged or missing data are at risk until repair has restored it.
+//! * Keys whose encryption key is gone are lost too.
 //! * Keys in containers with too few replicas are under-replicated.
 //! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the
 //!   key.
@@ -73,12 +74,18 @@ fn containers_with(health: ContainerHealth, after: ContainerId) -> ListContainer
 
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
 pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Damage> {
-    let (rows, silent) = context.om_partial(ListDamagedRows { max: PAGE_MAX }).await?;
+    let (mut rows, silent) = context.om_partial(ListDamagedRows { max: PAGE_MAX }).await?;
 
     // A block that repair gives up meanwhile moves from the first list to the second.
     let mut at_risk = keys(context, DamageScope::SomeReplicas, enough, &silent).await?;
     let (mut lost, mut unreachable) = unreadable_keys(context, enough, &silent).await?;
     add_keys_of_missing(context, &mut lost, &mut unreachable, enough, &silent).await?;
+
+    let encrypted = rows.undecryptable.take().unwrap_or_default();
+    let named = encrypted.rows.into_iter().map(|row| KeyRef { bucket: row.bucket, key: row.key });
+    let undecryptable = KeySet { keys: named.collect(), has_more: encrypted.has_more };
+    lost.keys.extend(undecryptable.keys.iter().cloned());
+    lost.has_more |= undecryptable.has_more;
     let (lost, mut unreachable) = (lost.into_list(), unreachable.into_list());
 
     // Each key is named once, by its worst block.
@@ -93,6 +100,8 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
         rows,
         at_risk,
         unreachable,
+        undecryptable: undecryptable.into_list(),
+        is_checking_encryption: encrypted.is_pending,
         under_replicated: KeyList::default(),
         silent_om_groups: silent,
     })

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use admin_api::{
-    ClusterStatus, Damage, GetStatus, KeyRef, OmGroupStatus, Problem, ProblemCode, Service,
+    ClusterStatus, Damage, GetStatus, KeyList, KeyRef, OmGroupStatus, Problem, ProblemCode, Service,
 };
 use client::router::Merge;
 use futures_util::future::{join, join_all};
@@ -460,6 +460,7 @@ pub(crate) fn diagnose(
     if let Some(damage) = &mut status.damage {
         damage.has_more_keys |= damage.unreadable_keys.len() > KEYS_NAMED_MAX;
         damage.unreadable_keys.truncate(KEYS_NAMED_MAX);
+        damage.undecryptable.truncate(KEYS_NAMED_MAX);
         damage.rows.rows.truncate(KEYS_NAMED_MAX);
     }
     status
@@ -582,7 +583,31 @@ fn check_damage(
     repair: Option<&RepairInfo>,
     problems: &mut Vec<Problem>,
 ) {
-    let keys = &damage.unreadable_keys;
+    let KeyList { keys: undecryptable, has_more } = &damage.undecryptable;
+    if !undecryptable.is_empty() || *has_more {
+        let (more, number) =
+            (if *has_more { "more than " } else { "" }, undecryptable.len() as u64);
+        problems.push(critical(
+            ProblemCode::KeysUnreadable,
+            format!(
+                "{more}{number} {} cannot be read, because a recovery has lost the encryption key: {}",
+                plural(number, "object"),
+                named(undecryptable)
+            ),
+            "keep all backups and the directories replaced-* on all nodes, which may still have \
+             the key (docs/recovery.md#lost-encryption-keys). List the objects with: ferrozone \
+             admin damage",
+        ));
+    } else if damage.is_checking_encryption {
+        problems.push(warning(
+            ProblemCode::CheckFailed,
+            "the search for objects whose encryption key was lost in the recovery is not finished",
+            "keep the directories replaced-* until it is: ferrozone admin reconcile status",
+        ));
+    }
+
+    let mut keys = damage.unreadable_keys.clone();
+    keys.retain(|key| undecryptable.binary_search(key).is_err());
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "more than " } else { "" };
         let number = keys.len() as u64;
@@ -592,7 +617,7 @@ fn check_damage(
                 "{more}{number} {} cannot be read, because data is damaged or missing and no \
                  datanode has a whole copy: {}",
                 plural(number, "object"),
-                named(keys)
+                named(&keys)
             ),
             "put them again from a copy of yours. Without one, first download what can still be \
              read of them; all of them: ferrozone admin damage",
@@ -1181,7 +1206,7 @@ pub(crate) mod tests {
             bucket: Some("b".to_owned()),
             key: Some(format!("{number:04}")),
         };
-        let rows = wire::operator::DamagedRows { count: 0, rows: Vec::new() };
+        let rows = wire::operator::DamagedRows::default();
         let mut status = status_of(overview(1, None));
         status.damage = Some(Damage {
             silent_om_groups: Vec::new(),
@@ -1191,6 +1216,8 @@ pub(crate) mod tests {
             at_risk: Default::default(),
             unreachable: Default::default(),
             under_replicated: Default::default(),
+            undecryptable: Default::default(),
+            is_checking_encryption: false,
         });
 
         let status = diagnose(status, &BTreeSet::new(), 0, 90);

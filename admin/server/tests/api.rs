@@ -283,9 +283,7 @@ impl OmService for FakeServices {
                 blocks: Vec::new(),
                 is_truncated: false,
             }),
-            Q::ListDamagedRows(_) => {
-                OmReply::ListDamagedRows(DamagedRows { count: 0, rows: Vec::new() })
-            }
+            Q::ListDamagedRows(_) => OmReply::ListDamagedRows(DamagedRows::default()),
             Q::ListKeysOfBlocks(list) => OmReply::ListKeysOfBlocks(
                 list.blocks
                     .into_iter()

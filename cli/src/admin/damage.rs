@@ -32,8 +32,11 @@ pub(super) async fn delete(
 }
 
 pub(super) fn text(damage: &Damage) -> String {
-    let keys = &damage.unreadable_keys;
-    let has_keys = damage.names_keys() || !damage.under_replicated.keys.is_empty();
+    let mut keys = damage.unreadable_keys.clone();
+    keys.retain(|key| damage.undecryptable.keys.binary_search(key).is_err());
+    let has_keys = damage.names_keys()
+        || !damage.under_replicated.keys.is_empty()
+        || damage.is_checking_encryption;
     if !has_keys && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
@@ -45,7 +48,17 @@ pub(super) fn text(damage: &Damage) -> String {
         let head = "Lost objects: no replica has all of their data intact. Put them again from a \
                     copy.\nThe damage may be in an older version, so give one up only after its \
                     download has failed.";
-        parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
+        parts.push(format!("{head}\n\n{}{more}", key_table(&keys)));
+    }
+
+    if damage.is_checking_encryption {
+        parts.push("The search for objects whose encryption key is lost is not finished.\n".into());
+    }
+    if !damage.undecryptable.keys.is_empty() {
+        let more = if damage.undecryptable.has_more { "There are more.\n" } else { "" };
+        let head = "Lost objects: a recovery has lost their encryption key.\nA backup or a \
+                    directory replaced-* may still have it (docs/recovery.md#lost-encryption-keys).";
+        parts.push(format!("{head}\n\n{}{more}", key_table(&damage.undecryptable.keys)));
     }
 
     if !damage.unreachable.keys.is_empty() {
@@ -109,7 +122,9 @@ mod tests {
             at_risk: Default::default(),
             unreachable: Default::default(),
             under_replicated: Default::default(),
-            rows: DamagedRows { count: 1, rows: vec![row] },
+            undecryptable: Default::default(),
+            is_checking_encryption: false,
+            rows: DamagedRows { count: 1, rows: vec![row], undecryptable: None },
         };
 
         assert_eq!(
@@ -121,8 +136,7 @@ mod tests {
              key    b       y\n"
         );
 
-        (damage.unreadable_keys, damage.rows) =
-            (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
+        (damage.unreadable_keys, damage.rows) = (Vec::new(), DamagedRows::default());
         assert_eq!(text(&damage), "No object is known to be lost or at risk.\n");
 
         damage.silent_om_groups.push(wire::ids::OmGroupId(2));

@@ -364,10 +364,12 @@ mod tests {
                 silent_om_groups: Vec::new(),
                 unreadable_keys: Vec::new(),
                 has_more_keys: false,
-                rows: DamagedRows { count: 0, rows: Vec::new() },
+                rows: DamagedRows::default(),
                 at_risk: Default::default(),
                 unreachable: Default::default(),
                 under_replicated: Default::default(),
+                undecryptable: Default::default(),
+                is_checking_encryption: false,
             },
         }
     }

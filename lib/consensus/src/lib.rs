@@ -95,7 +95,7 @@ pub use error::{
 };
 pub use group::open::read_log;
 pub use group::{Group, GroupStatus, Leadership, Priority};
-pub use machine::{CommandSummary, Entry, Restoration, StateMachine};
+pub use machine::{CommandSummary, Entry, PreservedRow, Restoration, StateMachine};
 pub use packet::{is_packet, receiver_of_batch, receiver_of_snapshot};
 pub use peer::{Lane, PeerEndpoint, PeerTransport, SnapshotStream};
 pub use quarantine::is_outvoted;

@@ -20,8 +20,11 @@ pub struct Entry<'a> {
     pub command: &'a [u8],
 }
 
+/// The key and the value of a row that a recovery must not lose, such as an encryption key.
+pub type PreservedRow = (Vec<u8>, Vec<u8>);
+
 /// How a recovered group begins its new era.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Restoration {
     /// The time.
     pub now_ms: UnixMs,
@@ -33,6 +36,9 @@ pub struct Restoration {
     pub is_confirmed: bool,
     /// The OM groups that the stamps name, which the rows may not know. Bit N stands for group N.
     pub om_groups: u32,
+    /// The preserved rows of all sources, including those that are not recovered. Rows of states
+    /// come before those of log entries.
+    pub preserved: Vec<PreservedRow>,
 }
 
 /// What the report of a recovery says about a command.
@@ -44,6 +50,8 @@ pub struct CommandSummary {
     pub change: Option<String>,
     /// As [`StateMachine::notable_row`], for a row that it writes.
     pub notable: Option<String>,
+    /// What it adds to a row that [`StateMachine::is_preserved`].
+    pub preserved: Option<PreservedRow>,
 }
 
 /// The deterministic core of a replicated service.
@@ -108,6 +116,12 @@ pub trait StateMachine: Send + 'static {
     /// Returns a name by which the report of a recovery must mention a row, if it must.
     fn notable_row(_table: &str, _row_key: &[u8], _value: &[u8]) -> Option<String> {
         None
+    }
+
+    /// Returns whether a recovery must hand a row to [`Self::restored`], in whichever state or backup
+    /// it finds that row.
+    fn is_preserved(_table: &str, _row_key: &[u8]) -> bool {
+        false
     }
 
     /// Called with the recovered rows at start, before any command is applied, and again whenever a

@@ -31,7 +31,7 @@ use self::sources::{Base, LogRange, MachineFacts};
 use crate::config::GroupConfig;
 use crate::error::{OpenError, RestoreError};
 use crate::history::{self, Judgement};
-use crate::machine::{Restoration, StateMachine};
+use crate::machine::{PreservedRow, Restoration, StateMachine};
 use crate::members::VoterSets;
 
 /// Maximum number of entries that a group logs per millisecond, on average. Services name things by
@@ -142,6 +142,15 @@ impl GroupSurvey {
                 return plan;
             }
         }
+    }
+
+    /// Returns the preserved rows of all states and snapshots, the newest first, and then those of
+    /// all log entries.
+    pub fn preserved(&self) -> Vec<PreservedRow> {
+        let mut bases: Vec<_> = self.bases.iter().collect();
+        bases.sort_by_key(|base| std::cmp::Reverse(base.cursor.index));
+        let of_bases = bases.into_iter().flat_map(|base| &base.preserved);
+        of_bases.chain(self.ranges.iter().flat_map(|range| &range.preserved)).cloned().collect()
     }
 
     /// Returns the replicas that can start as they are, each with its raft id and what its own log gives.

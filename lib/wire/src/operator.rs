@@ -668,13 +668,28 @@ pub struct ListDamagedRows {
 }
 
 /// The answer to [`ListDamagedRows`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedRows {
     /// The number of all damaged rows.
     pub count: u64,
     /// The first of these rows.
     pub rows: Vec<DamagedRow>,
+    /// The rows of objects that cannot be decrypted. The admin API reports them as lost keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(skip))]
+    pub undecryptable: Option<UndecryptableRows>,
+}
+
+/// Objects whose encryption key was lost in a recovery of OM group 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndecryptableRows {
+    /// The first of them.
+    pub rows: Vec<DamagedRow>,
+    /// Whether there are more.
+    pub has_more: bool,
+    /// Whether the search after the last recovery is still in progress.
+    pub is_pending: bool,
 }
 
 /// A damaged row of OM.

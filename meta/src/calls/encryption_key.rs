@@ -75,13 +75,19 @@ pub(super) fn open(
     call: &OpenDataKey,
     row: &EncryptionKeyRow,
 ) -> Result<DataKey, CallError> {
-    let version = call.sealed.split_first_chunk().and_then(|(index, sealed)| {
-        Some((row.versions.get(u32::from_be_bytes(*index) as usize)?, sealed))
-    });
-    let unknown =
-        || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
-    let (version, sealed) = version.ok_or_else(unknown)?;
-    Ok(om.sealer().open_data_key(&call.key, version, sealed).ok_or_else(wrong_cluster_key)?)
+    let malformed = || Failure::new(Status::Internal, "a sealed data key is too short");
+    let (index, sealed) = call.sealed.split_first_chunk().ok_or_else(malformed)?;
+
+    // A recovery may have moved the version. Sealing is authenticated, so no other one opens it.
+    let named = row.versions.get(u32::from_be_bytes(*index) as usize);
+    let mut versions = named.into_iter().chain(&row.versions);
+    match versions.find_map(|version| om.sealer().open_data_key(&call.key, version, sealed)) {
+        Some(data_key) => Ok(data_key),
+        None if row.versions.iter().all(|version| om.sealer().opens(&call.key, version)) => {
+            Err(Rejection::NoSuchEncryptionKey(call.key.clone()).into())
+        }
+        None => Err(wrong_cluster_key().into()),
+    }
 }
 
 impl Handle for ChangeEncryptionKey {

@@ -127,7 +127,13 @@ impl Handle for PreviewLifecycle {
 impl Handle for ListDamagedRows {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<DamagedRows, CallError> {
         let known = memory.damaged_rows();
-        om.read_many(false, move |view| damaged_rows(view, &known, self.max.min(PAGE_MAX))).await
+        let findings = memory.reconciliation.encryption_findings();
+        let read = move |view: &ReadView| {
+            let undecryptable = crate::workers::undecryptable_rows(view, &findings)?;
+            let damaged = damaged_rows(view, &known, self.max.min(PAGE_MAX))?;
+            Ok(DamagedRows { undecryptable, ..damaged })
+        };
+        om.read_many(false, read).await
     }
 }
 
@@ -244,7 +250,7 @@ fn damaged_rows(
     known: &[(&'static str, Vec<u8>)],
     max: u32,
 ) -> Result<DamagedRows, StateError> {
-    let mut found = DamagedRows { count: 0, rows: Vec::new() };
+    let mut found = DamagedRows::default();
     for (name, row_key) in known {
         let Some(table) = TABLES.iter().find(|table| table.name() == *name) else { continue };
         if !matches!(view.get(*table, row_key), Err(StoreError::Corrupt { .. })) {

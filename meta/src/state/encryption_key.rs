@@ -1,16 +1,22 @@
 //! Encryption keys. Each has versions: the last one seals new data keys, and each opens those that
 //! it has sealed.
 //!
-//! Versions are only added, so a sealed data key names its version by its place in the list.
+//! Versions are only added, and a sealed data key names its version by its place in the list.
+//!
+//! Objects in other OM groups outlive a restore of group 0, which has the keys. So a recovery adds
+//! every version that it finds in any state, backup or log. Such a version may get another place
+//! than it had, which is why the place is only a hint.
 //!
 //! Not here: their material, which is sealed before the command is logged (see `seal`).
 
-use consensus::StoreError;
-use wire::om::{EncryptionKeyChange, Rejection, SealDataKey};
+use consensus::{PreservedRow, StoreError, WriteBatch};
+use wire::clock::UnixMs;
+use wire::om::{EncryptionKeyChange, Rejection, SealDataKey, UserId};
 
 use crate::state::command::{Apply, SetEncryptionKey};
 use crate::state::schema::{
-    ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key,
+    ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key, decode,
+    encode,
 };
 use crate::state::{RowsExt, StateError, Txn, end_of};
 
@@ -51,6 +57,52 @@ pub(crate) fn list(rows: &impl RowsExt) -> Result<Vec<(String, EncryptionKeyRow)
         rows.rows::<EncryptionKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), LISTED_MAX)?;
     let name = |row_key: &[u8]| String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned();
     Ok(found.into_iter().map(|(row_key, row)| (name(&row_key), row)).collect())
+}
+
+pub(crate) fn is_key_row(table: &str, row_key: &[u8]) -> bool {
+    table == ACCESS.name() && row_key.starts_with(&access_row_key(ACCESS_ENCRYPTION_KEY, ""))
+}
+
+/// Returns a row with the version that a logged command adds, if it adds one.
+pub(crate) fn added_by(command: &SetEncryptionKey, created_ms: UnixMs) -> Option<PreservedRow> {
+    let owner = match command.change {
+        EncryptionKeyChange::Create => command.owner.clone(),
+        // If no other source names the owner, the key opens its objects but encrypts for nobody.
+        EncryptionKeyChange::Rotate => Some(UserId(String::new())),
+        EncryptionKeyChange::Disable | EncryptionKeyChange::Enable => return None,
+    };
+    let versions = vec![EncryptionKeyVersion { created_ms, sealed: command.sealed.clone() }];
+    let row = EncryptionKeyRow { is_enabled: true, versions, owner };
+    Some((access_row_key(ACCESS_ENCRYPTION_KEY, &command.key), encode(&row)))
+}
+
+/// Adds the keys and versions that the recovered rows lack.
+pub(crate) fn preserve(
+    batch: &mut WriteBatch<'_>,
+    found: &[PreservedRow],
+) -> Result<(), StoreError> {
+    for (row_key, value) in found {
+        let Ok(found) = decode::<EncryptionKeyRow>(ACCESS, row_key, value) else { continue };
+        let mut row = match batch.row::<EncryptionKeyRow>(ACCESS, row_key) {
+            Ok(Some(row)) => row,
+            Ok(None) => found.clone(),
+            Err(StoreError::Corrupt { .. }) => {
+                batch.discard(ACCESS, row_key)?;
+                found.clone()
+            }
+            Err(error) => return Err(error),
+        };
+
+        // The newest version must be the last one, because that seals new data keys.
+        for version in found.versions {
+            if row.versions.iter().all(|known| known.sealed != version.sealed) {
+                let older = row.versions.iter().rposition(|it| it.created_ms <= version.created_ms);
+                row.versions.insert(older.map_or(0, |at| at + 1), version);
+            }
+        }
+        batch.put(ACCESS, row_key, &encode(&row))?;
+    }
+    Ok(())
 }
 
 impl Apply for SetEncryptionKey {
@@ -138,6 +190,31 @@ mod tests {
         assert_eq!(change(&mut core, Enable), Reply::Done);
         assert_eq!(get(&core.view(), "a").unwrap().versions.len(), 2);
         assert_eq!(list(&core.view()).unwrap()[0].0, "a");
+    }
+
+    #[test]
+    fn a_recovery_adds_the_versions_of_other_sources_in_order() {
+        let mut core = TestState::new();
+        change(&mut core, EncryptionKeyChange::Create);
+        let logged = |key: &str, change, material, at_ms: u64| {
+            let (key, sealed) = (key.to_owned(), ByteBuf::from(vec![material]));
+            let command = SetEncryptionKey { key, change, sealed, owner: None };
+            added_by(&command, u64::MAX / 2 + at_ms).unwrap()
+        };
+        let found = [
+            logged("a", EncryptionKeyChange::Rotate, 3, 3),
+            logged("a", EncryptionKeyChange::Create, 1, 1),
+            logged("a", EncryptionKeyChange::Rotate, 2, 2),
+            logged("b", EncryptionKeyChange::Rotate, 4, 4),
+        ];
+        core.store.write(|batch| preserve(batch, &found)).unwrap();
+
+        let materials = |name| {
+            Vec::from_iter(get(&core.view(), name).unwrap().versions.iter().map(|it| it.sealed[0]))
+        };
+        assert_eq!((materials("a"), materials("b")), (vec![1, 2, 3], vec![4]));
+        assert_eq!(get(&core.view(), "a").unwrap().owner, None);
+        assert!(get(&core.view(), "b").unwrap().owner.is_some(), "it must not become shared");
     }
 
     #[test]

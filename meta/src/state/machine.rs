@@ -93,6 +93,10 @@ impl StateMachine for OmState {
         summary::locked_bucket(table, row_key, value)
     }
 
+    fn is_preserved(table: &str, row_key: &[u8]) -> bool {
+        super::encryption_key::is_key_row(table, row_key)
+    }
+
     fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {
         *self = Self {
             clock: view.row(META, META_CLOCK)?.unwrap_or_default(),

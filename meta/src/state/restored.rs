@@ -33,7 +33,8 @@ pub(super) fn begin(
     batch: &mut WriteBatch<'_>,
     restoration: Restoration,
 ) -> Result<(), StoreError> {
-    let Restoration { now_ms, floor, is_open, is_confirmed, om_groups } = restoration;
+    let Restoration { now_ms, floor, is_open, is_confirmed, om_groups, preserved } = restoration;
+    super::encryption_key::preserve(batch, &preserved)?;
     if !is_confirmed {
         batch.put(META, META_RESTORED, &encode(&now_ms))?;
         batch.put(META, META_RESTORED_HERE, &encode(&now_ms))?;

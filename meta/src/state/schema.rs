@@ -992,6 +992,19 @@ pub(crate) struct ReconciliationRow {
     /// Containers with live blocks that SCM does not have.
     #[serde(default)]
     pub(crate) gone: BTreeSet<ContainerId>,
+    /// From feature level 6, in a further OM group after a recovery of group 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) encryption: Option<EncryptionFindings>,
+}
+
+/// The result of a search for objects whose encryption key is lost.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EncryptionFindings {
+    /// The floor of group 0's era when the search began.
+    pub(crate) era_floor: u64,
+    /// The table and the row key of each object, and its version.
+    pub(crate) lost: Vec<(String, ByteBuf, VersionId)>,
+    pub(crate) has_more: bool,
 }
 
 /// Where the search for what lifecycle rules remove continues in a bucket.

@@ -30,7 +30,11 @@ pub(crate) fn describe(command: &[u8]) -> CommandSummary {
         Command::SetObjectLock(body) => Some(body.bucket.name.to_string()),
         _ => None,
     };
-    CommandSummary { time_ms: Some(stamp.wall_ms), change: change_of(command), notable }
+    let preserved = match &command {
+        Command::SetEncryptionKey(body) => super::encryption_key::added_by(body, stamp.wall_ms),
+        _ => None,
+    };
+    CommandSummary { time_ms: Some(stamp.wall_ms), change: change_of(command), notable, preserved }
 }
 
 fn change_of(command: Command) -> Option<String> {

@@ -15,6 +15,7 @@
 //! Not here: what the commands do (see `state`).
 
 mod age;
+mod encryption_audit;
 mod group_report;
 mod inspection;
 pub(crate) mod journal_quota;
@@ -37,6 +38,7 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::hold;
 
+pub(crate) use encryption_audit::undecryptable_rows;
 pub(crate) use lease_keeper::extra_lease;
 pub(crate) use lifecycle::{
     LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,

@@ -16,6 +16,9 @@
 //! SCM's leader knows only from these lists which blocks were in containers that are gone. Such
 //! lists are repeated each minute, so that status names their keys under a new leader too.
 //!
+//! After a recovery of OM group 0, each pass also looks for objects whose encryption key is lost
+//! (see `encryption_audit`).
+//!
 //! Not here: what is an orphan (see `state::orphan`), what happens about missing blocks (SCM).
 
 use std::collections::BTreeSet;
@@ -35,13 +38,16 @@ use wire::scm::{CheckBlocks, ContainerState};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
+use super::encryption_audit::{self, EncryptionAudit};
 use super::inspection::list_live_within;
 use super::reclaim::propose;
 use super::{STEPS_MAX, spec};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{FreeOrphans, NoteReconciliation};
-use crate::state::schema::{BLOCK, META, META_RECONCILIATION, ReconciliationRow};
+use crate::state::schema::{
+    BLOCK, EncryptionFindings, META, META_RECONCILIATION, ReconciliationRow,
+};
 use crate::state::{RowsExt, hold, orphan};
 
 /// The name of the worker.
@@ -81,6 +87,7 @@ struct PassState {
     gone: BTreeSet<ContainerId>,
     /// The containers of the next partial pass.
     requested: BTreeSet<ContainerId>,
+    encryption: EncryptionFindings,
 }
 
 impl PassState {
@@ -106,6 +113,11 @@ impl ReconciliationMemory {
     pub(crate) fn progress(&self) -> (bool, Option<ReconciliationPass>) {
         let state = self.state.lock();
         (state.is_running || state.is_due(), state.last.clone())
+    }
+
+    /// Returns the result of the last search for objects whose encryption key is lost.
+    pub(crate) fn encryption_findings(&self) -> EncryptionFindings {
+        self.state.lock().encryption.clone()
     }
 
     /// Returns the pass that must begin, if any, and marks it as running.
@@ -178,6 +190,8 @@ struct Pass {
     /// When the position is stored next, in steady milliseconds.
     save_ms: u64,
     is_partial: bool,
+    /// The search for undecryptable objects, with which a complete pass begins.
+    audit: EncryptionAudit,
 }
 
 /// Judges the waiting candidates and sends one list in each turn.
@@ -201,12 +215,16 @@ impl Reconciliation {
     fn load(&mut self, om: &Om) -> Result<(), Failure> {
         let stored = om.applied_view()?.row(META, META_RECONCILIATION);
         let stored = stored.inspect_err(|error| drop(om.fault(error))).unwrap_or_default();
-        let ReconciliationRow { running, last, is_requested, gone } = stored.unwrap_or_default();
+        let ReconciliationRow { running, last, is_requested, gone, encryption } =
+            stored.unwrap_or_default();
+        let encryption = encryption.unwrap_or_default();
+        let must_search = encryption_audit::is_pending(&om.applied_view()?, &encryption)
+            .map_err(|error| om.fault(&error))?;
 
         {
             let mut state = self.memory.reconciliation.state.lock();
-            state.is_requested |= is_requested;
-            state.gone = gone;
+            state.is_requested |= is_requested || (must_search && running.is_none());
+            (state.gone, state.encryption) = (gone, encryption);
         }
         self.memory.reconciliation.set_last(last, pause_ms(om)?, running.is_some());
         self.pass = running.map(|(finished, found)| Pass {
@@ -252,6 +270,14 @@ impl Worker for Reconciliation {
             let running = Some((pass.finished, pass.found.clone()));
             save(om, memory, running, memory.reconciliation.progress().1).await?;
             pass.save_ms = steady_ms() + SAVE_INTERVAL_MS;
+        }
+
+        if !pass.is_partial && !pass.audit.is_finished() {
+            let checked = pass.audit.step(om).await?;
+            if let Some(findings) = pass.audit.take_findings() {
+                memory.reconciliation.state.lock().encryption = findings;
+            }
+            return Ok(Progress { has_more: true, ..Progress::done(checked) });
         }
 
         // The keys come with the first comparison of leases, which notices an OM that began anew.
@@ -317,6 +343,8 @@ async fn save(
             last,
             is_requested: state.is_requested,
             gone: state.gone.clone(),
+            encryption: encryption_audit::to_store(&state.encryption)
+                .filter(|_| om.group().status().level >= FeatureLevel::V0_5),
         }
     };
     match propose(om, NoteReconciliation { progress }).await {

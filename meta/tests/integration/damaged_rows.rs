@@ -249,7 +249,7 @@ async fn a_key_with_a_damaged_row_is_found_and_goes_with_the_blocks_it_alone_had
     let found = damaged_rows(&fixture).await;
     let named =
         DamagedRow { table: "key".into(), bucket: Some("first".into()), key: Some("hurt".into()) };
-    assert_eq!(found, DamagedRows { count: 1, rows: vec![named] });
+    assert_eq!(found, DamagedRows { count: 1, rows: vec![named], undecryptable: None });
     assert!(matches!(
         listed(&fixture, &bucket).await,
         Err(CallError::Rejected(Rejection::DamagedRow))

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::bail;
-use consensus::{GroupSurvey, RecoveryPlan};
+use consensus::{GroupSurvey, PreservedRow, RecoveryPlan};
 use platform::disk::BlockFile;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
@@ -69,6 +69,10 @@ struct GroupFindings {
     plan: Option<RecoveryPlan>,
     /// The backup on another node that reaches further: address, disk, end and time.
     to_fetch: Option<(HostPort, String, Position, UnixMs)>,
+    /// With `--only`, a backup on another node that is fetched for its encryption keys alone.
+    with_keys: Option<(HostPort, String, Position, UnixMs)>,
+    /// The encryption keys in all that was read, whether or not it is recovered.
+    preserved: Vec<PreservedRow>,
     /// All positions that are known to have been committed.
     evidence: Vec<NamedPosition>,
     /// Whether the group can elect a leader that has them all.
@@ -140,6 +144,18 @@ impl Recovery {
         evidence
             .extend(all.plans().iter().map(|plan| (plan.source().to_owned(), plan.committed())));
 
+        let mut preserved = all.preserved();
+        preserved.extend(chosen.iter().flat_map(GroupSurvey::preserved));
+        let mut with_keys = None;
+        if group == Group::OM {
+            preserved.extend(sources::keys_in_archives(&self.config, &self.local).await?);
+            let newest = all.plans().first().map(|plan| plan.end().rank());
+            let remote = self.remote.iter().filter(|_| may_fetch && self.options.is_only);
+            let backups = remote.flat_map(|it| it.backups(group, &RecoveryOptions::default()));
+            with_keys =
+                backups.filter(|it| Some(it.2.rank()) > newest).max_by_key(|it| it.2.rank());
+        }
+
         let survey = chosen.unwrap_or(all);
         let plans = survey.plans();
         let plan = plans.first().cloned();
@@ -197,7 +213,16 @@ impl Recovery {
         });
         let can_start =
             can_start || (lacks_scm && self.remote.iter().any(|it| it.leader(group).is_some()));
-        Ok(GroupFindings { group, survey, plan, to_fetch, evidence, can_start })
+        Ok(GroupFindings {
+            group,
+            survey,
+            plan,
+            to_fetch,
+            with_keys,
+            preserved,
+            evidence,
+            can_start,
+        })
     }
 
     /// Returns all stamps, each with its disk, note or node.
@@ -287,7 +312,9 @@ impl Recovery {
 
     /// Returns whether a backup must be fetched from another node first.
     pub fn needs_fetch(&self) -> bool {
-        self.groups.iter().any(|findings| findings.to_fetch.is_some())
+        self.groups
+            .iter()
+            .any(|findings| findings.to_fetch.is_some() || findings.with_keys.is_some())
     }
 
     /// Returns whether a stamp or a note proves entries beyond what is recovered.

@@ -74,6 +74,12 @@ impl Merge for DamagedRows {
     fn merge(&mut self, other: Self) {
         self.count += other.count;
         self.rows.extend(other.rows);
+        if let Some(other) = other.undecryptable {
+            let own = self.undecryptable.get_or_insert_default();
+            own.rows.extend(other.rows);
+            own.has_more |= other.has_more;
+            own.is_pending |= other.is_pending;
+        }
     }
 }
 

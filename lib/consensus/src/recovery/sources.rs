@@ -19,7 +19,7 @@ use crate::backup::files::{BackupFile, ENTRIES, SNAPSHOT};
 use crate::error::{OpenError, RestoreError, SnapshotError};
 use crate::history;
 use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
-use crate::machine::{CommandSummary, StateMachine};
+use crate::machine::{CommandSummary, PreservedRow, StateMachine};
 use crate::members::{Membership, VoterSets};
 use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::quarantine::QUARANTINE_FILE;
@@ -34,12 +34,20 @@ pub(crate) struct MachineFacts {
     history: Option<Table>,
     pub(super) describe: fn(&[u8]) -> CommandSummary,
     notable_row: fn(&str, &[u8], &[u8]) -> Option<String>,
+    is_preserved: fn(&str, &[u8]) -> bool,
 }
 
 impl MachineFacts {
     pub(super) fn of<M: StateMachine>(group: &str, cluster_id: Uuid) -> Self {
         let (group, history) = (group.to_owned(), M::HISTORY);
-        Self { group, cluster_id, history, describe: M::describe, notable_row: M::notable_row }
+        Self {
+            group,
+            cluster_id,
+            history,
+            describe: M::describe,
+            notable_row: M::notable_row,
+            is_preserved: M::is_preserved,
+        }
     }
 
     fn refuse_foreign(&self, disk: &dyn DiskIo, found: Uuid) -> Result<(), OpenError> {
@@ -64,6 +72,7 @@ pub(crate) struct Base {
     pub(super) cursor: LogCursor,
     pub(super) history: BTreeMap<Vec<u8>, u64>,
     pub(super) notable: BTreeSet<String>,
+    pub(super) preserved: Vec<PreservedRow>,
     pub(super) voters: VoterSets,
     /// Whether all its rows are known to be right.
     pub(super) is_intact: bool,
@@ -91,6 +100,7 @@ impl Base {
             cursor,
             history: BTreeMap::new(),
             notable: BTreeSet::new(),
+            preserved: Vec::new(),
             voters: VoterSets::new(all, &roles.voters, &roles.voters_outgoing),
             is_intact: true,
             blocked_index: None,
@@ -110,6 +120,9 @@ impl Base {
             self.history.extend(history::index_of(value).map(|index| (row_key.to_vec(), index)));
         }
         self.notable.extend((facts.notable_row)(table, row_key, value));
+        if (facts.is_preserved)(table, row_key) {
+            self.preserved.push((row_key.to_vec(), value.to_vec()));
+        }
     }
 
     pub(super) fn of_snapshot(
@@ -205,6 +218,7 @@ pub(crate) struct LogRange {
     /// When the last command was logged.
     pub(super) time_ms: Option<UnixMs>,
     pub(super) notable: BTreeSet<String>,
+    pub(super) preserved: Vec<PreservedRow>,
     pub(super) bytes: u64,
 }
 
@@ -230,6 +244,7 @@ impl LogRange {
             committed: commit.min(entries[entries.len() - 1].index),
             time_ms: None,
             notable: BTreeSet::new(),
+            preserved: Vec::new(),
             bytes: 0,
         };
         for (at, Entry { index, term, data, .. }) in entries.iter().enumerate() {
@@ -241,6 +256,7 @@ impl LogRange {
             let summary = (facts.describe)(data);
             range.time_ms = summary.time_ms.or(range.time_ms);
             range.notable.extend(summary.notable);
+            range.preserved.extend(summary.preserved);
             range.bytes += data.len() as u64;
         }
         range

@@ -105,7 +105,8 @@ impl Recovery {
         for (findings, remote) in
             self.groups.iter().flat_map(|it| Some(it).zip(self.remote.as_ref()))
         {
-            let Some((address, disk, ..)) = &findings.to_fetch else { continue };
+            let wanted = findings.to_fetch.as_ref().or(findings.with_keys.as_ref());
+            let Some((address, disk, ..)) = wanted else { continue };
             let group = findings.group.name().to_owned();
             let dir = self.target(findings).path.join(format!("{FETCHED_PREFIX}{group}"));
             let io =
@@ -168,11 +169,14 @@ impl Recovery {
         let added =
             stamped.filter_map(|(group, _)| group.added()).filter(|_| om.group == Group::OM);
         let om_groups = added.fold(0, |bits, id| bits | 1 << id.0);
+        let (floor, preserved) = (era.floor, Vec::new());
         let restoration =
-            Restoration { now_ms, floor: era.floor, is_open, is_confirmed, om_groups };
+            Restoration { now_ms, floor, is_open, is_confirmed, om_groups, preserved };
         let work = move || {
             let (mut aside, mut targets, mut is_open) = (BTreeSet::new(), Vec::new(), is_open);
             for findings in &self.groups {
+                let restoration =
+                    Restoration { preserved: findings.preserved.clone(), ..restoration };
                 let (dir, is_complete) =
                     self.continue_group(findings, &stamp, restoration, &mut aside)?;
                 targets.push(dir);
@@ -189,7 +193,8 @@ impl Recovery {
             );
             if !aside.is_empty() {
                 text += &format!(
-                    " The old files are in {}. Delete them after the last step.",
+                    " The old files are in {}. Keep them until the recovery is confirmed and \
+                     `ferrozone status` reports no problem.",
                     aside.join(", ")
                 );
             }

@@ -97,6 +97,8 @@ impl Recovery {
         if om.group == Group::OM {
             text += "  * An access key that was revoked works again. Repeat all later revocations \
                      before you open the store.\n";
+            text +=
+                "  * Only encryption keys are kept, from every state and backup that was found.\n";
         }
         text += "  * Policies, ACLs and lifecycle rules are as they were then. Check them too.\n";
         let locked = om.plan.as_ref().map(|plan| plan.notable()).unwrap_or_default();

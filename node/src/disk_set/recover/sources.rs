@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
 use client::http::{OmStub, ScmStub, Verifier, node_router, serve};
 use client::service::{NodeService, call_om, call_scm};
-use consensus::GroupSurvey;
+use consensus::{GroupSurvey, PreservedRow};
 use parking_lot::Mutex;
-use platform::disk::DiskIo;
+use platform::disk::{DiskIo, OpenMode};
 use platform::{fs, task};
 use tokio::time::{sleep, timeout};
 use wire::clock::UnixMs;
@@ -27,7 +27,7 @@ use wire::status::{Failure, Status};
 use super::{RecoveryOptions, RecoverySource, StoreInUse};
 use crate::backup_file;
 use crate::config::{Config, DATANODE_NAME, Group};
-use crate::disk_set::holdings::read_stamp;
+use crate::disk_set::holdings::{REPLACED_PREFIX, read_stamp};
 use crate::disk_set::list::{names_in, replica_dir, replicas_in};
 use crate::disk_set::nodes::{NodeSurveys, OtherNodes, replica_as_backup};
 use crate::disk_set::note::{self, FoundNote};
@@ -251,6 +251,50 @@ pub(super) async fn read(
         Ok((all, chosen))
     };
     task::spawn_blocking(read).await?
+}
+
+/// Returns the encryption keys in what earlier recoveries have set aside, and in the newest
+/// scheduled backup. What cannot be read is skipped, because the recovery does not depend on it.
+pub(super) async fn keys_in_archives(
+    config: &Config,
+    local: &LocalDisks,
+) -> anyhow::Result<Vec<PreservedRow>> {
+    let (cluster, backup_dir) = (local.cluster.id, config.backup.dir.clone());
+    let disks: Vec<PathBuf> = local.found.iter().map(|at| at.path.clone()).collect();
+
+    let read = move || {
+        let mut survey = new_survey(Group::OM, cluster);
+        for disk in disks {
+            // What was set aside of a mount point lies inside it.
+            let replicas = entries_of(&disk, |name| is_of_group(name, Group::OM));
+            for parent in replicas.iter().chain([&disk]) {
+                for path in entries_of(parent, |name| name.starts_with(REPLACED_PREFIX)) {
+                    let _ =
+                        add_source(&mut survey, Group::OM, &RecoverySource { path, file: None });
+                }
+            }
+        }
+
+        // Keys are only added, so the newest backup of group 0 has those of the older ones.
+        let files = backup_dir.iter().flat_map(|dir| entries_of(dir, |it| it.ends_with(".backup")));
+        let mut files: Vec<_> = files.collect();
+        files.sort_by_key(|path| path.to_string_lossy().rsplit('-').next().map(str::to_owned));
+        let mut add_file = |path: &PathBuf| {
+            let (dir, name) = (path.parent()?, path.file_name()?.to_str()?);
+            let file = fs::open_dir_to_read(dir).ok()?.open(name, OpenMode::Existing).ok()?;
+            let bytes = backup_file::part(&*file, Group::OM).ok()?;
+            survey.add_file(name, file, bytes).ok()
+        };
+        files.iter().rev().find_map(&mut add_file);
+        survey.preserved()
+    };
+    Ok(task::spawn_blocking(read).await?)
+}
+
+/// Returns the paths in a directory whose names are wanted. Blocking.
+fn entries_of(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let names = names_in(dir).unwrap_or_default();
+    names.iter().filter(|name| is_wanted(name)).map(|name| dir.join(name)).collect()
 }
 
 fn new_survey(group: Group, cluster: ClusterId) -> GroupSurvey {

@@ -306,6 +306,23 @@ def test_an_issuer_in_another_case_is_not_trusted(root, issuer):
     assert outcome(assume, root, role, issuer.token()) == DENIED
 
 
+def test_a_condition_on_an_issuer_in_another_case_is_not_met(root, issuer):
+    host, path = claim_key(issuer, "sub").removesuffix(":sub").rsplit("/", 1)
+    same, other = (
+        {"StringEquals": {f"{name}:sub": SUBJECT}}
+        for name in (f"{host.upper()}/{path}", f"{host}/{path.upper()}")
+    )
+    bucket = root.new_bucket()
+    statements = allow("s3:GetObject", Condition=same), allow("s3:PutObject", Condition=other)
+    role = role_for(root, issuer, *statements)
+    person = assume(root, role, issuer.token())
+    assert (person.reads(bucket), person.writes(bucket)) == (OK, DENIED)
+
+    (trusted,) = role["AssumeRolePolicyDocument"]["Statement"]
+    role = root.new_role(trusted | {"Condition": other})
+    assert outcome(assume, root, role, issuer.token()) == DENIED
+
+
 def test_a_trust_policy_can_name_a_host_without_a_dot(root):
     for url in "http://dex:5556", "https://keycloak/realms/staff":
         assert outcome(role_for, root, Issuer(url)) == OK

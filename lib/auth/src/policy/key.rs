@@ -897,7 +897,14 @@ fn claim_of_session<'a, 'n>(
 
     // In `HOST:PORT:CLAIM`, the provider is not `HOST`.
     let is_port = claim.starts_with(|first: char| first.is_ascii_digit()) && claim.contains(':');
-    (provider.eq_ignore_ascii_case(&web.provider) && !is_port).then_some((web, claim))
+    (is_same_provider(provider, &web.provider) && !is_port).then_some((web, claim))
+}
+
+/// Compares the names of two providers, `HOST/PATH`. As in every URL, only the host ignores case:
+/// `/staff` and `/STAFF` can be different realms with different users.
+fn is_same_provider(one: &str, other: &str) -> bool {
+    let path_of = |name: &'_ str| name.find('/').unwrap_or(name.len());
+    one.eq_ignore_ascii_case(other) && one[path_of(one)..] == other[path_of(other)..]
 }
 
 fn values_of_texts(texts: &[String]) -> Option<KeyValues<'_>> {
@@ -913,6 +920,7 @@ fn values_of_texts(texts: &[String]) -> Option<KeyValues<'_>> {
 /// their tokens. A token never has `sub` and `aud` in another case.
 fn is_same_claim(of_token: &str, of_policy: &str, provider: &str) -> bool {
     of_token.eq_ignore_ascii_case(of_policy)
+        && of_policy.get(..provider.len()).is_some_and(|named| is_same_provider(named, provider))
         && of_token
             .get(provider.len()..)
             .is_some_and(|claim| matches!(claim, ":sub" | ":aud") || of_policy.ends_with(claim))

@@ -127,6 +127,12 @@ def test_a_running_server_is_well(doctor, server):
     assert not {"server", "S3", "admin.address"} & found.keys(), found
 
 
+def test_a_stopped_server_is_a_problem(doctor, make_server):
+    server = make_server().start()
+    server.stop()
+    assert "not running" in doctor("--data-dir", server.data)["server"]
+
+
 def test_a_proxy_that_changes_requests(doctor, server):
     data = ("--data-dir", server.data)
     with Proxy(server.endpoint, lambda path, headers: (path, headers)) as url:

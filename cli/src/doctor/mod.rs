@@ -31,7 +31,8 @@ Examples:
   ferrozone doctor --public-url https://s3.example.com      \
     # also what is between clients and the server
 
-The exit code is 11 if it finds a problem, such as a failed disk, and 0 if it finds only warnings.";
+The exit code is 11 if it finds a problem, such as a failed disk or a server that is not running,
+and 0 if it finds only warnings.";
 
 /// Arguments of `ferrozone doctor`.
 #[derive(Debug, Args)]
@@ -129,7 +130,18 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
             let mut findings = vec![machine::files(&config), machine::open_files(&config)];
             findings.extend(machine::disks(&config));
             findings.extend(machine::certificates(&config));
-            findings.extend(running.unwrap_or_else(|_| Vec::from_iter(machine::ports(&config))));
+            match running {
+                Ok(running) => findings.extend(running),
+                Err(error) => {
+                    findings.push(Finding::problem(
+                        "server",
+                        format!("it is not running or does not respond ({error:#})"),
+                        "start it, or check its log if it is running. The state of the data is \
+                         unknown until it responds",
+                    ));
+                    findings.extend(machine::ports(&config));
+                }
+            }
             findings.extend(network::peers(&config).await);
             findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);
             findings

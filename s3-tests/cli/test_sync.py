@@ -129,6 +129,17 @@ def test_a_key_can_be_a_file_or_a_folder(sync, s3, bucket, tmp_path):
     assert (target / "a").exists() and (target / "d").is_file() and not (target / "c").exists()
 
 
+def test_a_folder_key_with_content_is_copied_once_and_never_deleted(sync, s3, bucket):
+    for key in ("from/", "from/a"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"content")
+    places = f"s3://{bucket}/from/", f"s3://{bucket}/to/"
+    assert [sync(*places)["copied"] for _ in range(2)] == [2, 0]
+
+    s3.delete_object(Bucket=bucket, Key="from/")
+    assert sync("--delete", *places)["only_in_target"] == 0
+    assert body_of(s3, bucket, "to/") == b"content"
+
+
 def test_overlapping_places_are_refused(sync, bucket, tmp_path):
     for source, target in [("", "/a"), ("/a/b", "/a"), ("/a", "/a/")]:
         assert "overlap" in sync(f"s3://{bucket}{source}", f"s3://{bucket}{target}", code=2)

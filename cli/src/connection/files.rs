@@ -13,7 +13,7 @@ use node::config::{Config, Role};
 use node::files::read_json;
 use node::identity::Credentials;
 
-use super::registry::{RunningServer, has_endpoints};
+use super::registry::{RunningServer, first_with_endpoints, has_endpoints};
 use super::tls;
 use super::variables::variable;
 use crate::output::usage;
@@ -71,7 +71,7 @@ impl ServerFiles {
         let directories = directory.as_slice();
         let mut config = Config::load_with_directories(Some(file), std::env::vars(), directories)?;
         // The first of several disks may have failed. Those that have this file have the keys too.
-        let intact = config.all_disks().find(|disk| Endpoints::file(disk).exists()).cloned();
+        let intact = first_with_endpoints(&Vec::from_iter(config.all_disks().cloned()));
         config.data_dir = intact.unwrap_or(config.data_dir);
         let stored = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
         Ok(Self {

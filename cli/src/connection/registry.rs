@@ -64,15 +64,19 @@ impl RunningServer {
 
     /// Returns a disk from which the keys can be read, or else the first one.
     pub(super) fn intact_disk(&self) -> Option<PathBuf> {
-        // Any of them may hang, so the first that answers is taken.
-        let (found, first) = std::sync::mpsc::sync_channel(self.disks.len());
-        for disk in self.disks.clone() {
-            let found = found.clone();
-            std::thread::spawn(move || has_endpoints(&disk) && found.send(disk).is_ok());
-        }
-        drop(found);
-        first.recv().ok().or(self.disks.first().cloned())
+        first_with_endpoints(&self.disks).or(self.disks.first().cloned())
     }
+}
+
+/// Returns a disk with a server's addresses. Any disk may hang, so the first that answers is taken.
+pub(super) fn first_with_endpoints(disks: &[PathBuf]) -> Option<PathBuf> {
+    let (found, first) = std::sync::mpsc::sync_channel(disks.len());
+    for disk in disks.iter().cloned() {
+        let found = found.clone();
+        std::thread::spawn(move || has_endpoints(&disk) && found.send(disk).is_ok());
+    }
+    drop(found);
+    first.recv().ok()
 }
 
 /// Returns whether a server has left its addresses in a directory. Its keys are there too.

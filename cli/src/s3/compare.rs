@@ -195,7 +195,7 @@ pub(super) fn keys<'a>(
     });
 
     let is_included = move |listed: &anyhow::Result<ListingEntry>| match listed {
-        Ok(ListingEntry::Item(item)) if is_source && item.size() > 0 => true,
+        Ok(ListingEntry::Item(item)) if (is_source || with_folders) && item.size() > 0 => true,
         Ok(ListingEntry::Item(item)) => {
             !item.name.is_empty() && (with_folders || !item.name.ends_with('/'))
         }

@@ -192,7 +192,14 @@ impl Synchronizer<'_> {
     /// Compares the two locations.
     fn pairs(&self) -> anyhow::Result<impl Stream<Item = anyhow::Result<ItemPair>>> {
         let pairs = ItemPairs::new(self.listing(&self.source)?, self.listing(&self.target)?);
-        Ok(stream::unfold(pairs, async |mut pairs| pairs.next().await.map(|pair| (pair, pairs))))
+        let pairs =
+            stream::unfold(pairs, async |mut pairs| pairs.next().await.map(|pair| (pair, pairs)));
+
+        // The target folder's own key is compared with the source's, but is never surplus.
+        let is_own_key = |pair: &ItemPair| {
+            pair.source.is_none() && pair.target.as_ref().is_some_and(|it| it.name.is_empty())
+        };
+        Ok(pairs.filter(move |pair| std::future::ready(!pair.as_ref().is_ok_and(is_own_key))))
     }
 
     /// Lists what is in one of the two locations and is not excluded.

@@ -76,7 +76,7 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
 
     /// Returns the first range from `offset` on that is no hole. None if there is none, or if the
-    /// disk has no cache to read it into.
+    /// system cannot tell.
     fn next_data(&self, _offset: u64) -> io::Result<Option<Range<u64>>> {
         Ok(None)
     }

@@ -802,6 +802,13 @@ impl BlockFile for SimulatedFile {
         Ok(())
     }
 
+    fn next_data(&self, offset: u64) -> io::Result<Option<std::ops::Range<u64>>> {
+        let shared = self.shared.lock();
+        let Some(contents) = shared.files.get(&self.file) else { return Ok(None) };
+        let page = contents.pages.range(offset / PAGE_BYTES..).next().map(|(page, _)| *page);
+        Ok(page.map(|page| offset.max(page * PAGE_BYTES)..(page + 1) * PAGE_BYTES))
+    }
+
     fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = self.read_at(offset, length)?;
 

@@ -151,7 +151,17 @@ impl ExtentReader {
             self.file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
         let end = size.min(file_end.saturating_sub(offset));
 
-        for start in (PAGE_BYTES..end).step_by(WINDOW_BYTES) {
+        // After a crash the extent may be punched already. Reading its hole would keep the index's
+        // writers waiting. The file's header is data, so without any, holes cannot be found here.
+        let knows_holes = matches!(self.file.next_data(0), Ok(Some(_)));
+        let skip_hole = |start: u64| match self.file.next_data(offset + start) {
+            Ok(Some(data)) => (data.start - offset) / PAGE_BYTES * PAGE_BYTES,
+            Ok(None) if knows_holes => end,
+            Ok(None) | Err(_) => start,
+        };
+
+        let mut start = skip_hole(PAGE_BYTES);
+        while start < end {
             let length = (end - start).min(WINDOW_BYTES as u64);
             let Some(bytes) = self.read(start, length)? else { return Ok(start) };
             for (number, page) in (0..).zip(bytes.chunks(PAGE_BYTES as usize)) {
@@ -160,6 +170,7 @@ impl ExtentReader {
                     return Ok(at);
                 }
             }
+            start = skip_hole(start + length.next_multiple_of(PAGE_BYTES));
         }
         Ok(size)
     }

@@ -142,6 +142,17 @@ impl RepairedBlock {
         self.lost.is_empty()
     }
 
+    /// Returns whether there is any sign that this replica had the block and lost it.
+    ///
+    /// A write that is in progress when its container closes can reach only some of the replicas.
+    /// The writer then repeats it in another container, but the stray block is still copied, so that
+    /// the replicas are equal. Counting that as a repair would report healthy disks as failing.
+    fn replaces_damage(&self, row: &BlockRow, state: &ContainerInner) -> bool {
+        !matches!(row, Ok(None))
+            || state.missing_blocks.contains(&self.reservation.local())
+            || state.suspect_pages > 0
+    }
+
     /// Makes it the block's extent in memory, and adds the fate of its earlier extents to `batch`.
     fn replace(self, row: BlockRow, state: &mut ContainerInner, batch: &mut IndexBatch) {
         let (id, local) = (self.reservation.container.id(), self.reservation.local());
@@ -212,8 +223,8 @@ pub(super) fn commit(
     deletion::punch_deleted(container)
 }
 
-/// Changes the rows of the blocks in one durable commit. Returns the number of blocks that are whole
-/// now, and their length in bytes.
+/// Changes the rows of the blocks in one durable commit. Returns the number of damaged or lost blocks
+/// that are whole now, and their length in bytes.
 fn switch_extents(
     container: &Arc<Container>,
     mut blocks: Vec<RepairedBlock>,
@@ -236,11 +247,14 @@ fn switch_extents(
         return Err(BlockError::NoContainer(id));
     }
 
-    let whole = || blocks.iter().filter(|block| block.is_whole());
-    let repaired = (whole().count() as u64, whole().map(RepairedBlock::length).sum());
+    let (mut count, mut bytes) = (0, 0);
     let mut batch = IndexBatch::default();
     for (block, row) in blocks.into_iter().zip(rows) {
-        block.replace(row, &mut container.state.lock(), &mut batch);
+        let mut state = container.state.lock();
+        if block.is_whole() && block.replaces_damage(&row, &state) {
+            (count, bytes) = (count + 1, bytes + block.length());
+        }
+        block.replace(row, &mut state, &mut batch);
     }
 
     // Old extents may be punched only once the rows are durable.
@@ -248,5 +262,5 @@ fn switch_extents(
     disk.mark_dirty(container);
     disk.flush_index_with(batch, true, &[])?;
     container.state.lock().to_punch.extend(to_punch);
-    Ok(repaired)
+    Ok((count, bytes))
 }

@@ -118,6 +118,25 @@ fn a_torn_extent_without_a_block_is_punched() {
 }
 
 #[test]
+fn a_punch_that_is_repeated_does_not_read_its_hole() {
+    simulated(1, async {
+        let (mut node, _) = sealed(&[pattern(1, 4 << 20), pattern(2, LENGTH)]).await;
+        let with_block = node.disk.contents(INDEX).unwrap();
+        node.reopen().await;
+        delete(&node, 1).await;
+        stop(&node).await;
+
+        // The index no longer knows of the punch, as after a crash.
+        set_file(&node, INDEX, &with_block);
+        node.reopen().await;
+        let before = node.disk.read_counts().bytes;
+        delete(&node, 1).await;
+        let read = node.disk.read_counts().bytes - before;
+        assert!(read < 1 << 20, "{read} bytes were read");
+    });
+}
+
+#[test]
 fn a_new_index_finds_a_block_inside_a_torn_extent() {
     simulated(2, async {
         let (mut node, inside) = with_block_in_torn_extent().await;

@@ -52,6 +52,10 @@ impl Replicas {
         self.nodes[node].report_of(1).unwrap()
     }
 
+    fn repaired_blocks(&self) -> u64 {
+        self.nodes[0].datanode.report().0.scrub.repairs.blocks
+    }
+
     /// Returns where the data of a block begins in a node's file.
     fn position(&self, node: usize, local: u64) -> u64 {
         position_of(&self.nodes[node].disk.contents(NAME).unwrap(), &data(local)[..16])
@@ -172,6 +176,21 @@ fn a_missing_block_is_found_by_comparison() {
 
         assert!(replicas.repair(1).await);
         replicas.assert_whole().await;
+        assert_eq!(replicas.repaired_blocks(), 1);
+    });
+}
+
+#[test]
+fn a_block_that_only_reached_other_replicas_is_copied_but_not_counted_as_damage() {
+    simulated(2, async {
+        let mut replicas = Replicas::with_blocks(1, 3).await;
+        let mut longer = Replicas::with_blocks(1, 4).await;
+        replicas.nodes.append(&mut longer.nodes);
+        replicas.entries = longer.entries;
+
+        assert!(replicas.repair(1).await);
+        replicas.assert_whole().await;
+        assert_eq!(replicas.repaired_blocks(), 0);
     });
 }
 

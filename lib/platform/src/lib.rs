@@ -23,7 +23,7 @@
 //! | `pages` | checks the pages of a redb file as they are read; reads all its rows in file order |
 //! | `scan` | the share of a disk's time that scrubs, backups and other scans have |
 //! | `drive`, `usage` | the hardware below a directory; how busy the machine is |
-//! | `read_ahead` | reads a redb file into the page cache after a start |
+//! | `read_ahead` | keeps a redb file in the page cache |
 //!
 //! Time and randomness are `wire::clock` and `wire::random`, which the simulator replaces likewise.
 //! Simulated machines and disks need the cargo feature `simulation`, which only tests and the

@@ -1,8 +1,9 @@
-//! Reads the files of databases into the page cache after a start.
+//! Reads the files of databases into the page cache, and keeps them there.
 //!
 //! A B-tree is read one page at a time, and a hard disk needs a seek for each. After a reboot, a
 //! store would serve a few requests a second for hours. Reading the whole file in order takes
-//! seconds.
+//! seconds. The same happens when another program has pushed the file out of the cache, so a file
+//! on a hard disk is read again regularly. That costs no disk time while its pages are cached.
 //!
 //! Invariant: a process reads at most half as many bytes ahead as it has memory. A preferred file
 //! takes what it needs of that budget first, and the others share the rest equally.
@@ -13,6 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use wire::domain::StateMemory;
@@ -23,6 +25,14 @@ use crate::machine::is_simulated;
 /// Bytes that are read in one step. A hard disk that also serves requests then spends more time on
 /// reading than on seeking.
 const STEP_BYTES: u64 = 8 << 20;
+
+/// The shortest time between two reads of a file on a hard disk.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause is at least this many times as long as the last read, which bounds its share of a CPU
+/// or, if the cache cannot keep the file, of the disk.
+const PAUSE_FACTOR: u32 = 20;
+/// How often a pause checks whether the file was closed.
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes of memory that this process can use, or 0 if that is not known.
 pub(crate) static MEMORY: LazyLock<u64> = LazyLock::new(|| {
@@ -43,13 +53,15 @@ pub struct ReadAhead {
 
 impl ReadAhead {
     /// Reads a file into the page cache on a thread of its own, which ends when the file is closed.
-    pub fn start(file: &Arc<dyn BlockFile>) -> Self {
+    /// Only a file on a rotating disk is read more than once.
+    pub fn start(file: &Arc<dyn BlockFile>, is_rotating: bool) -> Self {
         let reading = Self::default();
         // The simulator has no threads.
         if !is_simulated() {
             let (file, own) = (Arc::downgrade(file), reading.clone());
             let thread = std::thread::Builder::new().name("read-ahead".to_owned());
-            if let Err(error) = thread.spawn(move || own.run(&file, &BUDGET)) {
+            let interval = is_rotating.then_some(REFRESH_INTERVAL);
+            if let Err(error) = thread.spawn(move || own.keep_cached(&file, &BUDGET, interval)) {
                 tracing::info!(%error, "did not read a database ahead");
             }
         }
@@ -59,6 +71,30 @@ impl ReadAhead {
     /// Lets the rest of this file go first, if memory is too small for all.
     pub fn prefer(&self) {
         self.is_preferred.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads the file, and again after each `interval` for as long as it is open.
+    fn keep_cached(
+        &self,
+        file: &Weak<dyn BlockFile>,
+        budget: &AtomicU64,
+        interval: Option<Duration>,
+    ) {
+        while file.strong_count() > 0 {
+            let started_ns = wire::clock::steady_ns();
+            let bytes = self.run(file, budget);
+            let Some(interval) = interval else { return };
+
+            let took = Duration::from_nanos(wire::clock::steady_ns() - started_ns);
+            let mut pause = interval.max(took * PAUSE_FACTOR);
+            while !pause.is_zero() && file.strong_count() > 0 {
+                let step = pause.min(CLOSE_CHECK_INTERVAL);
+                #[allow(clippy::disallowed_methods, reason = "the simulator never gets here")]
+                std::thread::sleep(step);
+                pause -= step;
+            }
+            budget.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Reads until the file or the budget ends, and returns the number of bytes.
@@ -151,6 +187,30 @@ mod tests {
         assert_eq!(read, [4 * MIB, 4 * MIB, 3 * MIB, 0]);
         drop(file);
         assert_eq!(plain.run(&weak, &AtomicU64::new(MIB)), 0);
+    }
+
+    #[test]
+    fn a_file_is_read_again_until_it_is_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Directory::open(dir.path()).unwrap().open("a", OpenMode::Fresh).unwrap();
+        let (weak, budget) = (Arc::downgrade(&file), AtomicU64::new(10 * MIB));
+
+        std::thread::scope(|scope| {
+            let interval = Some(Duration::from_millis(10));
+            let (weak, budget) = (&weak, &budget);
+            let reader =
+                scope.spawn(move || ReadAhead::default().keep_cached(weak, budget, interval));
+            // Only a later read can find what is written after an earlier one.
+            for size in [MIB, 2 * MIB] {
+                file.write_at(size - MIB, &[&vec![1; MIB as usize]]).unwrap();
+                while budget.load(Ordering::Relaxed) != 10 * MIB - size {
+                    assert!(!reader.is_finished());
+                    std::thread::yield_now();
+                }
+            }
+            drop(file);
+        });
+        assert_eq!(budget.into_inner(), 10 * MIB);
     }
 
     #[test]

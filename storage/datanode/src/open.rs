@@ -258,7 +258,7 @@ fn open_index(
         let file = io.open(INDEX_NAME, OpenMode::Either);
         let file = file.and_then(|file| io.sync_names().map(|()| file));
         let file = file.map_err(|error| IndexError::of_disk(&error))?;
-        ReadAhead::start(&file);
+        ReadAhead::start(&file, io.is_rotating());
         Index::open(file, cache_bytes, health)
     });
     if let Err(IndexError::Redb(damage)) = &opened {

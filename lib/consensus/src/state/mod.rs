@@ -592,9 +592,12 @@ fn open_database(
     let failed = |source| OpenError::Io { action: "open", path: config.dir().join(name), source };
     let file = opened.map_err(failed)?;
 
-    let read_ahead =
-        if mode == OpenMode::Existing { ReadAhead::start(&file) } else { ReadAhead::default() };
-    if name == STATE && config.disk.is_rotating() {
+    let is_rotating = config.disk.is_rotating();
+    let read_ahead = match is_rotating || mode == OpenMode::Existing {
+        true => ReadAhead::start(&file, is_rotating),
+        false => ReadAhead::default(),
+    };
+    if name == STATE && is_rotating {
         read_ahead::count_rotating(&length);
     }
 

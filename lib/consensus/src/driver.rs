@@ -29,9 +29,11 @@
 //! Not here: what is on disk (see `log`), replies of applied commands (see `apply`).
 
 mod admission;
+mod busy;
 mod clocks;
 mod flow;
 mod install;
+mod log_scrub;
 mod membership;
 mod partition;
 mod probes;
@@ -76,6 +78,7 @@ use crate::storage::LogStore;
 use clocks::PeerClocks;
 use flow::AppendFlow;
 use install::PendingInstall;
+use log_scrub::LogScrub;
 use membership::{LeaderTransfer, PendingConfChange};
 use retention::LogRetention;
 use routes::PeerRoutes;
@@ -85,6 +88,7 @@ use stamps::StampChecks;
 use state_hashes::StateHashes;
 
 pub(crate) use admission::AdmissionControl;
+pub(crate) use busy::start_ticks;
 pub(crate) use install::InstallRequest;
 pub(crate) use snapshots::SnapshotEvent;
 pub(crate) use stamps::position_in_log;
@@ -130,6 +134,8 @@ pub(crate) struct DriverConfig {
     pub(crate) election_ticks: usize,
     /// As [`GroupConfig::log_keep_bytes`](crate::GroupConfig::log_keep_bytes).
     pub(crate) log_keep_bytes: Option<u64>,
+    /// Ticks between two scrubs of the log.
+    pub(crate) scrub_ticks: u64,
     pub(crate) stops_with_peers: bool,
     /// The feature level at which a new group begins.
     pub(crate) first_level: FeatureLevel,
@@ -168,6 +174,7 @@ pub(crate) struct Driver<R> {
     leader_transfer: Option<LeaderTransfer>,
     snapshots: SnapshotTransfers,
     retention: LogRetention,
+    log_scrub: LogScrub,
     clocks: PeerClocks,
     installing: Option<PendingInstall>,
     /// Committed batches that the apply thread has no room for.
@@ -200,6 +207,7 @@ impl<R: Send + 'static> Driver<R> {
         let membership = Membership::clone(&shared.membership.lock());
         let seen = (node.raft.term, node.raft.state, node.raft.leader_id);
         let election_ticks = config.election_ticks;
+        let log_scrub = LogScrub::new(config.scrub_ticks);
         let commit_samples = [node.raft.raft_log.committed; 2];
 
         let mut driver = Driver {
@@ -224,6 +232,7 @@ impl<R: Send + 'static> Driver<R> {
             leader_transfer: None,
             snapshots: SnapshotTransfers::default(),
             retention: LogRetention::default(),
+            log_scrub,
             clocks: PeerClocks::default(),
             installing: None,
             outbox: VecDeque::new(),
@@ -307,8 +316,9 @@ impl<R: Send + 'static> Driver<R> {
             DriverInput::Transfer(to, reply) => self.transfer(to, reply),
             DriverInput::SendProbe(probe) => self.send_probe(probe),
             DriverInput::AnswerProbe(member, number) => self.send_empty(&member, 0, number),
-            DriverInput::Tick if !is_closing => self.tick(),
-            DriverInput::Packet(_) | DriverInput::Tick | DriverInput::Wake => {}
+            DriverInput::PeerBusy { from, term, for_ms } => self.note_busy_peer(from, term, for_ms),
+            DriverInput::Tick(_pending) if !is_closing => self.tick(),
+            DriverInput::Packet(_) | DriverInput::Tick(_) | DriverInput::Wake => {}
             DriverInput::Stop => self.shared.stop_wanted.store(true, Ordering::Release),
         }
     }
@@ -320,6 +330,7 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
+        self.scrub_log();
         self.marks.make_due();
         self.update_admission();
 
@@ -904,6 +915,9 @@ impl<R: Send + 'static> Driver<R> {
         if checkpoint != self.checkpoint_seen {
             self.checkpoint_seen = checkpoint;
             let index = self.recyclable(checkpoint);
+            self.node.mut_store().compact(index);
+        }
+        if let Some(index) = self.log_scrub.drop_through.take_if(|index| *index <= checkpoint) {
             self.node.mut_store().compact(index);
         }
         self.node.mut_store().log_mut().maintain();

@@ -35,7 +35,7 @@ use crate::error::{ChangeError, OpenError, ProposeError, ReadError, StoreError};
 use crate::fencing::SenderStatus;
 use crate::incoming::{IncomingConfig, IncomingSnapshot};
 use crate::machine::StateMachine;
-use crate::packet::{PacketHead, decode};
+use crate::packet::{PacketHead, TermCheck, decode};
 use crate::peer::{PeerEndpoint, SnapshotStream};
 use crate::shared::{
     ChangeReply, DriverInput, GroupPhase, GroupShared, Proposal, ProposalPermit, Reply,
@@ -499,9 +499,15 @@ impl<M: StateMachine> Group<M> {
         outcome.await.unwrap_or(Err(ChangeError::Unknown))
     }
 
+    /// Returns whether this replica has been waiting for its log's disk for seconds. No command is
+    /// committed here meanwhile.
+    pub fn is_stalled(&self) -> bool {
+        self.handle.shared.is_stalled.load(Ordering::Relaxed)
+    }
+
     /// Lets a tick pass, where [`GroupConfig::tick`] is zero. Returns whether the replica noticed.
     pub fn tick(&self) -> bool {
-        self.handle.inbox.try_send(DriverInput::Tick).is_ok()
+        self.handle.inbox.try_send(DriverInput::Tick(Arc::default())).is_ok()
     }
 
     /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable
@@ -540,7 +546,13 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         };
 
         if let Some(check) = packet.head.term_check {
-            handle.shared.term_checks.receive(packet.head.from.raft_id, check);
+            let from = packet.head.from.raft_id;
+            match check {
+                TermCheck::Busy { term, for_ms } => {
+                    let _ = handle.inbox.try_send(DriverInput::PeerBusy { from, term, for_ms });
+                }
+                check => handle.shared.term_checks.receive(from, check),
+            }
             return Ok(());
         }
         match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {

@@ -99,6 +99,9 @@ pub(crate) enum TermCheck {
     Question { term: u64, number: u64 },
     /// Says that it does.
     Answer { number: u64 },
+    /// Says that the sender is in this term, and that its raft thread has been busy for this many
+    /// milliseconds. See `driver::busy`.
+    Busy { term: u64, for_ms: u64 },
 }
 
 /// A packet whose head was checked.

@@ -61,7 +61,14 @@ pub(crate) enum DriverInput<R> {
     SendProbe(Probe),
     /// A peer asks which process runs here. The number goes back to it.
     AnswerProbe(Box<Member>, u64),
-    Tick,
+    /// A peer in this term is alive, but its raft thread has been busy for so many milliseconds.
+    PeerBusy {
+        from: u64,
+        term: u64,
+        for_ms: u64,
+    },
+    /// Its sender learns from the drop of the value that the tick was taken.
+    Tick(Arc<()>),
     /// Something that the raft thread looks at has changed: apply has room again, or made a
     /// checkpoint.
     Wake,
@@ -127,6 +134,8 @@ pub(crate) struct GroupShared {
     /// The processes that speak for peers.
     pub(crate) fencing: Mutex<PeerFencing>,
     pub(crate) term_checks: TermChecks,
+    /// Whether the raft thread has been busy for seconds.
+    pub(crate) is_stalled: AtomicBool,
     /// This replica's state hashes at the indices where all replicas note theirs.
     marks: Mutex<Vec<StateHashMark>>,
     /// This replica has no peers, so no other one could lead.
@@ -184,6 +193,7 @@ impl GroupShared {
             run_id: fencing::random_id(),
             fencing: Mutex::default(),
             term_checks: TermChecks::default(),
+            is_stalled: AtomicBool::new(false),
             marks: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),

@@ -131,6 +131,13 @@ impl LogStore {
         }
     }
 
+    /// See [`Log::roll_early`].
+    pub(crate) fn roll_early(&mut self) -> bool {
+        let rolled = self.log.roll_early();
+        rolled
+            .unwrap_or_else(|error| fatal(&self.group, "cannot begin a segment of the log", &error))
+    }
+
     /// See [`Log::close`].
     pub(crate) fn close(&mut self) {
         if let Err(error) = self.log.close(&self.hard_state) {

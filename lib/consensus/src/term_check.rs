@@ -93,6 +93,15 @@ impl TermChecks {
         true
     }
 
+    /// Tells the peers that expect to hear from this replica that its raft thread is busy.
+    pub(crate) fn announce_busy(&self, raft_id: u64, for_ms: u64) {
+        let view = self.view.lock().clone();
+        let is_waiting = |member: &Member| view.leader == raft_id || view.leader == member.raft_id;
+        for peer in view.peers.iter().filter(|(member, _)| is_waiting(member)) {
+            view.send(peer, TermCheck::Busy { term: view.term, for_ms });
+        }
+    }
+
     /// Takes a question or an answer of a verified peer.
     pub(crate) fn receive(&self, from: u64, check: TermCheck) {
         match check {
@@ -106,6 +115,7 @@ impl TermChecks {
             TermCheck::Answer { number } => {
                 let _ = self.waiting.lock().get(&number).map(|sender| sender.try_send(from));
             }
+            TermCheck::Busy { .. } => {}
         }
     }
 }

@@ -248,7 +248,7 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     ("om.log_segment", "size up to which segments of the Raft logs of OM and SCM grow"),
     (
         "om.state_scrub_interval",
-        "how often each replica of OM and SCM checks its state file on the disk; the same on all \
+        "how often each replica of OM and SCM checks its state file and log on the disk; the same on all \
          nodes",
     ),
     ("scm.raft_id", "this node's number in SCM's Raft group [default: that of its [[meta]] entry]"),

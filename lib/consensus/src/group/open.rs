@@ -28,7 +28,9 @@ use super::keeper::StateKeeper;
 use super::{Group, GroupInner, GroupStatus};
 use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
-use crate::driver::{APPLY_INBOX, AdmissionControl, Driver, DriverConfig, position_in_log};
+use crate::driver::{
+    APPLY_INBOX, AdmissionControl, Driver, DriverConfig, position_in_log, start_ticks,
+};
 use crate::error::{LogError, OpenError};
 use crate::incoming::IncomingConfig;
 use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
@@ -316,6 +318,7 @@ pub(super) fn start<M: StateMachine>(
         spawner: Spawner::current(),
         election_ticks: ELECTION_TICKS,
         log_keep_bytes: config.log_keep_bytes,
+        scrub_ticks: config.scrub_interval.div_duration_f64(config.tick) as u64,
         stops_with_peers: config.stops_with_peers,
         first_level: config.first_level,
         founds_with_all: config.founds_with_all,
@@ -330,7 +333,7 @@ pub(super) fn start<M: StateMachine>(
         driver_config,
     );
     if !config.tick.is_zero() {
-        actor::ticks(raft_sender.downgrade(), config.tick, || DriverInput::Tick);
+        start_ticks(raft_sender.downgrade(), &shared, config.raft_id, config.tick);
     }
     start_driver(&config, driver, raft_inbox, raft_sender.clone(), replica)?;
 

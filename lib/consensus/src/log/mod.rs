@@ -84,6 +84,15 @@ pub(crate) trait Log: Send {
     /// the state.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
 
+    /// Reads some of the durable entries in `[low, high)` from the medium, bypassing the page cache.
+    /// Returns the index after the last one that was checked, which is above `low`. Fails if that
+    /// entry is corrupt or cannot be read.
+    fn scrub(&self, low: u64, high: u64) -> Result<u64, LogError>;
+
+    /// Begins a new segment, so that all present entries can be recycled. Returns false if no spare
+    /// is ready.
+    fn roll_early(&mut self) -> Result<bool, LogError>;
+
     /// Returns the entries with a leader's id, the oldest first: index and term, and the id.
     fn leaders(&self) -> Vec<((u64, u64), u64)>;
 

@@ -958,6 +958,43 @@ impl Log for SegmentedLog {
         Ok(())
     }
 
+    fn scrub(&self, low: u64, high: u64) -> Result<u64, LogError> {
+        let Some((segment, start)) = self.segment_of(low) else { return Ok(low + 1) };
+        let read = |size: u64| {
+            let bytes =
+                segment.file.read_uncached(start, size.min(segment.capacity - start) as usize);
+            bytes.map_err(io_error("read", &*self.config.disk, &segment.name))
+        };
+        let mut bytes = read(READ_WINDOW)?;
+        if bytes.len() >= RECORD_HEADER_SIZE && claimed_size(&bytes) > bytes.len() {
+            bytes = read(claimed_size(&bytes) as u64)?;
+        }
+
+        let offsets = &segment.offsets[(low - segment.first_index) as usize..];
+        let mut next = low;
+        for (index, offset) in (low..high).zip(offsets) {
+            let rest = bytes.get((u64::from(*offset) - start) as usize..).unwrap_or_default();
+            match decode(rest, segment.stamp).map(|found| found.record) {
+                Some(LogRecord::Entry { index: found, .. }) if found == index => next = index + 1,
+                // The window may end inside this entry. The next call begins with it.
+                _ if index > low => break,
+                _ => {
+                    return Err(
+                        self.damaged(format!("entry {index} in {} is corrupt", segment.name))
+                    );
+                }
+            }
+        }
+        Ok(next)
+    }
+
+    fn roll_early(&mut self) -> Result<bool, LogError> {
+        if self.spares.is_empty() {
+            return Ok(false);
+        }
+        self.roll().map(|()| true)
+    }
+
     fn leaders(&self) -> Vec<((u64, u64), u64)> {
         self.leaders.iter().map(|(index, (term, leader))| ((*index, *term), *leader)).collect()
     }

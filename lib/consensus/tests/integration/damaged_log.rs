@@ -84,6 +84,36 @@ async fn count(group: &Group<Registers>) -> u64 {
 }
 
 #[tokio::test]
+async fn a_scrub_finds_a_corrupt_entry_of_a_running_group_and_discards_its_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let scrubbed = GroupConfig { scrub_interval: Duration::from_millis(200), ..config(dir.path()) };
+    let group = Group::open(scrubbed, Registers::new()).unwrap();
+    group.wait_leader().await.unwrap();
+    for number in 0..REGISTERS {
+        crate::common::propose(&group, &format!("set r{number} {number}")).await;
+    }
+
+    let bytes = std::fs::read(segment(dir.path())).unwrap();
+    let offset = bytes.windows(7).position(|it| it == b"set r7 ");
+    let file = std::fs::OpenOptions::new().write(true).open(segment(dir.path())).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"X", offset.unwrap() as u64).unwrap();
+
+    for attempt in 0.. {
+        if !segment(dir.path()).exists() {
+            break;
+        }
+        assert!(attempt < 1200, "the corrupt segment is still there");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(count(&group).await, REGISTERS);
+    group.shutdown().await;
+
+    let group = Group::open(config(dir.path()), Registers::new()).unwrap();
+    assert_eq!(count(&group).await, REGISTERS);
+    group.shutdown().await;
+}
+
+#[tokio::test]
 async fn what_the_state_holds_needs_no_log() {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path()).await.shutdown().await;

@@ -1,0 +1,85 @@
+//! Keeps slow disks from causing elections.
+//!
+//! The raft thread sends and answers no heartbeats while it syncs the log. If syncs take longer than
+//! an election timeout on all voters, each leader is deposed during its first write, and the group
+//! does little else than hold elections.
+//!
+//! So the task that sends ticks watches whether the thread takes them. While it does not:
+//! * No further ticks are queued. They would otherwise all expire at once after the sync, before any
+//!   peer has had a chance to answer.
+//! * The task tells the peers that this replica is alive but busy. A leader counts that as an
+//!   answer to its heartbeats. A follower counts it as a heartbeat only if its own disk is about as
+//!   slow, so a single slow or hung leader is replaced as quickly as before.
+//!
+//! These messages only delay elections. They confirm no read and commit no entry, so safety does not
+//! depend on them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use platform::task;
+use tokio::sync::mpsc::WeakSender;
+use wire::health::SLOWDOWN_FACTOR;
+
+use super::Driver;
+use crate::shared::{DriverInput, GroupShared};
+
+/// A thread that is busy for longer than this counts as hung, and is no longer announced.
+const BUSY_MAX: Duration = Duration::from_secs(5);
+
+/// A thread that is busy for this long makes [`Group::is_stalled`](crate::Group::is_stalled) true.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// Sends a tick to the raft thread at every `interval` unless it is busy, until it has ended.
+pub(crate) fn start_ticks<R: Send + 'static>(
+    inbox: WeakSender<DriverInput<R>>,
+    shared: &Arc<GroupShared>,
+    raft_id: u64,
+    interval: Duration,
+) {
+    let shared = Arc::downgrade(shared);
+    task::spawn(async move {
+        let (pending, mut busy_for) = (Arc::new(()), Duration::ZERO);
+        loop {
+            tokio::time::sleep(interval).await;
+            let Some((inbox, shared)) = inbox.upgrade().zip(shared.upgrade()) else { return };
+            if inbox.is_closed() {
+                return;
+            }
+
+            let is_last_taken = Arc::strong_count(&pending) == 1;
+            if is_last_taken && inbox.try_send(DriverInput::Tick(pending.clone())).is_ok() {
+                busy_for = Duration::ZERO;
+            } else {
+                busy_for += interval;
+            }
+
+            shared.is_stalled.store(busy_for >= STALLED_AFTER, Ordering::Relaxed);
+            if !busy_for.is_zero() && busy_for <= BUSY_MAX {
+                shared.term_checks.announce_busy(raft_id, busy_for.as_millis() as u64);
+            }
+        }
+    });
+}
+
+impl<R: Send + 'static> Driver<R> {
+    /// Handles the announcement of a peer that its raft thread is busy.
+    pub(super) fn note_busy_peer(&mut self, from: u64, term: u64, for_ms: u64) {
+        if term != self.node.raft.term {
+            return;
+        }
+
+        if self.is_leader() {
+            if let Some(progress) = self.node.raft.mut_prs().get_mut(from) {
+                progress.recent_active = true;
+                self.routes.note_contact(from, self.now);
+            }
+        } else if self.node.raft.leader_id == from {
+            let patience = self.syncs.own.saturating_mul(SLOWDOWN_FACTOR as u32);
+            if Duration::from_millis(for_ms) <= patience {
+                self.node.raft.election_elapsed = 0;
+            }
+        }
+    }
+}

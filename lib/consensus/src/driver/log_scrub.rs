@@ -1,0 +1,82 @@
+//! Finds corruption in the log while the state still holds the same entries.
+//!
+//! Old entries are rarely read, and then mostly from the page cache. Bit rot in them would stay
+//! unnoticed until they are needed: by a peer that is behind, or to rebuild a corrupt state file. So
+//! the log is read from the medium once per scrub interval, in small steps.
+//!
+//! Corrupt entries are not repaired but dropped. The log begins a new segment, and the old ones are
+//! recycled as soon as a checkpoint covers them. A peer or backup that needed them gets a snapshot.
+
+use std::sync::atomic::Ordering;
+
+use platform::disk::is_process_error;
+
+use super::Driver;
+use crate::error::LogError;
+
+/// Ticks between two steps. Each is one small read, which delays a command like one more sync.
+const STEP_TICKS: u64 = 10;
+/// The first pass begins at most this many ticks after a start, so that restarts cannot prevent it.
+const FIRST_PASS_TICKS_MAX: u64 = 6000;
+
+/// The progress of the scrub.
+pub(super) struct LogScrub {
+    /// Ticks between two passes.
+    interval_ticks: u64,
+    /// The tick of the next step.
+    due: u64,
+    /// The next entry to read, and the end of the pass. `None` between passes.
+    pass: Option<(u64, u64)>,
+    /// The log must be recycled up to this entry, because of corruption at or before it.
+    pub(super) drop_through: Option<u64>,
+}
+
+impl LogScrub {
+    pub(super) fn new(interval_ticks: u64) -> Self {
+        let due = interval_ticks.min(FIRST_PASS_TICKS_MAX);
+        Self { interval_ticks, due, pass: None, drop_through: None }
+    }
+}
+
+impl<R: Send + 'static> Driver<R> {
+    /// Takes the next step of the scrub if it is due.
+    pub(super) fn scrub_log(&mut self) {
+        if self.now < self.log_scrub.due || self.log_scrub.drop_through.is_some() {
+            return;
+        }
+        self.log_scrub.due = self.now + STEP_TICKS;
+
+        // Applied entries are durable, and are never cut.
+        let log = self.node.store().log();
+        let applied = self.node.raft.raft_log.applied.min(log.last_index());
+        let (next, end) = self.log_scrub.pass.unwrap_or((0, applied + 1));
+        let (next, end) = (next.max(log.first_index()), end.min(applied + 1));
+        if next >= end {
+            self.log_scrub.pass = None;
+            self.log_scrub.due = self.now.saturating_add(self.log_scrub.interval_ticks);
+            return;
+        }
+
+        match log.scrub(next, end) {
+            Ok(next) => self.log_scrub.pass = Some((next, end)),
+            // This says nothing about the file, so the step is repeated.
+            Err(LogError::Io { source, .. }) if is_process_error(&source) => {}
+            Err(error) => self.drop_corrupt_entries(&error),
+        }
+    }
+
+    fn drop_corrupt_entries(&mut self, error: &LogError) {
+        // Without a spare segment, a later step finds the corruption again.
+        if self.node.has_ready() || !self.node.mut_store().roll_early() {
+            return;
+        }
+        tracing::warn!(
+            group = %self.shared.name,
+            %error,
+            "the Raft log is corrupt. Nothing is lost, and the affected segments are discarded. \
+             Check the disk"
+        );
+        self.log_scrub.drop_through = Some(self.node.store().log().last_index());
+        self.shared.checkpoint_wanted.store(true, Ordering::Release);
+    }
+}

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -73,6 +73,8 @@ pub(super) struct Disk {
     pub(super) since: Instant,
     /// All its open files are behind this, unless it is the node's only directory.
     pub(super) fence: Arc<Fence>,
+    /// Its free space in bytes at the last probe. The maximum until that is known.
+    pub(super) available_bytes: AtomicU64,
     name: String,
     /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
     io: Option<Arc<dyn DiskIo>>,
@@ -121,6 +123,7 @@ impl Disk {
             may_be_old,
             backups: Mutex::default(),
             has_refused_backup: AtomicBool::new(false),
+            available_bytes: AtomicU64::new(u64::MAX),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         }))
@@ -150,6 +153,7 @@ impl Disk {
             may_be_old,
             backups: Mutex::default(),
             has_refused_backup: AtomicBool::new(false),
+            available_bytes: AtomicU64::new(u64::MAX),
             datanode: OnceLock::new(),
             fault: OnceLock::new(),
         })
@@ -240,15 +244,19 @@ impl Disk {
         let read = move || {
             let file = io.open(LIST_NAME, OpenMode::Existing)?;
             file.drop_cached(u64::MAX)?;
-            file.read_at(0, LIST_BYTES_MAX)
+            Ok((file.read_at(0, LIST_BYTES_MAX)?, io.space().ok()))
         };
-        match run_detached(limit, read).await.and_then(|read| read) {
+        let outcome: std::io::Result<_> = run_detached(limit, read).await.and_then(|read| read);
+        if let Ok((_, Some(space))) = &outcome {
+            self.available_bytes.store(space.available, Ordering::Relaxed);
+        }
+        match outcome {
             Err(error) if is_process_error(&error) => Ok(()),
             Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
                 Err(WriteFailure).context(format!("open {LIST_NAME}: {error}"))
             }
             Err(error) => Err(error).context(format!("read {LIST_NAME}")),
-            Ok(bytes) => match serde_json::from_slice::<ListFile>(&bytes) {
+            Ok((bytes, _)) => match serde_json::from_slice::<ListFile>(&bytes) {
                 Ok(file) if file.disk == self.id => Ok(()),
                 _ => bail!("{LIST_NAME} is damaged or belongs to another disk"),
             },

@@ -27,9 +27,12 @@ mod om_groups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::service::{call_om, call_scm};
+use platform::disk::OpenMode;
+use platform::fs;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -63,6 +66,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk gets at most one new replica in this time, in case they keep failing there.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
+/// A disk with less free space in bytes gets a new replica only if no other disk can take it.
+const SPARE_BYTES: u64 = 128 << 20;
+
 /// The name of the keeper of OM's group 0, which runs on the nodes with the role OM.
 const OM_KEEPER: &str = wire::worker::OM_VOTERS_WORKER;
 
@@ -79,6 +85,8 @@ enum Step {
     AddLearner,
     /// The same, but only in one of `metadata_dirs`.
     MoveToMetadataDir,
+    /// The same, but only on a disk with room for the replica with this raft id.
+    MoveFromFullDisk(u64),
     /// Have group 0 name another node.
     Reassign(ChangeOmGroups),
 }
@@ -194,14 +202,34 @@ fn next_step(
         None if voters.len() < wanted => Some(Step::AddLearner),
         None if active < all_voters().count() => None,
         None if voters.len() > wanted => {
-            let surplus = voters
-                .iter()
-                .max_by_key(|info| (shares_disk(info), is_beside_data(info), !info.is_leader));
+            let surplus = voters.iter().max_by_key(|info| {
+                (shares_disk(info), info.is_full, is_beside_data(info), !info.is_leader)
+            });
             surplus.copied().map(remove)
         }
         None if voters.iter().copied().any(shares_disk) => Some(Step::AddLearner),
-        None => voters.iter().copied().any(is_beside_data).then_some(Step::MoveToMetadataDir),
+        None => match voters.iter().find(|info| info.is_full && !disks.has_one_voter) {
+            Some(full) => Some(Step::MoveFromFullDisk(raft_id(full))),
+            None => voters.iter().copied().any(is_beside_data).then_some(Step::MoveToMetadataDir),
+        },
     }
+}
+
+/// Returns whether a disk would still have [`SPARE_BYTES`] free after taking `bytes`.
+fn has_room(disk: &Disk, bytes: u64) -> bool {
+    disk.available_bytes.load(Ordering::Relaxed) >= bytes + SPARE_BYTES
+}
+
+/// Returns the total length of a replica's files in bytes.
+async fn size_of_replica(replica: &Replica) -> anyhow::Result<u64> {
+    let dir = replica.dir.clone();
+    on_disk(move || {
+        let io = fs::open_dir_to_read(&dir)?;
+        // A log segment may be recycled meanwhile.
+        let length = |name: &String| io.open(name, OpenMode::Existing).ok()?.length().ok();
+        Ok(io.list()?.iter().filter_map(length).sum())
+    })
+    .await
 }
 
 /// The worker that looks after one group.
@@ -378,12 +406,24 @@ impl VoterKeeper {
                 }
                 set.change_members(group, change).await?;
             }
-            Some(step @ (Step::AddLearner | Step::MoveToMetadataDir)) => {
+            Some(
+                step @ (Step::AddLearner | Step::MoveToMetadataDir | Step::MoveFromFullDisk(_)),
+            ) => {
                 let _choice =
                     if group == Group::Scm { None } else { Some(set.om_choice.lock().await) };
-                let fits = |disk: &Arc<Disk>| step == Step::AddLearner || disk.is_for_metadata;
-                let disk = self.choose_disk(set).filter(fits);
-                let Some(disk) = disk else { return Ok(false) };
+                let Some(disk) = self.choose_disk(set) else { return Ok(false) };
+                let fits = match step {
+                    Step::MoveToMetadataDir => disk.is_for_metadata && has_room(&disk, 0),
+                    Step::MoveFromFullDisk(raft_id) => match replicas.get(&raft_id) {
+                        // A snapshot needs twice the size of the state while it is installed.
+                        Some(replica) => has_room(&disk, 2 * size_of_replica(replica).await?),
+                        None => false,
+                    },
+                    _ => true,
+                };
+                if !fits {
+                    return Ok(false);
+                }
                 self.add_learner(set, disk).await?;
             }
         }
@@ -533,8 +573,8 @@ impl VoterKeeper {
         }
     }
 
-    /// Returns a working disk without a working replica. It prefers `metadata_dirs`, and then a
-    /// device without a replica. There is none if the node may not hold the group.
+    /// Returns a working disk without a working replica. It prefers one with free space, then
+    /// `metadata_dirs`, and then a device without a replica. There is none if the node may not hold the group.
     fn choose_disk(&self, set: &DiskSet) -> Option<Arc<Disk>> {
         if !set.may_hold(self.voters.group) {
             return None;
@@ -555,7 +595,7 @@ impl VoterKeeper {
         };
         let free = disks.into_iter().filter(is_free);
         let shares_device = |disk: &Disk| taken.iter().any(|other| other.device == disk.device);
-        free.min_by_key(|disk| (!disk.is_for_metadata, shares_device(disk)))
+        free.min_by_key(|disk| (!has_room(disk, 0), !disk.is_for_metadata, shares_device(disk)))
     }
 
     /// Prepares a disk for a new replica.
@@ -757,6 +797,9 @@ mod tests {
     use super::ReplicaState::{Opening, Running, RunningBesideData, SharingDisk, Stopped};
     use super::*;
 
+    /// The raft id of a member whose disk is full.
+    const FULL: u64 = 50;
+
     /// Returns the next step on a server with four disks.
     fn step(voters: &[u64], learners: &[u64], here: &[(u64, ReplicaState)]) -> Option<Step> {
         step_on(DiskCounts { named: 4, working: 4, has_one_voter: false }, voters, learners, here)
@@ -790,7 +833,7 @@ mod tests {
             role: if voters.contains(raft_id) { MemberRole::Voter } else { MemberRole::Learner },
             is_leader: *raft_id == 1,
             match_index: Some(9),
-            is_full: false,
+            is_full: *raft_id == FULL,
             is_behind: false,
             is_active: Some(match raft_id {
                 100.. => raft_id.is_multiple_of(2),
@@ -817,6 +860,15 @@ mod tests {
 
     fn removal(raft_id: u64) -> Option<Step> {
         Some(Step::Change(MembershipChange::Remove { raft_id, force: false }))
+    }
+
+    #[test]
+    fn a_voter_on_a_full_disk_is_replaced() {
+        let mut here = vec![(1, Running), (2, Running), (FULL, Running)];
+        assert_eq!(step(&[1, 2, FULL], &[], &here), Some(Step::MoveFromFullDisk(FULL)));
+
+        here.push((51, Running));
+        assert_eq!(step(&[1, 2, FULL, 51], &[], &here), removal(FULL));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use wire::key_rotation::{AdvanceKey, KeyId, KeyPhase, KeyState, NextKeys};
 use wire::om::Secret;
 
 use crate::certificates::fingerprint_of;
-use crate::files::read_json;
+use crate::files::{read_json, write_json};
 
 /// The cluster this node belongs to: the contents of `cluster.json`. It alone says how far a rotation
 /// has come, so that each step is one write.
@@ -129,6 +129,37 @@ impl ClusterIdentity {
         found.is_ok_and(|found| found.id == self.id && found.generation > self.generation)
     }
 
+    /// Adds the keys that only another copy of this cluster's identity has to the former keys, and
+    /// returns whether there were any. Two sets of disks that ran apart may each have been rotated,
+    /// and each set's secrets open only with its own key.
+    pub(crate) fn keep_keys_of(&mut self, other: &Self) -> bool {
+        // A copy that was never rotated can differ only because it is corrupt.
+        let was_rotated = other.generation > 0 || other.next.is_some();
+        if other.id != self.id || !was_rotated || other.ring().is_err() {
+            return false;
+        }
+
+        let count = self.former_keys.len();
+        for key in other.keys() {
+            if !self.keys().any(|known| known == key) {
+                self.former_keys.push(key.clone());
+            }
+        }
+        self.former_keys.len() > count
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Secret> {
+        let prepared = self.next.iter().map(|next| &next.key);
+        prepared.chain([&self.key]).chain(&self.former_keys)
+    }
+
+    /// Replaces a copy of `cluster.json`, but never drops a key that only that copy has. Blocking.
+    pub(crate) fn replace_file(&self, file: &Path) -> anyhow::Result<()> {
+        let (mut merged, old) = (self.clone(), Self::load(file).ok());
+        old.iter().for_each(|old| _ = merged.keep_keys_of(old));
+        if old.as_ref() == Some(&merged) { Ok(()) } else { write_json(file, &merged) }
+    }
+
     /// Returns whether it accepts two keys.
     pub(crate) fn is_rotating(&self) -> bool {
         self.next.is_some() || self.previous.is_some()
@@ -180,8 +211,7 @@ impl ClusterIdentity {
             return None;
         }
         let mut renewed = newer.clone();
-        let prepared = self.next.iter().map(|next| &next.key);
-        for key in prepared.chain([&self.key]).chain(&self.former_keys) {
+        for key in self.keys() {
             if *key != renewed.key && !renewed.former_keys.contains(key) {
                 renewed.former_keys.push(key.clone());
             }

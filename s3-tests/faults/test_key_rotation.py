@@ -177,6 +177,28 @@ def test_a_disk_that_was_away_does_not_bring_the_old_key_back(make_disk_server):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 2])
+def test_disks_that_were_rotated_separately_keep_both_keys(make_disk_server, count):
+    server = make_disk_server(4).start()
+    server.stop()
+    files = [disk / "cluster.json" for disk in server.disks]
+    old = json.loads(next(file for file in files if file.exists()).read_text())
+
+    # Each set of disks has what its own rotation has left.
+    keys = ["a" * 64, "b" * 64]
+    for number, file in enumerate(files):
+        rotated = {"key": keys[number < count], "generation": 1, "former_keys": [old["key"]]}
+        file.touch(0o600)
+        file.write_text(json.dumps(old | rotated))
+
+    root = Caller(server.start())
+    assert root.reads(root.new_bucket()) == OK
+    server.stop()
+    for identity in (json.loads(file.read_text()) for file in files):
+        assert {identity["key"], *identity["former_keys"]} == {old["key"], *keys}
+
+
+@pytest.mark.slow
 def test_a_disk_that_is_mounted_late_keeps_its_newer_key(hosts):
     node = hosts[0]
     node.line = node.line.replace("data", "data d2 d3")

@@ -447,10 +447,10 @@ impl DiskSet {
 
         let mut count = 0;
         for file in files {
-            let value = value.clone();
+            let identity = identity.clone();
             let replace = move || match platform::fs::current().metadata(&file) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(0),
-                _ => write_json(&file, &value).map(|()| 1),
+                _ => identity.replace_file(&file).map(|()| 1),
             };
             count += on_disk(replace).await?;
             wire::failpoint::hit("key_step_on_disk");
@@ -756,7 +756,9 @@ fn copy_shared_files(
 ) -> anyhow::Result<()> {
     for (name, value) in files {
         let file = dir.join(name);
-        if read_json(&file).unwrap_or_default().as_ref() != Some(value) {
+        if *name == "cluster.json" {
+            serde_json::from_value::<ClusterIdentity>(value.clone())?.replace_file(&file)?;
+        } else if read_json(&file).unwrap_or_default().as_ref() != Some(value) {
             write_json(&file, value)?;
         }
     }

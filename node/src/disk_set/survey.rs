@@ -270,10 +270,20 @@ pub(super) async fn survey(
 
     config.data_dir = key_directory(config, &found, newest.is_some())?;
     data_dir::prepare(config)?;
-    let cluster = ClusterIdentity::establish(config)?.id;
+    let mut identity = ClusterIdentity::establish(config)?;
+    let cluster = identity.id;
     if let Some(other) = found.iter().find(|at| at.cluster.is_some_and(|id| id != cluster)) {
         let (key, path) = (config.cluster_file(), other.path.display());
         bail!("{} is not the key of the store on {path}", key.display());
+    }
+    let copies = found.iter().filter_map(|at| at.key.as_ref());
+    let gains = copies.filter(|copy| identity.keep_keys_of(copy)).count();
+    if gains > 0 && config.cluster.key_file.is_none() {
+        identity.replace_file(&config.cluster_file())?;
+        tracing::warn!(
+            "the cluster key was rotated separately on some disks. All keys are kept, so that all \
+             stored secrets stay readable"
+        );
     }
 
     let mut list = newest.map(|file| file.list).unwrap_or_else(|| DiskList {
@@ -551,7 +561,15 @@ pub(super) fn key_directory(
     };
     let newest = keys.iter().map(|key| progress(key)).max();
     keys.retain(|key| Some(progress(key)) == newest);
-    let is_agreed = |key| 2 * keys.iter().filter(|other| **other == key).count() > keys.len();
+    // Former keys are merged from all copies, so they may differ.
+    let present =
+        |key: &ClusterIdentity| ClusterIdentity { former_keys: Vec::new(), ..key.clone() };
+    let is_agreed = |key: &ClusterIdentity| {
+        let count = keys.iter().filter(|other| present(other) == present(key)).count();
+        // Equal halves of a server's disks may each have been rotated. Either key can continue.
+        let may_tie = key.generation > 0 && !config.is_cluster() && count > 0;
+        key.ring().is_ok() && (2 * count > keys.len() || (may_tie && 2 * count == keys.len()))
+    };
     let keepers = found.iter().rev().filter(|at| match config.cluster.key_file {
         Some(_) => !at.complete.is_empty(),
         None => at.key.as_ref().is_some_and(is_agreed),

@@ -76,7 +76,7 @@ pub struct Node {
     workers: Vec<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
     backup_schedule: Option<JoinHandle<()>>,
-    /// The upgrade of an old store, on a node that has no gateway to wait for it.
+    /// The upgrade of an old store, as far as no gateway waits for it.
     upgrade: Option<AbortOnDropHandle<()>>,
     /// Admits other nodes while it lives.
     _sponsor: Option<Arc<Sponsor>>,
@@ -260,8 +260,9 @@ impl Node {
             let tls = self.certificates.s3.clone();
             let serve = |listener| task::spawn(gateway.serve(listener, tls, draining.clone()));
             self.s3_task = self.s3_listener.take().map(serve);
-        } else if config.groups().count() > 0 {
-            let upgrade = Upgrade::new(config, roles.backups()).run();
+        }
+        if config.groups().count() > 0 {
+            let upgrade = Upgrade::new(config, roles.backups()).run_for_all_groups();
             self.upgrade = Some(AbortOnDropHandle::new(task::spawn(upgrade)));
         }
 

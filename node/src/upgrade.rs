@@ -23,7 +23,7 @@ use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 use crate::backup::LocalBackups;
 use crate::backup_file::sync_and_verify;
 use crate::backup_schedule::{append_backup, time_text};
-use crate::config::{Config, Group};
+use crate::config::{BEFORE_UPGRADE, Config, Group};
 
 /// The lowest level at which this program serves.
 const LEVEL: FeatureLevel = FeatureLevel::V0_5;
@@ -44,14 +44,46 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     pub(crate) fn new(config: &Config, backups: LocalBackups) -> Self {
-        let dir = config.backup.dir.as_ref().unwrap_or(&config.data_dir).join("before-upgrade");
+        let dir = config.backup.dir.as_ref().unwrap_or(&config.data_dir).join(BEFORE_UPGRADE);
         let is_held = |group: &Group| config.groups().any(|held| held == *group);
         let groups = [Group::OM, Group::Scm].into_iter().filter(is_held).collect();
         Self { backups, groups, dir, node: config.node.name.replace('/', "-") }
     }
 
-    /// Returns when the store has the new level.
-    pub(crate) async fn run(self) {
+    /// Returns when all groups have the new level. A recovery raises only the recovered group, so
+    /// further OM groups can be behind although group 0 is not.
+    pub(crate) async fn run_for_all_groups(self) {
+        self.run().await;
+        if !self.groups.contains(&Group::OM) {
+            return;
+        }
+        while let Err(error) = self.raise_further_groups().await {
+            tracing::debug!(error = format!("{error:#}"), "could not upgrade all OM groups yet");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Raises each further OM group that is behind. One that fails does not stop the others.
+    async fn raise_further_groups(&self) -> anyhow::Result<()> {
+        let known = self.backups.om_client.refresh().await?;
+        let raise = async |id| {
+            if self.is_old(Group::Om(id)).await? {
+                self.back_up(&[Group::Om(id)]).await?;
+                let group = self.backups.om_client.group(id);
+                call_om(&*group, RaiseFeatureLevel { level: LEVEL }).await?;
+            }
+            anyhow::Ok(())
+        };
+
+        let mut outcome = Ok(());
+        for group in known.iter().filter(|it| !it.id.is_first() && it.record.is_founded) {
+            outcome = outcome.and(raise(group.id).await);
+        }
+        outcome
+    }
+
+    /// Returns when OM group 0 has the new level.
+    pub(crate) async fn run(&self) {
         let mut is_backed_up = false;
         loop {
             // The wait for a leader is logged elsewhere.

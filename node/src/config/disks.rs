@@ -14,6 +14,8 @@ use super::topology::{Group, Role};
 
 /// The name of the datanode's directory on a disk.
 pub(crate) const DATANODE_NAME: &str = "disk1";
+/// The name of the directory for the backups that precede an upgrade.
+pub(crate) const BEFORE_UPGRADE: &str = "before-upgrade";
 /// The names of the directories that hold a store with one disk.
 pub(crate) const STORE_NAMES: [&str; 3] = ["om", "scm", DATANODE_NAME];
 /// Maximum number of disks of one server. Each has its own threads and caches.

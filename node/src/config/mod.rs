@@ -22,7 +22,7 @@ mod topology;
 mod units;
 mod validate;
 
-pub(crate) use disks::{DATANODE_NAME, STORE_NAMES};
+pub(crate) use disks::{BEFORE_UPGRADE, DATANODE_NAME, STORE_NAMES};
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
 pub use minio_targets::MinioEvents;
 pub(crate) use removed::SEVERAL_DISKS_ADVICE;

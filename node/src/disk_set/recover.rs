@@ -171,7 +171,10 @@ impl Recovery {
         let to_fetch =
             backups.iter().filter(|it| is_ahead(&it.2)).max_by_key(|it| it.2.rank()).cloned();
         if let Some(best) = plan.as_ref().filter(|_| to_fetch.is_none()) {
-            let local = plans.iter().filter(|other| !best.contains(other.committed()));
+            // A copy from before an earlier recovery may be named for its encryption keys.
+            let is_known =
+                |end| best.contains(end) || (self.options.is_only && best.supersedes(end));
+            let local = plans.iter().filter(|other| !is_known(other.committed()));
             let local = local.map(|other| (other.source().to_owned(), survey.time_of(other)));
             let remote = backups.iter().filter(|it| best.loses(it.2) && !best.supersedes(it.2));
             let forks: Vec<_> = local.chain(remote.map(|it| (it.1.clone(), Some(it.3)))).collect();

@@ -26,7 +26,7 @@ use wire::status::{Failure, Status};
 
 use super::{RecoveryOptions, RecoverySource, StoreInUse};
 use crate::backup_file;
-use crate::config::{Config, DATANODE_NAME, Group};
+use crate::config::{BEFORE_UPGRADE, Config, DATANODE_NAME, Group};
 use crate::disk_set::holdings::{REPLACED_PREFIX, read_stamp};
 use crate::disk_set::list::{names_in, replica_dir, replicas_in};
 use crate::disk_set::nodes::{NodeSurveys, OtherNodes, replica_as_backup};
@@ -253,14 +253,17 @@ pub(super) async fn read(
     task::spawn_blocking(read).await?
 }
 
-/// Returns the encryption keys in what earlier recoveries have set aside, and in the newest
-/// scheduled backup. What cannot be read is skipped, because the recovery does not depend on it.
+/// Returns the encryption keys in what earlier recoveries have set aside, and in the scheduled
+/// backups and those from before an upgrade. What cannot be read is skipped, because the recovery does not depend on it.
 pub(super) async fn keys_in_archives(
     config: &Config,
     local: &LocalDisks,
 ) -> anyhow::Result<Vec<PreservedRow>> {
-    let (cluster, backup_dir) = (local.cluster.id, config.backup.dir.clone());
+    let cluster = local.cluster.id;
     let disks: Vec<PathBuf> = local.found.iter().map(|at| at.path.clone()).collect();
+    let parents = config.backup.dir.iter().chain(&disks);
+    let mut backup_dirs: Vec<PathBuf> = parents.map(|dir| dir.join(BEFORE_UPGRADE)).collect();
+    backup_dirs.extend(config.backup.dir.clone());
 
     let read = move || {
         let mut survey = new_survey(Group::OM, cluster);
@@ -275,17 +278,17 @@ pub(super) async fn keys_in_archives(
             }
         }
 
-        // Keys are only added, so the newest backup of group 0 has those of the older ones.
-        let files = backup_dir.iter().flat_map(|dir| entries_of(dir, |it| it.ends_with(".backup")));
-        let mut files: Vec<_> = files.collect();
-        files.sort_by_key(|path| path.to_string_lossy().rsplit('-').next().map(str::to_owned));
-        let mut add_file = |path: &PathBuf| {
+        // The newest backup is not enough: after a restore, it can lack a key of an older one.
+        let is_backup = |name: &str| name.ends_with(".backup");
+        let mut add_file = |path: &Path| {
             let (dir, name) = (path.parent()?, path.file_name()?.to_str()?);
             let file = fs::open_dir_to_read(dir).ok()?.open(name, OpenMode::Existing).ok()?;
             let bytes = backup_file::part(&*file, Group::OM).ok()?;
             survey.add_file(name, file, bytes).ok()
         };
-        files.iter().rev().find_map(&mut add_file);
+        for path in backup_dirs.iter().flat_map(|dir| entries_of(dir, is_backup)) {
+            add_file(&path);
+        }
         survey.preserved()
     };
     Ok(task::spawn_blocking(read).await?)

@@ -1,8 +1,8 @@
 //! Stores the access logs of buckets as objects in their target buckets (PutBucketLogging).
 //!
 //! As on AWS, logs are delivered as far as possible: a gateway that dies loses the lines that still
-//! wait, and so does a target that does not permit the delivery any more. Where a log goes is
-//! decided when it is delivered, so a change concerns lines that wait already.
+//! wait, and so does a target that does not permit the delivery any more. A line goes where the
+//! settings at the time of its request said. The target's owner and rules are checked at delivery.
 //!
 //! Invariant: a delivery is not a request of a client, so it is never logged itself. Otherwise a
 //! bucket that logs into itself would grow forever.
@@ -13,6 +13,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::service::CallError;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use platform::task;
@@ -26,10 +27,10 @@ use wire::status::{Failure, Status};
 
 use crate::access::gateway::Gateway;
 use crate::body::request_body::BodySource;
-use crate::bucket::config::logging::{fetch_current, open_target};
+use crate::bucket::config::logging::open_target;
 use crate::limits::budget::Budget;
 use crate::limits::payer::Payer;
-use crate::logs::bucket_log::{LARGE_BYTES, LogName, PendingLogLines};
+use crate::logs::bucket_log::{LARGE_BYTES, LogName, LogSource, PendingLogLines};
 use crate::object::put::store_object;
 use crate::protocol::acl::{UnresolvedAcl, UnresolvedGrantee};
 use crate::protocol::error::S3Error;
@@ -164,20 +165,21 @@ async fn deliver_one(
         }
         Err(error) if !error.status.is_server_error() => {
             tracing::info!(
-                bucket = %lines.bucket,
+                bucket = %lines.source.bucket.name,
                 reason = %error,
                 "an access log was not delivered"
             );
             lines.count_as_lost("refused");
         }
         Err(error) if is_last || lines.since.elapsed() > AGE_MAX => {
-            tracing::warn!(bucket = %lines.bucket, %error, "an access log was lost");
-            let message = format!("an access log of {} was lost: {error}", lines.bucket);
+            tracing::warn!(bucket = %lines.source.bucket.name, %error, "an access log was lost");
+            let bucket = &lines.source.bucket.name;
+            let message = format!("an access log of {bucket} was lost: {error}");
             deliveries.state.lock().failure = Some(Failure::new(Status::Internal, message));
             lines.count_as_lost("failed");
         }
         Err(error) => {
-            tracing::debug!(bucket = %lines.bucket, %error, "an access log is delivered later");
+            tracing::debug!(bucket = %lines.source.bucket.name, %error, "an access log is delivered later");
             deliveries.state.lock().failure = Some(Failure::new(Status::Retry, error.to_string()));
             gateway.bucket_logs.requeue(name, lines);
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -186,29 +188,29 @@ async fn deliver_one(
     name
 }
 
-/// Writes the lines as an object, unless the access log was turned off since.
+/// Writes the lines as an object. Fails with `AllAccessDisabled` while their bucket is blocked.
 async fn write(
     gateway: &Arc<Gateway>,
-    (id, day_ms): LogName,
+    (_, _, day_ms): LogName,
     lines: &PendingLogLines,
 ) -> Result<(), S3Error> {
-    let source = gateway.fetch_bucket_info(&lines.bucket).await?;
-    if source.id != id {
-        return Err(S3Error::no_such_bucket(source.name.as_str()));
+    let LogSource { bucket: source, config: logging, .. } = &*lines.source;
+    match gateway.fetch_bucket_info(source.source_name()).await {
+        Ok(now) if now.owner.id == source.owner.id && now.settings.is_blocked() => {
+            return Err(S3Error::all_access_disabled());
+        }
+        Ok(_) | Err(CallError::Rejected(_)) => {}
+        Err(error) => return Err(error.into()),
     }
-    if source.settings.is_blocked() {
-        return Err(S3Error::all_access_disabled());
-    }
-    let Some(logging) = fetch_current(gateway, &source).await? else { return Ok(()) };
 
     let (now_ms, unique) = (wire::clock::now_ms(), wire::random::u64());
-    let key = logging.key(&source, &gateway.config.region, day_ms, now_ms, unique)?;
-    let (request, target) = open_target(gateway, &source, &logging, key).await?;
+    let key = logging.key(source, &gateway.config.region, day_ms, now_ms, unique)?;
+    let (request, target) = open_target(gateway, source, logging, key).await?;
 
     let mut acl = None;
     if !logging.grants.is_empty() && target.rules.has_acls() {
         let owner = UnresolvedGrantee::User(UserName::Id(source.owner.id.clone()), "ID");
-        let grants = [(owner, Permission::FullControl)].into_iter().chain(logging.grants);
+        let grants = [(owner, Permission::FullControl)].into_iter().chain(logging.grants.clone());
         // A user who was removed since must not stop the log.
         acl = gateway.resolve_acl(UnresolvedAcl::Grants(grants.collect())).await.ok();
     }

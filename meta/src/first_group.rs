@@ -63,6 +63,9 @@ fn checks_of(request: &OmRequest) -> Vec<AccessCheck> {
         (OmRequest::RestoreKey(call), _) => {
             vec![bucket_check(&call.snapshot), bucket_check(&call.bucket)]
         }
+        (OmRequest::GetBucketConfig(call), _) if call.is_for_gateway => {
+            vec![AccessCheck { authority: None, ..bucket_check(&call.bucket) }]
+        }
         (_, Route::Bucket(bucket)) => vec![bucket_check(bucket)],
         (OmRequest::GetBucket(call), _) => vec![key_check(call.authority.clone())],
         (OmRequest::CreateBucket(call), _) => vec![key_check(call.authority.clone())],

@@ -36,6 +36,12 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
             text::<schema::ClockRow>(table, row_key, value)
         }
         schema::META if row_key == schema::META_DOUBT => text::<String>(table, row_key, value),
+        schema::META if row_key == schema::META_DEFAULT_CHOSEN => {
+            text::<bool>(table, row_key, value)
+        }
+        schema::META if row_key == schema::META_FIRST_COUNTED_SNAPSHOT => {
+            text::<u64>(table, row_key, value)
+        }
         schema::META if row_key == schema::META_RATE_LIMITS => {
             text::<wire::om::RateLimits>(table, row_key, value)
         }
@@ -79,6 +85,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::STAGED => text::<schema::StagedRow>(table, row_key, value),
         schema::SNAPSHOT => text::<schema::SnapshotRow>(table, row_key, value),
         schema::PAST => debug_text(crate::state::past::decode(row_key, value)),
+        schema::FORMER_NAMES => text::<Vec<serde_bytes::ByteBuf>>(table, row_key, value),
         schema::LAST_TAGS => text::<schema::LastTagsRow>(table, row_key, value),
         schema::SCHEDULE => text::<wire::om::SnapshotSchedule>(table, row_key, value),
         schema::SWEEP => text::<schema::SweepRow>(table, row_key, value),

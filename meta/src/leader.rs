@@ -76,6 +76,7 @@ mod tests {
                     let (end, unknown_to_om) = (Vec::new(), Vec::new());
                     Ok(ScmReply::SyncLeases(LeasesSynced {
                         datanodes: 1,
+                        to_reconcile: Vec::new(),
                         is_unused: true,
                         end,
                         unknown_to_om,

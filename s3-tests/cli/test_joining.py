@@ -234,7 +234,9 @@ def test_an_old_root_password_does_not_come_back(hosts):
     only_the_new_one_works(second, third)
     first.restart(old)
     first.sees("cat log", "other root credentials")
-    fourth.launch(f"{old} {fourth.line} --join {token}").banner()
+    # A token from before the change would reveal the new password.
+    assert "revoked" in fourth(f"{old} {fourth.line} --join {token}", 78)
+    fourth.launch(f"{old} {fourth.line} --join {second.token()}").banner()
     third("rm data/credentials.json")
     third.restart()
     only_the_new_one_works(first, second, third, fourth)

@@ -280,6 +280,8 @@ def test_rb_deletes_no_object_in_vain(run, client_environment, snapshot, root, s
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(client_environment, "AWS_ACCESS_KEY_ID", user.access_key)
         patch.setitem(client_environment, "AWS_SECRET_ACCESS_KEY", user.secret_key)
+        assert "snapshot:List" in run("rb", "--force", f"s3://{bucket}", code=3)
+        root.set_policy(user, allow(["s3:*", "snapshot:List"]))
         assert "snapshot:Delete" in run("rb", "--force", f"s3://{bucket}", code=3)
     assert contents(s3, bucket) == AFTER
     run("rb", "--force", f"s3://{bucket}")

@@ -110,6 +110,18 @@ def test_limits_are_set_listed_and_removed(server, root):
     assert limit("--clear").returncode == 0 and user.name not in admin(server, "limit")
 
 
+def test_calls_to_iam_and_sts_count_as_requests(server, root):
+    user = root.new_user(allow("iam:*"))
+    admin(server, "limit", "--user", user.name, "--requests", "1")
+
+    def is_throttled(call):
+        """Returns whether the server holds back some of a few calls."""
+        with repeating(call, 2):
+            return bottleneck(server, "rate limits hold back")
+
+    assert is_throttled(user.iam.list_users) and is_throttled(user.sts.get_caller_identity)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["requests", "uploads", "downloads"])
 def test_a_limited_user_keeps_to_its_limit_and_others_to_their_rate(make_server, kind):

@@ -432,3 +432,11 @@ def test_an_object_gets_tags_and_says_why_it_stays(page, s3):
     assert s3.get_object_tagging(Bucket=bucket, Key="a")["TagSet"] == [
         {"Key": "team", "Value": "a b"}
     ]
+
+    # The form does not erase a tag that was added while it was open.
+    page.click("Change tags")
+    secret = [{"Key": "class", "Value": "secret"}]
+    s3.put_object_tagging(Bucket=bucket, Key="a", Tagging={"TagSet": secret})
+    page.click("Save")
+    page.sees("Nothing was saved")
+    assert s3.get_object_tagging(Bucket=bucket, Key="a")["TagSet"] == secret

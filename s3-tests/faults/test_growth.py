@@ -1,4 +1,4 @@
-"""Data that has one replica only by default gets three when the store grows, whenever it is written."""
+"""Data that has one replica only by default gets three when the store grows, even later writes."""
 
 import json
 import socket
@@ -41,7 +41,7 @@ def replica_counts(node):
     counts = {}
     for container in node.root().operate("GET", "containers")["items"]:
         blocks = node.root().operate("GET", f"containers/{container['container']}/keys")["items"]
-        for key in {block["key"] for block in blocks}:
+        for key in {block["key"] for block in blocks} - {None}:
             counts[key] = min(counts.get(key, 3), len(container["replicas"]))
     return counts
 
@@ -107,9 +107,12 @@ def test_a_restore_from_before_the_growth_keeps_three_replicas(hosts):
     grow(first, hosts[1:3])
     first.sees("ferrozone status", *SAFE)
 
-    first.kill()
-    first("ferrozone recover data --only early.backup --yes")
-    first.launch(first.line).banner()
+    for node in hosts[:3]:
+        node.kill()
+    lost = f"--lost {hosts[1].ip} --lost {hosts[2].ip}"
+    first(f"ferrozone recover data --only early.backup --yes {lost}")
+    for node in [node.launch(node.line) for node in hosts[:3]]:
+        node.banner()
     first("ferrozone recover data --open; ferrozone admin reconcile start --wait")
     first("ferrozone recover data --confirm")
     first.sees("ferrozone status", *SAFE)

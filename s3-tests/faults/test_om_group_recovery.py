@@ -247,6 +247,56 @@ def test_group_0_goes_back_to_before_the_first_use_of_sse_s3(tmp_path):
         assert body_of(root.s3, bucket, "sealed") == BODY
 
 
+@pytest.mark.parametrize("is_destroyed", [False, True])
+def test_group_0_goes_back_to_before_a_rotation_of_an_encryption_key(tmp_path, is_destroyed):
+    with GroupedStore(tmp_path, (1, 1), CONFIG) as store:
+        root, bucket = Caller(store), filled_in(store, 1)
+        encrypted = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "vault"}
+        admin(store, "encryption-key", "create", "vault")
+        put(store.s3, bucket, "early", BODY, **encrypted)
+        admin(store, "backup", tmp_path / "saved")
+        store.first.kill()
+        before = copy_of(store.first)
+        store.first.start()
+        wait_for_writes(store, bucket)
+        admin(store, "encryption-key", "rotate", "vault")
+        put(store.s3, bucket, "late", BODY, **encrypted)
+        store.first.kill()
+
+        if is_destroyed:
+            # All metadata of the node goes back to a snapshot, but the objects' data stays.
+            store.nodes[1].kill()
+            store.first.data.rename(tmp_path / "with-key")
+            before.rename(store.first.data)
+            shutil.rmtree(store.first.data / "disk1")
+            shutil.copytree(tmp_path / "with-key/disk1", store.first.data / "disk1")
+        succeeds(store.first, "--only", tmp_path / "saved", "--yes")
+        start_together(store.nodes if is_destroyed else [store.first])
+        soon("a read", lambda: root.reads(bucket, "early") == OK)
+
+        if is_destroyed:
+            damage = lambda: " ".join(run(store, "damage").stdout.split())
+            soon("the report", lambda: f"{bucket} late" in damage())
+            assert "encryption key" in damage() and "early" not in damage()
+            assert any(it["severity"] == "critical" for it in problems(store))
+
+            # The object stays in the report under its new name.
+            succeeds(store, "--open")
+            wait_for_writes(store, bucket)
+            root.s3.rename_object(Bucket=bucket, Key="late2", RenameSource="late")
+            soon("the new name", lambda: f"{bucket} late2" in damage())
+            root.s3.rename_object(Bucket=bucket, Key="late", RenameSource="late2")
+
+            store.first.kill()
+            sources = ["--only", store.first.data, "--only", tmp_path / "with-key"]
+            succeeds(store.first, *sources, "--yes")
+            store.first.start()
+            soon("an empty report", lambda: bucket not in damage())
+
+        soon("a read", lambda: root.reads(bucket, "late") == OK)
+        assert body_of(root.s3, bucket, "late") == BODY
+
+
 def test_groups_that_were_recovered_separately_are_confirmed_separately(tmp_path):
     with GroupedStore(tmp_path, (1, 1, 1), CONFIG) as store:
         buckets = [filled_in(store, group) for group in (1, 2)]

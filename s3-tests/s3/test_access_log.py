@@ -1,14 +1,16 @@
 """The operators' log of requests."""
 
 import json
+import re
 import shutil
 
 from harness.admin import problems
 from harness.clients import client_of, keys_of, refusal
-from harness.iam import DENIED, Caller, allow, outcome, trust
+from harness.iam import DENIED, Caller, allow, document, outcome, s3_arn, trust
 from harness.issuer import SUBJECT, Site, assume, register, trust_web
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import ROOT_ACCESS_KEY, strip_colours
+from harness.snapshots import Snapshots
 from harness.waiting import wait_until
 
 
@@ -106,6 +108,45 @@ def test_the_logs_say_who_did_what(make_server, tmp_path):
         assert any(all(word in line for word in words) for line in log.splitlines()), words
     secrets = [token, made.secret_key, job.secret_key, job.token, of_user.token]
     assert not [secret for secret in secrets if secret in text + log]
+
+
+def test_the_server_log_says_who_opened_a_bucket_or_removed_a_protection(make_server, tmp_path):
+    directory = tmp_path / "log"
+    server = make_server(config={"s3": {"access_log": str(directory)}}).start()
+    root = Caller(server)
+    user, reader = root.new_user(allow("*")), root.new_user(allow("s3:Get*"))
+    s3, bucket, arn = user.s3, "vault", user.arn
+    root.s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": "2099-01-01T00:00:00Z"}
+    version = s3.put_object(Bucket=bucket, Key="k", Body=b"", **lock)["VersionId"]
+    snapshots = Snapshots(root, bucket)
+    snapshots.call("create", "monday")
+
+    s3.delete_public_access_block(Bucket=bucket)
+    public = allow("s3:GetObject", s3_arn(f"{bucket}/*"), Principal="*")
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(public))
+    snapshots.by(user).call("delete", "monday")
+    s3.put_object_legal_hold(Bucket=bucket, Key="k", LegalHold={"Status": "OFF"})
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=version, BypassGovernanceRetention=True)
+    assert outcome(reader.s3.delete_bucket_policy, Bucket=bucket) == DENIED
+    server.stop()
+
+    lines = [it for it in strip_colours(server.log()).splitlines() if "or protection" in it]
+    of_user = [line for line in lines if arn in line and user.access_key in line]
+    operations = [re.search(r'operation="(\w+)"', line)[1] for line in of_user]
+    assert operations == [
+        "DeletePublicAccessBlock",
+        "PutBucketPolicy",
+        "DeleteSnapshot",
+        "PutObjectLegalHold",
+        "DeleteObject",
+    ]
+    assert "snapshot monday" in of_user[2] and version in of_user[4]
+    assert not [line for line in lines if reader.access_key in line]
+
+    text = "".join(file.read_text() for file in directory.iterdir())
+    last = {line["operation"]: line for line in map(json.loads, text.splitlines())}
+    assert last["DeleteSnapshot"]["details"] == "snapshot monday"
 
 
 def test_the_status_warns_while_the_log_cannot_be_written(make_server, tmp_path):

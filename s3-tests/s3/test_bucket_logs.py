@@ -12,10 +12,11 @@ import pytest
 
 from harness.bucket_logs import allow_log_delivery, enable_logging
 from harness.clients import body_of, client_of, fresh_name, keys_of, open_to_all, refusal
-from harness.iam import with_alt
+from harness.iam import Caller, with_alt
 from harness.raw import Connection, Raw, exchange, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
 from harness.sigv4 import Signer, sha256
+from harness.snapshots import Snapshots
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
@@ -318,6 +319,30 @@ def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
     logged_lines(s3, other, "REST.GET.VERSIONING")
     operations = {line["operation"] for line in lines(s3, target)}
     assert "REST.GET.LOCATION" not in operations and "REST.GET.VERSIONING" not in operations
+
+
+@pytest.mark.parametrize("change", ["link removed", "logging off", "bucket deleted"])
+def test_a_later_change_erases_no_pending_line(make_server, change):
+    # Lines are then delivered only at the shutdown.
+    server = make_server(config={"s3": {"bucket_log_interval": "1h"}}).start()
+    root = Caller(server)
+    s3, source, target = root.s3, root.new_bucket(), fresh_name()
+    s3.create_bucket(Bucket=target)
+    allow_log_delivery(s3, target)
+    enable_logging(s3, source, target)
+    name = Snapshots(root, source).take("monday") if change == "link removed" else source
+
+    body_of(s3, name, "k")
+    if change == "logging off":
+        s3.put_bucket_logging(Bucket=source, BucketLoggingStatus={})
+    else:
+        s3.delete_object(Bucket=source, Key="k")
+        s3.delete_bucket(Bucket=name)
+    server.stop()
+
+    operations = {line["operation"] for line in lines(Caller(server.start()).s3, target)}
+    last = "REST.PUT.LOGGING_STATUS" if change == "logging off" else "REST.DELETE.BUCKET"
+    assert {"REST.GET.OBJECT", last} <= operations
 
 
 def test_a_bucket_can_log_into_itself_without_an_end(s3, target):

@@ -3,10 +3,12 @@
 The tests with the fixtures `either` and `make_either` pass on MinIO too.
 """
 
+import collections
 import contextlib
 import datetime
 import json
 import re
+import urllib.request
 import uuid
 
 import pytest
@@ -373,6 +375,38 @@ def test_a_slow_listener_misses_nothing(server, s3, versioned):
         objects = [record["s3"]["object"] for record in stream.take(len(keys))]
     assert sorted(it["key"] for it in objects) == keys
     assert len({it["sequencer"] for it in objects}) == len(keys)
+
+
+@pytest.mark.parametrize("is_of_account", [False, True])
+def test_idle_streams_share_their_calls_to_om(make_server, is_of_account):
+    server = make_server().start()
+    root = Caller(server)
+    buckets = [root.new_bucket() for _ in range(10)]
+
+    def om_calls():
+        text = urllib.request.urlopen(f"{server.admin}/metrics").read().decode()
+        found = re.findall(r'meta_requests_total\{call="(\w+)"\} (\d+)', text)
+        return collections.Counter({call: int(count) for call, count in found})
+
+    def wait_for_polls(count):
+        end = om_calls()["PollWatches"] + count
+        wait_until(f"{count} polls", lambda: om_calls()["PollWatches"] >= end)
+        return om_calls()
+
+    with contextlib.ExitStack() as stack:
+        names = [""] * 10 if is_of_account else buckets
+        streams = [stack.enter_context(Stream(root, name)) for name in names]
+
+        def is_idle():
+            before = om_calls()
+            calls = wait_for_polls(4) - before
+            return calls["WatchChanges"] + calls["ListBuckets"] == 0
+
+        wait_until("polls without other calls", is_idle)
+        for bucket in buckets:
+            put(root.s3, bucket, "late", b"")
+        for stream in streams:
+            assert summary(stream.take(1)[0]) == ("s3:ObjectCreated:Put", "late")
 
 
 def test_streams_count_as_connections_and_end_at_the_shutdown(make_server):

@@ -402,12 +402,12 @@ def test_a_clone_can_be_resumed_and_outlives_its_source(root, s3, bucket, snapsh
 
 
 def test_held_bytes_count_for_a_quota_that_stops_no_rollback(server, root, s3, bucket, snapshots):
-    set_quota(server, bucket, "--space-quota", "1KiB", "--namespace-quota", "1")
+    set_quota(server, bucket, "--space-quota", "1KiB", "--namespace-quota", "2")
     put(s3, bucket, "k", bytes(1000))
     snapshots.call("create", "a")
     assert refusal(put, s3, bucket, "k", bytes(25)) == EXCEEDED
 
-    # A rename adds nothing, because the bucket still has the data.
+    # A rename adds no bytes, because the bucket still has the data.
     s3.rename_object(Bucket=bucket, Key="moved", RenameSource="k")
     assert snapshots.held_bytes() == 0
     delete(s3, bucket, "moved")
@@ -422,6 +422,21 @@ def test_held_bytes_count_for_a_quota_that_stops_no_rollback(server, root, s3, b
         snapshots.call("delete", name)
     wait_until("the sweep", lambda: snapshots.held_bytes() == 0)
     put(s3, bucket, "k", bytes(1024))
+
+
+def test_saved_objects_count_for_the_quota_of_keys(server, s3, bucket, snapshots):
+    set_quota(server, bucket, "--namespace-quota", "3")
+    for name in "ab":
+        snapshots.call("create", name)
+        put(s3, bucket, "k", b"")
+    snapshots.call("create", "c")
+    assert refusal(put, s3, bucket, "k", b"") == EXCEEDED
+
+    # A deletion always passes, but only the deletion of a snapshot makes room.
+    delete(s3, bucket)
+    assert refusal(put, s3, bucket, "k", b"") == EXCEEDED
+    snapshots.call("delete", "a")
+    wait_until("room", lambda: outcome(put, s3, bucket, "k", b"") == OK)
 
 
 def test_rollbacks_end_at_twice_the_quota(server, s3, bucket, snapshots):
@@ -491,8 +506,7 @@ def test_a_key_for_an_application_has_no_say(server, bucket, snapshots):
     assert app.outcome("schedule", **DAILY) == app.outcome("unschedule") == DENIED
 
 
-def test_a_bucket_policy_gives_no_action_and_binds_no_root(
-root, alt_root, s3, bucket, snapshots):
+def test_a_bucket_policy_gives_no_action_and_binds_no_root(root, alt_root, s3, bucket, snapshots):
     user, keeper = root.new_user(), root.new_user(allow("*"))
     snapshots.call("create", "a")
     bucket_policy(s3, bucket, allow, "*", {"AWS": [user.arn, alt_root.arn]})
@@ -522,6 +536,7 @@ def test_a_denial_of_s3_covers_snapshots(root, s3, bucket, snapshots, place, act
     assert snapshots.by(user).outcome("delete", "a") == DENIED
     assert snapshots.by(user).outcome("create", "b") == (OK if may_create else DENIED)
     assert other.by(user).outcome("create", "b") == other.by(user).outcome("delete", "b") == OK
+    s3.delete_bucket_policy(Bucket=bucket)
     assert body_of(s3, link, "k") == KEPT["k"]
 
 
@@ -639,7 +654,9 @@ def test_the_right_to_list_a_prefix_shows_only_its_changes(root, s3, bucket, sna
     for key in ("k", "own/k", "secret"):
         put(s3, bucket, key, b"new")
     condition = {"StringLike": {"s3:prefix": "own/*"}}
-    user = snapshots.by(root.new_user(allow("s3:ListBucket*", Condition=condition), allow("snapshot:Read")))
+    user = snapshots.by(
+        root.new_user(allow("s3:ListBucket*", Condition=condition), allow("snapshot:Read"))
+    )
     assert (user.outcome(prefix="own/"), user.outcome("diff", "a")) == (DENIED, DENIED)
     assert user.diff("a", prefix="own/", **{"start-after": "a"}) == {"own/k": "added"}
 
@@ -661,6 +678,8 @@ def set_tags(s3, bucket, key, tags, **version):
         "rename tag delete",
         "rename snapshot rename tag",
         "copy-onto-itself delete",
+        "encrypt tag delete",
+        "rename encrypt snapshot rename tag",
         "version overwrite tag-version delete-version",
         "tag copy-and-retag",
     ],
@@ -674,7 +693,7 @@ def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, c
         before, after = {"class": "public"}, {}
         condition = {"StringEquals": {"s3:ExistingObjectTag/class": "public"}}
         reads = allow(["s3:GetObject", "s3:GetObjectVersion"], Condition=condition)
-        user = root.new_user(reads, allow(["snapshot:Read", "s3:PutObject*"]))
+        user = root.new_user(reads, allow(["snapshot:Read", "s3:PutObject*", "s3:Get*Tagging"]))
     set_tags(s3, bucket, "k", before)
     link, key = snapshots.take("a"), "k"
     assert ways_to_read(user, bucket, link)[0] == {200}
@@ -701,6 +720,9 @@ def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, c
                 key += "2"
             case "copy-onto-itself":
                 copy(key, after)
+            case "encrypt":
+                source, encrypted = f"{bucket}/{key}", {"ServerSideEncryption": "AES256"}
+                s3.copy_object(Bucket=bucket, Key=key, CopySource=source, **encrypted)
             case "copy-and-retag":
                 copy("other", before)
             case "version":
@@ -715,6 +737,20 @@ def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, c
     assert s3.get_object_tagging(Bucket=link, Key="k")["TagSet"] == [
         {"Key": name, "Value": value} for name, value in before.items()
     ]
+
+
+def test_last_tags_follow_each_of_many_renamed_copies(root, s3, bucket, snapshots):
+    keys = [f"copy{number:02}" for number in range(20)]
+    for key in keys:
+        s3.copy_object(Bucket=bucket, Key=key, CopySource=f"{bucket}/k")
+    link = snapshots.take("a")
+    for key in keys:
+        s3.rename_object(Bucket=bucket, Key=f"moved/{key}", RenameSource=key)
+    set_tags(s3, bucket, f"moved/{keys[-1]}", {"class": "secret"})
+
+    condition = {"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}
+    user = root.new_user(allow("*"), deny("s3:GetObject", Condition=condition))
+    assert [user.reads(link, key) for key in keys] == [OK] * 19 + [DENIED]
 
 
 def test_a_condition_sees_the_tags_in_the_snapshot(root, s3, bucket, snapshots):

@@ -83,7 +83,7 @@ pub enum ProblemCode {
     ContainersUnderReplicated,
     /// Replicas of a container share a node or a rack.
     ContainersMisplaced,
-    /// Containers have a replica on a datanode that does not report.
+    /// Containers have a replica on a datanode that does not report, or are not checked yet.
     ContainersUnconfirmed,
     /// The data of some keys is lost.
     KeysUnreadable,

@@ -566,6 +566,15 @@ fn check_containers(
         ));
     }
 
+    if repair.redundancy.is_scan_incomplete {
+        problems.push(warning(
+            ProblemCode::ContainersUnconfirmed,
+            "the scan of all containers is incomplete, so missing replicas may not be reported yet"
+                .to_owned(),
+            "wait until it finishes before you stop a node or remove a disk",
+        ));
+    }
+
     let unconfirmed = repair.redundancy.unconfirmed;
     if unconfirmed > 0 {
         problems.push(warning(
@@ -986,6 +995,13 @@ fn check_disks(
                 ProblemCode::ScrubOverdue,
                 what,
                 unless_paused(paused, SCRUB_WORKER, action),
+            ));
+        } else if disk.scrub.completed.is_some_and(|pass| pass.is_incomplete) {
+            problems.push(warning(
+                ProblemCode::ScrubOverdue,
+                format!("the last scrub of {name} could not verify the disk's index"),
+                "free some space if the disk is full, or else check its log for read errors; then \
+                 run: ferrozone admin scrub start",
             ));
         }
     }

@@ -76,6 +76,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
     // Find out whether all replicas and voters are there.
     let is_pair = has_two_disks(status.disk_set.as_ref(), &status.datanodes);
     let has_all_replicas = repair.missing + repair.under_replicated + repair.unhealthy == 0
+        && !repair.redundancy.is_scan_incomplete
         && repair.redundancy.unconfirmed + repair.redundancy.below_two == 0
         && domain_sizes(status, failure_domain(status)).len() >= if is_pair { 2 } else { replicas };
     let spare_voters = metadata_losses(groups, |voter| voter.member.raft_id);

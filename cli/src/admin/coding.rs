@@ -50,7 +50,7 @@ async fn wait_until_converted(context: &CliContext) -> anyhow::Result<()> {
     loop {
         let info = call_retrying(context, true, || GetCoding {}).await?;
         // Clients may keep filling new containers, which wait for `scm.coding_delay`.
-        if info.requested_containers == 0 {
+        if info.requested_containers == 0 && !info.is_scan_incomplete {
             return Ok(());
         }
         let hold = info.hold.as_ref().or(info.blocked.as_ref());

@@ -203,11 +203,12 @@ fn unverified(scrub: &ScrubStatus, request: u64) -> Vec<UnverifiedDisk> {
         // A pass for a later request began after this one too.
         let fulfils = |pass: ScrubPass| (request..=scrub.request).contains(&pass.request);
         for disk in &datanode.disks {
-            if disk.is_failed || !disk.scrub.completed.is_some_and(fulfils) {
+            let pass = disk.scrub.completed.filter(|pass| fulfils(*pass));
+            if disk.is_failed || pass.is_none_or(|pass| pass.is_incomplete) {
                 let state = state(scrub, datanode, disk);
                 let description = format!("{} of {} ({state})", disk.path, name(datanode));
-                found
-                    .push(UnverifiedDisk { description, is_expected: !is_away && !disk.is_failed });
+                let is_expected = !is_away && !disk.is_failed && pass.is_none();
+                found.push(UnverifiedDisk { description, is_expected });
             }
         }
     }
@@ -234,7 +235,11 @@ fn verdict(outcome: &ScrubOutcome, request: u64) -> (u8, String) {
     let doubtful = repair.unhealthy + repair.under_replicated + repair.redundancy.unconfirmed;
     let (code, data) = if is_unreadable {
         (Exit::Critical as u8, "Some data cannot be read: see ferrozone status.")
-    } else if doubtful > 0 || damage.names_keys() || !damage.silent_om_groups.is_empty() {
+    } else if doubtful > 0
+        || repair.redundancy.is_scan_incomplete
+        || damage.names_keys()
+        || !damage.silent_om_groups.is_empty()
+    {
         (Exit::Warning as u8, "Not all replicas are known to be intact: see ferrozone status.")
     } else if unverified.is_empty() {
         (0, "No damage is left.")
@@ -260,6 +265,7 @@ fn state(scrub: &ScrubStatus, datanode: &DatanodeInfo, disk: &DiskReport) -> Str
         }
         None if scrub.is_paused => "paused",
         None if is_requested => "requested",
+        None if disk.scrub.completed.is_some_and(|pass| pass.is_incomplete) => "index not verified",
         None => "idle",
     };
     word.to_owned()
@@ -311,8 +317,11 @@ pub(super) fn summary(datanodes: &[DatanodeInfo]) -> Option<String> {
     let disks = in_use.flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
     let reports: Vec<_> = disks.map(|disk| disk.scrub).collect();
 
-    let oldest_ms = reports.iter().map(|report| Some(report.completed?.started_ms)).min()?;
-    let never = reports.iter().filter(|report| report.completed.is_none()).count();
+    let verified_ms = reports.iter().map(|report| {
+        report.completed.filter(|pass| !pass.is_incomplete).map(|pass| pass.started_ms)
+    });
+    let oldest_ms = verified_ms.clone().min()?;
+    let never = verified_ms.filter(Option::is_none).count();
     let verified = match oldest_ms {
         Some(oldest_ms) => {
             format!("{} verified since {}", count(reports.len() as u64, "disk"), time(oldest_ms))
@@ -403,6 +412,11 @@ mod tests {
         assert_eq!(code(5, |found| found.scrub.request = 5), 10, "a number from before a restore");
         assert_eq!(code(7, |found| found.scrub.datanodes[0].disks.clear()), 10);
         assert_eq!(code(7, |found| found.scrub.datanodes[0].disks[0].is_failed = true), 10);
+        let end_early = |found: &mut ScrubOutcome| {
+            let pass = &mut found.scrub.datanodes[0].disks[0].scrub.completed;
+            pass.as_mut().unwrap().is_incomplete = true;
+        };
+        assert_eq!(code(7, end_early), 10);
         assert_eq!(code(7, |found| found.repair.redundancy.unconfirmed = 1), 10);
         assert_eq!(code(7, |found| found.damage.at_risk.keys.push(KEY)), 10);
         assert_eq!(code(7, |found| found.damage.unreadable_keys.push(KEY)), 11);

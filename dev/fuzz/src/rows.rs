@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 
 use crate::input::{SEPARATOR, split};
 
-const OM_ROWS: &str = include_str!("../../../meta/tests/fixtures/rows_8.txt");
-const OM_COMMANDS: &str = include_str!("../../../meta/tests/fixtures/commands_8.txt");
+const OM_ROWS: &str = include_str!("../../../meta/tests/fixtures/rows_9.txt");
+const OM_COMMANDS: &str = include_str!("../../../meta/tests/fixtures/commands_9.txt");
 const SCM_SAMPLES: [&str; 3] = [
     include_str!("../../../storage/scm/src/state/tests/samples_v1.txt"),
     include_str!("../../../storage/scm/src/state/tests/samples_v2.txt"),

@@ -90,9 +90,6 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     within(run, "redundancy is not restored", REPAIR_TIMEOUT, redundancy).await;
     within(run, "sessions do not end", CONVERGENCE_TIMEOUT, end_sessions).await;
     if run.is_coded {
-        if run.cluster.disks.was_any_broken() {
-            tokio::task::spawn_local(coding::reconcile(run.clone()));
-        }
         within(run, "conversions have not ended", REPAIR_TIMEOUT, coding::converted).await;
         coding::decommission(run).await;
     }

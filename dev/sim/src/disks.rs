@@ -2,7 +2,7 @@
 //!
 //! Not here: when they come (`faults`), damage inside container files (`rot`).
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use platform::disk::DiskIo;
@@ -42,8 +42,6 @@ pub(crate) struct Disks {
     faults: RefCell<BTreeMap<DiskSlot, DiskFault>>,
     /// The machines on which a disk has been more than slow since their process began.
     troubled: RefCell<BTreeSet<NodeIndex>>,
-    /// Whether a disk has ever hung, given errors or vanished.
-    was_broken: Cell<bool>,
 }
 
 impl Disks {
@@ -52,10 +50,9 @@ impl Disks {
         let of = |node: &NodeIndex| {
             shape.disks_of(*node).into_iter().chain([DiskSlot { node: *node, number: 0 }])
         };
-        let (mounts, faults, troubled, was_broken) = Default::default();
+        let (mounts, faults, troubled) = Default::default();
         let slots = shape.nodes.keys().flat_map(of).collect();
-        let disks =
-            Self { mounts, slots, speed: shape.settings.disk_speed, faults, troubled, was_broken };
+        let disks = Self { mounts, slots, speed: shape.settings.disk_speed, faults, troubled };
         disks.slots.iter().for_each(|slot| disks.mount(*slot, SimulatedDisk::new(DISK_BYTES)));
         disks.mounts.disk(shape.data_disks()[0]).set_can_punch(shape.settings.can_punch);
         disks
@@ -97,9 +94,6 @@ impl Disks {
         faults.extend(fault.map(|fault| (slot, fault)));
         let is_trouble = fault.is_some_and(|fault| !matches!(fault, DiskFault::Slow(_)));
         self.troubled.borrow_mut().extend(is_trouble.then_some(slot.node));
-        let is_broken =
-            matches!(fault, Some(DiskFault::Hangs | DiskFault::Errors(_) | DiskFault::Gone));
-        self.was_broken.set(self.was_broken.get() || is_broken);
     }
 
     /// Removes all faults.
@@ -117,11 +111,6 @@ impl Disks {
     /// Returns whether a disk of a machine has been more than slow since its process began.
     pub(crate) fn has_had_fault(&self, node: NodeIndex) -> bool {
         self.troubled.borrow().contains(&node)
-    }
-
-    /// Returns whether a disk has ever had a fault for which its node may take it out of service.
-    pub(crate) fn was_any_broken(&self) -> bool {
-        self.was_broken.get()
     }
 
     /// Closes the files of a process that has ended. With a seed, the disks also lose power.

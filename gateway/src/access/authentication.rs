@@ -245,7 +245,7 @@ impl Caller {
     }
 
     /// Returns the access key that calls to OM rely on.
-    pub(super) fn authority(&self) -> Authority {
+    pub(crate) fn authority(&self) -> Authority {
         match self {
             Self::Anonymous(_) | Self::LogDelivery(_) => Authority::default(),
             Self::User(user) => user.signer.lock().authority.clone(),

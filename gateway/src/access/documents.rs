@@ -23,7 +23,8 @@ const CACHE_BYTES: usize = 32 << 20;
 const ENTRY_BYTES: usize = 200;
 
 /// The kind of the document that turns a bucket's access log on.
-pub(crate) const LOGGING: ConfigKind = ConfigKind::from_static("logging");
+pub(crate) static LOGGING: ConfigKind = ConfigKind::from_static(LOGGING_NAME);
+pub(crate) const LOGGING_NAME: &str = "logging";
 
 /// A bucket, the version of its configuration, and a kind of document.
 type DocumentKey = (BucketId, u64, ConfigKind);
@@ -62,7 +63,8 @@ impl Gateway {
         // The document is read for the gateway itself, not for the user whose request
         // needs it.
         let bucket = info.reference(Authority::default());
-        let found = self.session.call(GetBucketConfig { bucket, kind: kind.clone() }).await?;
+        let request = GetBucketConfig { bucket, kind: kind.clone(), is_for_gateway: true };
+        let found = self.session.call(request).await?;
         let document = found.map(|document| Bytes::from(document.into_vec()));
         if let Some(document) = &document {
             self.documents.cached.insert(name, document.clone(), ENTRY_BYTES + document.len());

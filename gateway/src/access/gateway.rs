@@ -21,6 +21,7 @@ use crate::access::documents::DocumentCache;
 use crate::access::permission::BucketCache;
 use crate::access::rules::BucketRulesCache;
 use crate::access::signer::Signers;
+use crate::access::watch_polls::WatchPolls;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
@@ -75,6 +76,8 @@ pub struct Gateway {
     pub(crate) waiting_watches: Arc<Budget>,
     /// The turns of watches to ask OM without waiting.
     pub(crate) polling_watches: Arc<Budget>,
+    /// Tells idle event streams when they have something to read.
+    pub(super) watch_polls: WatchPolls,
     /// The memory for bodies and responses that are held as a whole, such as XML.
     pub(crate) document_memory: Arc<Budget>,
     /// The second of the steady clock in which SlowDown was last logged.
@@ -141,6 +144,7 @@ impl Gateway {
             visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
             identity_calls: Budget::new(IDENTITY_CALLS_MAX),
             waiting_watches: Budget::new(WAITING_WATCHES_MAX),
+            watch_polls: WatchPolls::default(),
             polling_watches: Budget::new(POLLING_WATCHES_MAX),
             document_memory,
             slow_down_logged_s: AtomicU64::new(u64::MAX),

@@ -21,3 +21,4 @@ pub(crate) mod request;
 pub(crate) mod rule_author;
 pub(crate) mod rules;
 pub(crate) mod signer;
+pub(crate) mod watch_polls;

@@ -335,6 +335,9 @@ impl RequestContext {
             && let Ok(rules) = self.gateway.rules(&info).await
             && self.evaluate(subject, None, false, &rules.of_owner(&info.owner.id.0)).is_ok()
         {
+            if rules.log.is_some() {
+                self.keep_log_settings(subject, &rules);
+            }
             return Ok(());
         }
 
@@ -557,6 +560,7 @@ impl RequestContext {
         object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
     ) -> Result<AuthorizedBucket, S3Error> {
+        self.keep_log_settings(subject, &rules);
         if subject.role != ResourceRole::Source && !self.can_name(&info) {
             return Err(S3Error::no_such_bucket(info.name.as_str()));
         }
@@ -599,6 +603,17 @@ impl RequestContext {
         }
 
         Ok(AuthorizedBucket { info, reference, rules, judged: None, needs_object })
+    }
+
+    /// Remembers where the request is logged, because the bucket may be gone when it ends.
+    fn keep_log_settings(&self, subject: AccessResource<'_>, rules: &BucketRules) {
+        self.update_log_fields(|fields| {
+            if subject.role == ResourceRole::Source {
+                fields.source_log.clone_from(&rules.log);
+            } else if Some(subject.bucket) == self.bucket_name.as_ref() {
+                fields.target_log.clone_from(&rules.log);
+            }
+        });
     }
 
     /// Returns whether the request reads the subject, as opposed to writing to it.

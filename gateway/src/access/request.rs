@@ -30,7 +30,7 @@ use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::limits::payer::{Payer, is_link};
 use crate::limits::rate::Pacer;
-use crate::logs::bucket_log::DeletedKey;
+use crate::logs::bucket_log::{DeletedKey, LogSource};
 use crate::protocol::acl::UnresolvedAcl;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
@@ -110,6 +110,10 @@ pub(crate) struct RequestLogFields {
     pub(crate) size: Option<u64>,
     /// Whether only an ACL allowed the request.
     pub(crate) needed_acl: bool,
+    /// The log settings of the request's bucket, from the configuration that decided the request.
+    pub(crate) target_log: Option<Arc<LogSource>>,
+    /// The same for the bucket that a copy reads.
+    pub(crate) source_log: Option<Arc<LogSource>>,
     /// What became of each key of DeleteObjects. Empty if the bucket has no access log.
     pub(crate) deleted: Vec<DeletedKey>,
     /// The memory for their lines.

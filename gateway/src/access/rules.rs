@@ -1,6 +1,7 @@
-//! The rules of a bucket: its policy, ACL, ownership controls and block of public access.
+//! The rules of a bucket: its policy, ACL, ownership controls, block of public access and log
+//! settings.
 //!
-//! They are four documents of the bucket's configuration. They are parsed once for each version of
+//! They are five documents of the bucket's configuration. They are parsed once for each version of
 //! it. A bucket without these documents, which is what most are, has the rules of a new bucket on
 //! AWS: its owner owns all objects, ACLs do not count, and public access is blocked.
 //!
@@ -19,9 +20,11 @@ use wire::om::{ACCESS_DOCUMENTS, BLOCKED, BucketInfo, ConfigKind, PolicyDocument
 use wire::status::{Failure, Status};
 
 use crate::access::byte_cache::ByteCache;
+use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
 use crate::access::signer::COMPILED_SIZE;
 use crate::limits::payer::Payer;
+use crate::logs::bucket_log::LogSource;
 
 /// The bucket's policy. See [`encode_policy`].
 pub(crate) static POLICY: ConfigKind = ConfigKind::from_static("policy");
@@ -52,6 +55,8 @@ pub(crate) struct BucketRules {
     pub(crate) ownership: Option<Ownership>,
     /// Its block of public access.
     pub(crate) block: Option<PublicAccessBlock>,
+    /// Where its access log goes, if it has one and is not blocked.
+    pub(crate) log: Option<Arc<LogSource>>,
     /// Whether one of the documents is not understood, for example because a newer program wrote
     /// it.
     has_unknown_rule: bool,
@@ -74,6 +79,7 @@ static DEFAULT_RULES: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
         acl: None,
         ownership: Some(Ownership::BucketOwnerEnforced),
         block: Some(DEFAULT_ACCESS_BLOCK),
+        log: None,
         has_unknown_rule: false,
         is_blocked: false,
         source: None,
@@ -98,6 +104,7 @@ impl BucketRules {
             policy,
             permissions,
             acl: self.acl.clone(),
+            log: self.log.clone(),
             source: self.source.clone(),
             ..*self
         })
@@ -161,7 +168,9 @@ impl Gateway {
     /// Returns the rules of a bucket as they were at the version in `info`. Fails with
     /// `StaleBucket` if the configuration has changed since.
     pub(crate) async fn rules(&self, info: &BucketInfo) -> Result<Arc<BucketRules>, CallError> {
-        let is_rule = |kind: &ConfigKind| ACCESS_DOCUMENTS.contains(kind) || *kind == BLOCKED;
+        let is_rule = |kind: &ConfigKind| {
+            ACCESS_DOCUMENTS.contains(kind) || *kind == BLOCKED || *kind == LOGGING
+        };
         if info.source.is_none() && !info.settings.documents.iter().any(is_rule) {
             return Ok(DEFAULT_RULES.clone());
         }
@@ -171,14 +180,16 @@ impl Gateway {
             return Ok(cached);
         }
 
-        let (policy, acl, ownership, block) = tokio::try_join!(
+        let (policy, acl, ownership, block, logging) = tokio::try_join!(
             self.document(info, &POLICY),
             self.document(info, &ACL),
             self.document(info, &OWNERSHIP),
             self.document(info, &PUBLIC_ACCESS_BLOCK),
+            self.document(info, &LOGGING),
         )?;
+        let logging = logging.filter(|_| !info.settings.is_blocked());
 
-        let texts = [&policy, &acl].into_iter().flatten();
+        let texts = [&policy, &acl, &logging].into_iter().flatten();
         let bytes = 1024 + COMPILED_SIZE * texts.map(Bytes::len).sum::<usize>();
         let mut policy = policy.map(|stored| decode_policy(&stored));
         if let Some(policy) = &mut policy {
@@ -194,7 +205,7 @@ impl Gateway {
             let (cache, name) = (self.rules.cached.clone(), name.clone());
             let parse = move || {
                 cache.get(&name).unwrap_or_else(|| {
-                    let rules = Arc::new(parse(&info, policy, acl, ownership, block));
+                    let rules = Arc::new(parse(&info, policy, acl, ownership, block, logging));
                     cache.insert(name, rules.clone(), bytes);
                     rules
                 })
@@ -202,7 +213,7 @@ impl Gateway {
             let parsed = self.signers.parse_in_turn(&payer, parse).await;
             parsed.ok_or_else(|| Failure::new(Status::Internal, "a policy could not be read"))?
         } else {
-            let rules = Arc::new(parse(info, policy, acl, ownership, block));
+            let rules = Arc::new(parse(info, policy, acl, ownership, block, logging));
             self.rules.cached.insert(name, rules.clone(), bytes);
             rules
         };
@@ -236,6 +247,7 @@ fn parse(
     acl: Option<Bytes>,
     ownership: Option<Bytes>,
     block: Option<Bytes>,
+    logging: Option<Bytes>,
 ) -> BucketRules {
     fn decode<T: DeserializeOwned>(document: Option<Bytes>, has_failed: &mut bool) -> Option<T> {
         message_pack::decode(&document?).inspect_err(|_| *has_failed = true).ok()
@@ -257,6 +269,7 @@ fn parse(
         acl: decode(acl, &mut has_unknown_rule),
         ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.ownership),
         block: decode(block, &mut has_unknown_rule).unwrap_or(DEFAULT_RULES.block),
+        log: logging.and_then(|document| LogSource::parse(info, &document)),
         has_unknown_rule,
         is_blocked: info.settings.is_blocked(),
         source: info.source.clone(),

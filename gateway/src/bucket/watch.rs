@@ -26,8 +26,8 @@ use crate::protocol::response::{self, HandlerResult, iso_date_ms};
 /// How long a watch pauses after an empty page for which it has not waited at OM.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Waits for a turn to ask OM for changes without waiting there. Idle streams ask without end, so
-/// their number must not decide how many calls are open.
+/// Waits for a turn to ask OM for changes without waiting there. One change can wake many
+/// streams, so their number must not decide how many calls are open.
 pub(super) async fn poll_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
     let turn = context.gateway.polling_watches.reserve(&context.payer().ungrouped(), 1, 1).await;
     turn.map_err(|_| S3Error::slow_down("too many watches are open"))

@@ -83,9 +83,15 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
         drop(body);
         context.update_log_fields(|log| log.document = None);
 
+        let signer = caller.as_ref().and_then(Caller::identity);
+        if let Some(pacer) = signer.and_then(|it| gateway.rate_limits.pacer(it, false, false)) {
+            // Its policies take memory, and may change during the wait.
+            caller = None;
+            pacer.admit().await?;
+        }
+
         _turn = gateway.identity_calls.try_reserve(&payer, 1, 1);
         if _turn.is_none() {
-            // Its policies take memory, and may change during the wait.
             caller = None;
             let turn = gateway.identity_calls.reserve(&payer, 1, 1).await;
             _turn =

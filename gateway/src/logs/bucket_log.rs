@@ -13,6 +13,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -21,7 +22,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::clock::UnixMs;
 use wire::ids::BucketId;
-use wire::names::BucketName;
 use wire::om::BucketInfo;
 
 use crate::limits::budget::{Budget, BudgetGrant};
@@ -29,6 +29,8 @@ use crate::limits::payer::Payer;
 use crate::metrics;
 use crate::protocol::error::S3Error;
 use crate::protocol::log_record::BucketLogRecord;
+use crate::protocol::logging::{self, LoggingConfig};
+use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The size in bytes from which lines are delivered at once.
@@ -40,8 +42,36 @@ const BYTES_MAX: usize = 16 << 20;
 /// Maximum size in bytes of all reservations. The largest one has 4.5 MiB.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
-/// A bucket and the day (UTC) of the requests. AWS never puts requests of two days into one log.
-pub(crate) type LogName = (BucketId, UnixMs);
+/// A bucket, a hash of its log settings, and the day (UTC) of the requests. AWS never puts requests
+/// of two days into one log.
+pub(crate) type LogName = (BucketId, u64, UnixMs);
+
+/// A bucket and its log settings at the time of a request.
+///
+/// Lines keep these until they are delivered. Otherwise a caller could erase its lines by turning
+/// the log off, or by removing the bucket or link that it used.
+#[derive(Debug)]
+pub(crate) struct LogSource {
+    pub(crate) bucket: BucketInfo,
+    pub(crate) config: LoggingConfig,
+    settings_hash: u64,
+}
+
+impl LogSource {
+    /// Returns None unless `document`, a stored `BucketLoggingStatus`, turns the log on.
+    pub(crate) fn parse(bucket: &BucketInfo, document: &[u8]) -> Option<Arc<Self>> {
+        let root = xml::read(document, "BucketLoggingStatus", ELEMENTS_MAX).ok()?;
+        let config = logging::read(&root).ok()??;
+
+        let mut hasher = DefaultHasher::new();
+        (document, &bucket.owner.id.0).hash(&mut hasher);
+        Some(Arc::new(Self { bucket: bucket.clone(), config, settings_hash: hasher.finish() }))
+    }
+
+    fn log_name(&self, received_ms: UnixMs) -> LogName {
+        (self.bucket.id, self.settings_hash, received_ms - received_ms % DAY_MS)
+    }
+}
 
 /// What became of a key in a list.
 #[derive(Debug)]
@@ -54,12 +84,10 @@ pub(crate) struct DeletedKey {
 
 /// Lines of one bucket and day.
 pub(crate) struct PendingLogLines {
-    pub(crate) bucket: BucketName,
+    pub(crate) source: Arc<LogSource>,
     pub(crate) text: String,
     /// When the oldest of them was added.
     pub(crate) since: Instant,
-    /// The canonical id of the bucket's owner.
-    owner: String,
     /// The size in bytes of the lines that came without a reservation.
     unreserved: usize,
     /// What they use of the owner's memory.
@@ -69,12 +97,11 @@ pub(crate) struct PendingLogLines {
 }
 
 impl PendingLogLines {
-    fn new(bucket: &BucketInfo, text: String) -> Self {
+    fn new(source: &Arc<LogSource>, text: String) -> Self {
         Self {
-            bucket: bucket.name.clone(),
+            source: source.clone(),
             text,
             since: Instant::now(),
-            owner: bucket.owner.id.0.clone(),
             unreserved: 0,
             memory: None,
             reserved: Vec::new(),
@@ -124,16 +151,16 @@ impl BucketLogs {
     }
 
     /// Adds a line about a request that arrived at this time.
-    pub(crate) fn add(&self, bucket: &BucketInfo, received_ms: UnixMs, line: &str) {
-        let name = (bucket.id, received_ms - received_ms % DAY_MS);
-        let Some(memory) = self.memory.try_take(&bucket.owner.id.0, line.len(), line.len()) else {
+    pub(crate) fn add(&self, source: &Arc<LogSource>, received_ms: UnixMs, line: &str) {
+        let (name, owner) = (source.log_name(received_ms), &source.bucket.owner.id.0);
+        let Some(memory) = self.memory.try_take(owner, line.len(), line.len()) else {
             return metrics::bucket_log_lines_lost("full", 1);
         };
 
         let lines = PendingLogLines {
             unreserved: line.len(),
             memory: Some(memory),
-            ..PendingLogLines::new(bucket, line.to_owned())
+            ..PendingLogLines::new(source, line.to_owned())
         };
         if self.insert(name, lines) {
             self.large.notify_one();
@@ -156,24 +183,24 @@ impl BucketLogs {
     /// Adds lines for which memory was reserved.
     pub(crate) fn add_reserved(
         &self,
-        bucket: &BucketInfo,
+        source: &Arc<LogSource>,
         received_ms: UnixMs,
         text: String,
         reserved: BudgetGrant,
     ) {
-        let name = (bucket.id, received_ms - received_ms % DAY_MS);
+        let (name, owner) = (source.log_name(received_ms), &source.bucket.owner.id.0);
         let size = text.len();
 
         // While there is plenty of room, they wait like other lines. Otherwise each request would
         // make a log of its own.
         let is_small = size < LARGE_BYTES && !self.is_large(name);
-        let memory = is_small.then(|| self.memory.try_take(&bucket.owner.id.0, size, 0)).flatten();
+        let memory = is_small.then(|| self.memory.try_take(owner, size, 0)).flatten();
         let lines = match memory.filter(|memory| memory.is_preferred) {
             Some(memory) => {
-                PendingLogLines { memory: Some(memory), ..PendingLogLines::new(bucket, text) }
+                PendingLogLines { memory: Some(memory), ..PendingLogLines::new(source, text) }
             }
             None => {
-                PendingLogLines { reserved: vec![reserved], ..PendingLogLines::new(bucket, text) }
+                PendingLogLines { reserved: vec![reserved], ..PendingLogLines::new(source, text) }
             }
         };
         if self.insert(name, lines) {
@@ -220,7 +247,7 @@ impl BucketLogs {
         let waiting = self.waiting.lock();
         let large =
             waiting.iter().filter(|(_, lines)| lines.text.len() >= minimum || lines.is_large());
-        large.map(|(name, lines)| (*name, lines.owner.clone())).collect()
+        large.map(|(name, lines)| (*name, lines.source.bucket.owner.id.0.clone())).collect()
     }
 
     /// Returns whether these lines are to be delivered at once.
@@ -238,12 +265,13 @@ impl BucketLogs {
 mod tests {
     use super::*;
     use wire::block::Replication;
+    use wire::names::BucketName;
     use wire::om::{UserId, UserInfo};
 
-    fn bucket(id: u64, owner: &str) -> BucketInfo {
+    fn bucket(id: u64, owner: &str) -> Arc<LogSource> {
         let owner =
             UserInfo { id: UserId(owner.to_owned()), display_name: String::new(), email: None };
-        BucketInfo {
+        let info = BucketInfo {
             id: BucketId(id),
             name: BucketName::new("shop").unwrap(),
             owner,
@@ -253,7 +281,14 @@ mod tests {
             replication: Replication::One,
             settings: Default::default(),
             source: None,
-        }
+        };
+        let document = "<BucketLoggingStatus><LoggingEnabled><TargetBucket>logs</TargetBucket>\
+                        <TargetPrefix/></LoggingEnabled></BucketLoggingStatus>";
+        LogSource::parse(&info, document.as_bytes()).unwrap()
+    }
+
+    fn name(id: u64, day_ms: UnixMs) -> LogName {
+        bucket(id, "main").log_name(day_ms)
     }
 
     #[tokio::test]
@@ -267,7 +302,7 @@ mod tests {
 
         let mut names: Vec<LogName> = logs.names(0).into_iter().map(|(name, _)| name).collect();
         names.sort();
-        assert_eq!(names, [(BucketId(1), 0), (BucketId(1), DAY_MS), (BucketId(2), 0)]);
+        assert_eq!(names, [name(1, 0), name(1, DAY_MS), name(2, 0)]);
 
         let taken = logs.take(names[0]).unwrap();
         assert_eq!(taken.text, "a\nc\n");
@@ -288,19 +323,19 @@ mod tests {
         assert!(logs.names(LARGE_BYTES).is_empty());
         add(1, 1);
         logs.large.notified().await;
-        assert_eq!(logs.names(LARGE_BYTES), [((BucketId(1), 0), "main".to_owned())]);
+        assert_eq!(logs.names(LARGE_BYTES), [(name(1, 0), "main".to_owned())]);
 
         add(1, 20);
-        let lines = logs.take((BucketId(1), 0)).unwrap();
+        let lines = logs.take(name(1, 0)).unwrap();
         assert_eq!(lines.text.len(), 7 * line.len(), "one more would exceed {BUCKET_BYTES_MAX}");
         drop(lines);
 
         // A delivery fails while the next lines come.
         add(1, 5);
-        let failed = logs.take((BucketId(1), 0)).unwrap();
+        let failed = logs.take(name(1, 0)).unwrap();
         add(1, 4);
-        logs.requeue((BucketId(1), 0), failed);
-        assert_eq!(logs.take((BucketId(1), 0)).unwrap().text.len(), 5 * line.len());
+        logs.requeue(name(1, 0), failed);
+        assert_eq!(logs.take(name(1, 0)).unwrap().text.len(), 5 * line.len());
 
         logs.add(&bucket(1, "main"), 0, "room again\n");
         assert_eq!(logs.names(0).len(), 1);
@@ -319,7 +354,7 @@ mod tests {
         fill();
         assert!(logs.names(0).is_empty(), "lines that are being delivered still use memory");
         logs.add(&bucket(100, "other"), 0, &line);
-        assert_eq!(logs.names(0), [((BucketId(100), 0), "other".to_owned())]);
+        assert_eq!(logs.names(0), [(bucket(100, "other").log_name(0), "other".to_owned())]);
 
         drop(delivered);
         fill();

@@ -39,6 +39,8 @@ pub(crate) struct NewKey {
     pub(crate) settings: KeySettings,
     /// The ACL that the client wants.
     pub(crate) acl: Option<NewAcl>,
+    /// See [`CommitKey::rewrites`].
+    pub(crate) rewrites: Option<wire::ids::WriteId>,
 }
 
 /// A key that has been committed.
@@ -98,6 +100,7 @@ pub(crate) async fn commit_object(
                 settings: settings.clone(),
                 modified_ms: context_ref.arguments.given_time(),
                 staged: body_ref.blocks.staged(),
+                rewrites: new.rewrites,
             };
 
             let started_at = Instant::now();

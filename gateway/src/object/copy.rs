@@ -561,6 +561,7 @@ async fn copy_bytes(
             acl: None,
         },
         acl: parameters.acl.clone(),
+        rewrites: parameters.is_in_place.then_some(info.write_id),
     };
     commit_object(context, body, new).await
 }

@@ -109,7 +109,7 @@ pub(crate) async fn store_object(
     )
     .await?;
 
-    let new = NewKey { storage_class, replication, attributes, settings, acl };
+    let new = NewKey { storage_class, replication, attributes, settings, acl, rewrites: None };
     commit_object(context, body, new).await
 }
 

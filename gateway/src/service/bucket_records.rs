@@ -9,21 +9,42 @@ use std::sync::Arc;
 use auth::SignatureInfo;
 use axum::body::Body;
 use http::header::{HOST, REFERER, USER_AGENT};
+use wire::names::BucketName;
 use wire::om::BucketInfo;
 
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::limits::budget::BudgetGrant;
+use crate::logs::bucket_log::LogSource;
 use crate::protocol::log_record::{BucketLogRecord, HttpLogFields};
 use crate::protocol::response::{HandlerResult, RequestId, on_body_end};
 
 /// The records of a request, with the buckets whose logs they belong to.
 #[derive(Default)]
 pub(super) struct BucketLogRecords {
-    of_request: Vec<(Arc<BucketInfo>, BucketLogRecord)>,
+    of_request: Vec<(Arc<LogSource>, BucketLogRecord)>,
     /// Those about the keys of DeleteObjects, and the memory for their lines.
-    of_keys: Option<(Arc<BucketInfo>, Vec<BucketLogRecord>, BudgetGrant)>,
+    of_keys: Option<(Arc<LogSource>, Vec<BucketLogRecord>, BudgetGrant)>,
+}
+
+/// Finds the log settings for a request that has ended without being authorized by its buckets'
+/// rules, such as a preflight request or one that was throttled.
+pub(super) async fn find_missing_settings(context: &RequestContext) {
+    let gateway = &context.gateway;
+    let settings_of = async |name: Option<&BucketName>| {
+        let info = gateway.buckets.cached(name?).filter(|it| it.settings.is_active(&LOGGING))?;
+        Box::pin(gateway.rules(&info)).await.ok()?.log.clone()
+    };
+
+    let target = settings_of(context.bucket_name.as_ref()).await;
+    let source = settings_of(context.arguments.copy_source.as_ref().map(|it| &it.bucket)).await;
+    if target.is_some() || source.is_some() {
+        context.update_log_fields(|log| {
+            log.target_log = log.target_log.take().or(target);
+            log.source_log = log.source_log.take().or(source);
+        });
+    }
 }
 
 /// Returns what the access logs tell of a request, which is nothing for most buckets. `operation`
@@ -33,14 +54,12 @@ pub(super) fn collect(
     operation: impl FnOnce() -> String,
     outcome: &HandlerResult,
 ) -> BucketLogRecords {
-    let buckets = &context.gateway.buckets;
-    let is_logged = |info: &Arc<BucketInfo>| info.settings.is_active(&LOGGING);
-    let target =
-        context.bucket_name.as_ref().and_then(|name| buckets.cached(name)).filter(is_logged);
-    let target = target.filter(|info| context.can_name(info) || is_form_of_owner(context, info));
-    let copied = context.arguments.copy_source.as_ref();
-    let copied =
-        copied.and_then(|copied| Some((buckets.cached(&copied.bucket).filter(is_logged)?, copied)));
+    let (mut target, mut source) = (None, None);
+    context
+        .update_log_fields(|log| (target, source) = (log.target_log.take(), log.source_log.take()));
+    let target = target
+        .filter(|log| context.can_name(&log.bucket) || is_form_of_owner(context, &log.bucket));
+    let copied = source.zip(context.arguments.copy_source.as_ref());
     if target.is_none() && copied.is_none() {
         return BucketLogRecords::default();
     }
@@ -88,17 +107,17 @@ pub(super) fn collect(
 
     let operation = operation();
     let mut records = BucketLogRecords::default();
-    if let Some((info, copied)) = copied {
+    if let Some((log, copied)) = copied {
         let record = BucketLogRecord {
             operation: format!("{operation}_GET"),
             key: Some(copied.key.as_str().to_owned()),
             version_id: copied.version().map(str::to_owned),
-            ..of_bucket(&info)
+            ..of_bucket(&log.bucket)
         };
-        records.of_request.push((info, record));
+        records.of_request.push((log, record));
     }
 
-    let Some(info) = target else { return records };
+    let Some(log) = target else { return records };
     let of_keys = log_fields.deleted.iter().map(|deleted| {
         let (status, error) = deleted.outcome.unwrap_or((status, error));
         BucketLogRecord {
@@ -107,10 +126,10 @@ pub(super) fn collect(
             version_id: deleted.version_id.clone(),
             status,
             error,
-            ..of_bucket(&info)
+            ..of_bucket(&log.bucket)
         }
     });
-    records.of_keys = reserved.map(|reserved| (info.clone(), of_keys.collect(), reserved));
+    records.of_keys = reserved.map(|reserved| (log.clone(), of_keys.collect(), reserved));
 
     let head = HttpLogFields {
         line: format!("{} {uri} {:?}", context.parts.method, context.parts.version),
@@ -122,8 +141,8 @@ pub(super) fn collect(
     };
     let version_id = context.query.get("versionId").map(str::to_owned);
     let record =
-        BucketLogRecord { operation, key, head: Some(head), version_id, ..of_bucket(&info) };
-    records.of_request.push((info, record));
+        BucketLogRecord { operation, key, head: Some(head), version_id, ..of_bucket(&log.bucket) };
+    records.of_request.push((log, record));
     records
 }
 

@@ -17,10 +17,12 @@ use crate::access::gateway::Gateway;
 use crate::access::request::{ConnectionInfo, RequestContext};
 use crate::limits::payer::Payer;
 use crate::logs::activity::RequestSummary;
+use crate::protocol::arguments::SNAPSHOT_NAME;
 use crate::protocol::error::{Denial, clip};
 use crate::protocol::response::RequestId;
 use crate::proxies::came_by_https;
 use crate::routes::Route;
+use crate::service::audit;
 use crate::service::bucket_records::BucketLogRecords;
 
 /// One request and its response.
@@ -50,6 +52,8 @@ pub(super) struct ExchangeState {
     pub(super) running: Option<(Arc<RequestContext>, &'static Route)>,
     /// The records for the access logs of buckets, once the operation has ended.
     pub(super) records: Option<BucketLogRecords>,
+    /// See [`audit::is_audited`].
+    pub(super) is_audited: bool,
     /// S3's code of the error.
     pub(super) error: Option<&'static str>,
     /// Why the request, or a part of it, was refused.
@@ -93,6 +97,15 @@ impl ExchangeState {
         } else if let Some(id) = &context.arguments.version_id {
             summary.details = Some(clip(&format!("version {id}")));
         }
+
+        let snapshot = context.arguments.snapshot.as_ref().map(ToString::to_string);
+        if let Some(name) = snapshot.as_deref().or_else(|| context.query.get(SNAPSHOT_NAME)) {
+            // A link or clone is named by the parameter `bucket`.
+            let other = context.query.get("bucket").map(|bucket| format!("as {bucket}"));
+            let parts = [Some(format!("snapshot {name}")), other, summary.details.take()];
+            summary.details = Some(clip(&Vec::from_iter(parts.into_iter().flatten()).join(" ")));
+        }
+        self.is_audited = audit::is_audited(context);
     }
 }
 

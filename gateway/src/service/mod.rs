@@ -4,6 +4,7 @@
 //!
 //! Not here: connections (`server`), the table of operations (`routes`).
 
+mod audit;
 mod bucket_records;
 mod console_redirect;
 mod exchange;

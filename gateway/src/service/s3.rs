@@ -49,6 +49,7 @@ async fn operation(
         }
         outcome => outcome,
     };
+    bucket_records::find_missing_settings(context).await;
     let mut state = exchange.state();
     state.running = None;
 

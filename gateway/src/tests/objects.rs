@@ -66,8 +66,8 @@ async fn storage_class_chooses_the_replication() {
         (Replication::One, None, Replication::One),
         (Replication::Three, None, Replication::Three),
         (Replication::Three, Some("STANDARD"), Replication::Three),
-        (Replication::Three, Some("REDUCED_REDUNDANCY"), Replication::One),
-        (Replication::One, Some("REDUCED_REDUNDANCY"), Replication::One),
+        (Replication::Three, Some("REDUCED_REDUNDANCY"), Replication::PinnedOne),
+        (Replication::One, Some("REDUCED_REDUNDANCY"), Replication::PinnedOne),
         (Replication::Three, Some("STANDARD_IA"), Replication::Three),
         (Replication::Three, Some("ONEZONE_IA"), Replication::Three),
     ] {

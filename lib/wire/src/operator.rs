@@ -366,6 +366,10 @@ pub struct Redundancy {
     /// Those whose type is [`Replication::One`]. They lack replicas if the store's default is three.
     #[serde(default)]
     pub single_by_default: u64,
+    /// Whether SCM is still checking containers, as after an election or a change of datanodes. All
+    /// counts of containers may then be too low.
+    #[serde(default)]
+    pub is_scan_incomplete: bool,
 }
 
 /// Asks for a summary of SCM's state.
@@ -431,6 +435,9 @@ pub struct CodingInfo {
     /// Why none of the waiting containers can be converted now. It names the first of them. While
     /// there are requested containers, only these count.
     pub blocked: Option<String>,
+    /// Whether SCM is still checking containers, so that the counts may be too low.
+    #[serde(default)]
+    pub is_scan_incomplete: bool,
 }
 
 /// The containers of one replication type.

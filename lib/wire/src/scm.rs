@@ -138,6 +138,8 @@ pub struct LeasesSynced {
     pub is_unused: bool,
     /// The number of datanodes in service, whether or not they are running.
     pub datanodes: u32,
+    /// Containers that OM should reconcile soon, because a shard may have missed deletions.
+    pub to_reconcile: Vec<ContainerId>,
     /// How long bodies are coded. None if they get replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coding: Option<WriteCoding>,

@@ -35,6 +35,10 @@ pub struct ScrubPass {
     pub checked_bytes: u64,
     /// The number of checked blocks that were damaged.
     pub damaged_blocks: u64,
+    /// Whether the pass ended before it had read the whole index, because the disk was full or had
+    /// an unreadable sector. All blocks were checked, but the disk does not count as verified.
+    #[serde(default)]
+    pub is_incomplete: bool,
 }
 
 /// What has been repaired on a disk since its index was made.

@@ -8,7 +8,7 @@ use wire::om::{
     DeleteNamespaceBucket, GetBucket, GetBucketConfig, Rejection,
 };
 
-use super::{Handle, check_bucket, check_reader};
+use super::{Handle, check_bucket};
 use crate::directory::NewBucket;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
@@ -73,7 +73,10 @@ impl Handle for GetBucket {
 impl Handle for GetBucketConfig {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<ByteBuf>, CallError> {
         om.read(|view| {
-            Ok(bucket_config::get(view, check_reader(view, &self.bucket)?.id, &self.kind)?)
+            let mut current = view.current()?;
+            current.defaults.is_closed &= !self.is_for_gateway;
+            let (bucket, _) = bucket::check_reader(view, current, &self.bucket)?;
+            Ok(bucket_config::get(view, bucket.id, &self.kind)?)
         })
         .await
     }

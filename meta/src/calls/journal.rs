@@ -5,6 +5,7 @@
 //! permission.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use client::service::CallError;
@@ -14,10 +15,11 @@ use tokio::time::{Instant, timeout_at};
 use wire::clock;
 use wire::ids::BucketId;
 use wire::om::{
-    AdvanceCursor, CHANGES_PER_PAGE, ChangePage, ChangeTarget, ClaimTargets, ClaimedTarget,
-    FailedDelivery, GetSubscription, GetTarget, ListFailures, ListTargets, PutTarget, ReadChanges,
-    Rejection, Secret, SetBucketRules, Subscription, SubscriptionRef, SubscriptionRules,
-    SubscriptionStatus, Target, TargetInfo, TargetSettings, WatchChanges, WatchPage,
+    AdvanceCursor, Authority, CHANGES_PER_PAGE, ChangePage, ChangeTarget, ClaimTargets,
+    ClaimedTarget, FailedDelivery, GetSubscription, GetTarget, ListBuckets, ListFailures,
+    ListTargets, PollWatches, PutTarget, ReadChanges, Rejection, Secret, SetBucketRules,
+    Subscription, SubscriptionRef, SubscriptionRules, SubscriptionStatus, Target, TargetInfo,
+    TargetSettings, WATCH_SUBJECTS_MAX, WatchChanges, WatchPage, WatchSubject,
 };
 use wire::status::{Failure, Status};
 
@@ -28,7 +30,7 @@ use crate::server::Om;
 use crate::state::command::{KeepWatch, SetTarget};
 use crate::state::schema::TargetRow;
 use crate::state::subscription::{self, StoredSubscription};
-use crate::state::{StateError, bucket, journal};
+use crate::state::{RowsExt, StateError, access, bucket, journal};
 
 /// How long a read waits for a change. After half a second the caller would ask another replica
 /// too.
@@ -315,6 +317,52 @@ impl Handle for WatchChanges {
         let changes = page.changes.into_iter().map(|(at, change)| (seal(at + 1), change)).collect();
         Ok(WatchPage::Changes { changes, next: seal(page.next), is_truncated })
     }
+}
+
+impl Handle for PollWatches {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<Vec<u64>, CallError> {
+        self.subjects.truncate(WATCH_SUBJECTS_MAX);
+        let renewal_ms = om.config().lifecycle_day.ms() / WATCH_RENEWALS_PER_DAY;
+        let period = clock::now_ms() / renewal_ms.max(1);
+        om.read_many(false, move |view| {
+            self.subjects.iter().map(|subject| fingerprint(view, subject, period)).collect()
+        })
+        .await
+    }
+}
+
+/// Returns a number that changes when the subject does. That of a journal also changes with
+/// `renewal_period`, so that an idle stream reads the journal often enough to keep its watch.
+fn fingerprint(
+    view: &ReadView,
+    subject: &WatchSubject,
+    renewal_period: u64,
+) -> Result<u64, StateError> {
+    let (mut hasher, current) = (DefaultHasher::new(), view.current()?);
+    let hashed = match subject {
+        WatchSubject::Access(Authority { access_key, access_version }) => {
+            access::check(view, current, access_key, *access_version)
+        }
+        WatchSubject::Account(owner) => {
+            // A stream rejects an account with more buckets.
+            let (prefix, after, authority) = Default::default();
+            let max = WATCH_SUBJECTS_MAX as u32 + 1;
+            let request = ListBuckets { owner: owner.clone(), prefix, after, max, authority };
+            bucket::list(view, current, &request).map(|page| {
+                page.buckets.iter().for_each(|it| (&it.name, it.id).hash(&mut hasher));
+            })
+        }
+        WatchSubject::Name(name) => bucket::id_of_name(view, name).map(|id| id.hash(&mut hasher)),
+        WatchSubject::Journal(id) => bucket::row_by_id(view, *id).and_then(|found| {
+            let config_version = found.map(|(_, row)| row.config_version);
+            let end = journal::get(view, *id)?.map(|journal| journal.next);
+            (config_version, end, renewal_period).hash(&mut hasher);
+            Ok(())
+        }),
+    };
+
+    // The stream learns the reason when it reads. One damaged row must not fail the other subjects.
+    Ok(hashed.map_or(0, |()| hasher.finish()))
 }
 
 /// Returns the changes below a prefix in a journal that has the sequence numbers `[first, end)`, and

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use wire::ids::OmGroupId;
 use wire::om::{
     AccessCheck, BatchCalls, BatchedCall, BatchedReply, BucketInfo, CLUSTER_ENCRYPTION_KEY,
-    ChangeOmGroups, CorrectDirectory, ListOmGroups, OmGroupInfo, OmGroupReported, ProbeOmGroup,
-    ReadSharedRows, Rejection, ReportOmGroup, ReserveName, SharedRowPage, StoreState,
+    ChangeOmGroups, CorrectDirectory, ListOmGroups, OmGroupHealth, OmGroupInfo, OmGroupReported,
+    ProbeOmGroup, ReadSharedRows, Rejection, ReportOmGroup, ReserveName, SharedRowPage, StoreState,
 };
 use wire::status::{Failure, Status};
 
@@ -33,10 +33,16 @@ impl Handle for ListOmGroups {
 }
 
 impl Handle for ProbeOmGroup {
-    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmGroupHealth, CallError> {
         // It copies no settings, because a group that is busy with that is not down.
         om.ask_for_check(memory, AccessCheck::default(), false).await?;
-        om.view_beside_syncs().await.map(drop)
+        om.view_beside_syncs().await?;
+
+        Ok(match om.group().is_stalled() {
+            false => OmGroupHealth::Serving,
+            true if om.group().info().members.len() == 1 => OmGroupHealth::WritesStalled,
+            true => OmGroupHealth::Stalled,
+        })
     }
 }
 

@@ -133,7 +133,12 @@ impl Handle for ListDamagedRows {
             let damaged = damaged_rows(view, &known, self.max.min(PAGE_MAX))?;
             Ok(DamagedRows { undecryptable, ..damaged })
         };
-        om.read_many(false, read).await
+        let rows = om.read_many(false, read).await?;
+
+        if rows.undecryptable.as_ref().is_some_and(|found| found.is_pending) {
+            memory.reconciliation.request_pass();
+        }
+        Ok(rows)
     }
 }
 

@@ -11,11 +11,12 @@ use std::ops::ControlFlow;
 
 use consensus::{Priority, Rows, StoreError};
 use wire::om::{KeyOrigin, Rejection, UserId, UserInfo, UserName, account_id};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, PutUser, RetainAccessKeys};
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, META, META_ACCESS_VERSION,
-    UserRow, access_row_key, decode,
+    META_JOIN_TOKENS, UserRow, access_row_key, decode,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of};
 
@@ -247,6 +248,12 @@ impl Apply for PutUser {
             txn.put(ACCESS, &user_key, &UserRow::new(self.user, access_version))?;
         }
         txn.put(ACCESS, &access_row_key(ACCESS_KEY, &self.access_key), &row)?;
+
+        // A node that joins receives the root credentials. So a token that was made with the old
+        // password would reveal the new one.
+        if txn.level >= FeatureLevel::V0_5 {
+            txn.delete(META, META_JOIN_TOKENS)?;
+        }
         Ok(())
     }
 }

@@ -36,7 +36,7 @@ use wire::version_id::VersionIdKey;
 use crate::state::command::{Apply, DirectCall, InitDefaults};
 use crate::state::footprint::{self, Holder, Purpose};
 use crate::state::schema::{
-    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_INITIAL_DEFAULTS,
+    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULT_CHOSEN, META_DEFAULTS,
     META_VERSION_ID_KEY, OWNER, SCHEDULE, SNAPSHOT, SnapshotRow, UPLOAD, VERSION, Work,
     bucket_of_row_key, bucket_row_key, corrupt, decode, encode, owner_row_key, pair,
 };
@@ -117,6 +117,11 @@ pub(crate) fn check_name(
 ) -> Result<(), StateError> {
     let (_, row) = follow_links(rows, s3_volume(), name.clone())?;
     if row.id == id { Ok(()) } else { Err(replaced(name, row).into()) }
+}
+
+/// Returns the id of the bucket that a name in volume `s3v` leads to, in whichever group it is.
+pub(crate) fn id_of_name(rows: &impl Rows, name: &BucketName) -> Result<BucketId, StateError> {
+    Ok(follow_links(rows, s3_volume(), name.clone())?.1.id)
 }
 
 /// Makes a gateway look a bucket up again. The id is that of no bucket, because the row may be an
@@ -491,6 +496,9 @@ impl Apply for SetDefaultReplication {
                 return Err(Rejection::Invalid(message.to_owned()).into());
             };
             set_defaults(txn, replication)?;
+            if txn.level >= FeatureLevel::V0_5 {
+                txn.put(META, META_DEFAULT_CHOSEN, &true)?;
+            }
             return Ok(());
         };
 
@@ -523,10 +531,13 @@ fn set_defaults(
     Ok(())
 }
 
-/// Returns whether the store still has the default replication that it began with.
-pub(crate) fn has_initial_defaults(rows: &impl Rows) -> Result<bool, StoreError> {
-    let initial: Option<u64> = rows.row(META, META_INITIAL_DEFAULTS)?;
-    Ok(rows.current()?.defaults.version == initial.unwrap_or(0))
+/// Returns whether an operator has chosen the store's default replication.
+pub(crate) fn is_default_chosen(rows: &impl Rows) -> Result<bool, StoreError> {
+    // Before level 6, a choice only raised the version by one. But a recovery sets the version to a
+    // time in milliseconds or more, which hides any choice. More replicas are the safe guess then.
+    let version = rows.current()?.defaults.version;
+    let was_counted = (1..1 << 32).contains(&version);
+    Ok(rows.row(META, META_DEFAULT_CHOSEN)?.unwrap_or(was_counted))
 }
 
 /// Sets the cluster's defaults from the configuration, unless they were set before.

@@ -142,8 +142,8 @@ pub(crate) fn diagnose(
         let counted = counted.map(Option::unwrap_or_default);
         let actual = version::count_readable(rows, bucket.id)?;
         command.versions.usage = counted.map(|counted| {
-            let UsageRow { uploads, snapshot_bytes, .. } = counted;
-            UsageRow { uploads, snapshot_bytes, ..actual }.minus(&counted)
+            let UsageRow { uploads, snapshot_bytes, saved_objects, .. } = counted;
+            UsageRow { uploads, snapshot_bytes, saved_objects, ..actual }.minus(&counted)
         });
     }
 

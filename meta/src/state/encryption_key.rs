@@ -117,6 +117,13 @@ impl Apply for SetEncryptionKey {
             (EncryptionKeyChange::Create, None) => {
                 EncryptionKeyRow { is_enabled: true, versions: vec![version], owner: self.owner }
             }
+            // A recovery has found only a rotation of this name (see `added_by`).
+            (EncryptionKeyChange::Create, Some(mut row))
+                if row.owner.as_ref().is_some_and(|owner| owner.0.is_empty()) =>
+            {
+                row.versions.push(version);
+                EncryptionKeyRow { owner: self.owner, ..row }
+            }
             (EncryptionKeyChange::Create, Some(_)) => {
                 return Err(Rejection::EncryptionKeyExists(self.key).into());
             }

@@ -22,7 +22,7 @@ use crate::state::loan::LoanChanges;
 use crate::state::schema::{Data, KeyRest, KeyRow, KeyState, PartLayout, STAGED, StagedRow};
 use crate::state::version::{self, ChangeCause};
 use crate::state::{
-    Bucket, StateError, Txn, block, bucket, holder, layout, lock, session, staging,
+    Bucket, StateError, Txn, block, bucket, holder, last_tags, layout, lock, session, staging,
 };
 
 /// The blocks with which a body or part is committed.
@@ -193,6 +193,12 @@ impl Apply for CommitKey {
             }))
         })?;
 
+        if let Some(old_write) = self.rewrites
+            && let Some(row) = version::current(txn, bucket.id, &self.key)?
+            && row.rest.write_id == write_id
+        {
+            last_tags::record_move(txn, &bucket, (old_write, &self.key), &self.key, &row)?;
+        }
         Ok(KeyCommitted { version, modified_ms: txn.modified_ms })
     }
 }

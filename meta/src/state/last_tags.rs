@@ -9,22 +9,26 @@
 //! onto itself, rolled back or renamed. A copy under another key is another object, because its
 //! tags must not open the original.
 //!
-//! Invariant: a row exists only while saved rows of its key hold its write.
+//! A rename changes the key, and a copy onto itself may change the write. Snapshots still know the
+//! object under its old identity, so `former_names` leads from the present one to those rows.
+//!
+//! Invariants:
+//! * A row of `last_tags` exists only while saved rows of its key hold its write.
+//! * `former_names` lists exactly the rows of `last_tags` whose object has another identity now.
 //!
 //! Not here: judging the tags (the crate `auth`).
 
 use consensus::{Rows, StoreError};
+use serde_bytes::ByteBuf;
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
-    HOLDER, KeyRow, LAST_TAGS, LastTagsRow, VERSION, VersionRow, holder_row_key, version_row_key,
+    FORMER_NAMES, HOLDER, KeyRow, LAST_TAGS, LastTagsRow, VERSION, VersionRow, holder_row_key,
+    version_row_key,
 };
-use crate::state::{Bucket, RowsExt, Txn, end_of, holder, version};
-
-/// Maximum number of rows of one write that are searched for an object's former keys.
-const FORMER_KEYS_MAX: usize = 16;
+use crate::state::{Bucket, RowsExt, Txn, holder, version};
 
 type Tags = Vec<(String, String)>;
 
@@ -78,34 +82,64 @@ pub(crate) fn record(
     key: &KeyName,
     row: &KeyRow,
 ) -> Result<(), StoreError> {
-    record_move(txn, bucket, (key, key), row)
+    record_move(txn, bucket, (row.rest.write_id, key), key, row)
 }
 
-/// Like [`record`], for an object that has moved from one key to another.
+/// Like [`record`], for an object that had another write or key before.
 pub(crate) fn record_move(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
-    (from, to): (&KeyName, &KeyName),
+    (old_write, old_key): (WriteId, &KeyName),
+    key: &KeyName,
     row: &KeyRow,
 ) -> Result<(), StoreError> {
-    let (write_id, saved) = (row.rest.write_id, holder::saved(bucket.id));
-    if !is_tracked(txn, bucket) || holder::first_in(txn, write_id, saved)?.is_none() {
+    if !is_tracked(txn, bucket) {
         return Ok(());
     }
-    let last = LastTagsRow { key: to.clone(), tags: row.rest.state.settings.tags.clone() };
-
-    // Snapshots may know the object by this key, and by those from which it was renamed.
-    let own = row_key(write_id, bucket.id, from);
-    if txn.contains(HOLDER, &own)? {
-        txn.put(LAST_TAGS, &own, &last)?;
+    let old = row_key(old_write, bucket.id, old_key);
+    let mut saved_as = former_names(txn, &old)?;
+    if txn.contains(HOLDER, &old)? {
+        saved_as.push(old.into());
     }
-    let prefix = [&write_id.to_row_key()[..], &saved.to_be_bytes()].concat();
-    let others =
-        txn.rows::<LastTagsRow>(LAST_TAGS, &prefix, Some(&end_of(&prefix)), FORMER_KEYS_MAX)?;
-    for (row_key, _) in others.iter().filter(|(_, old)| old.key == *from && *old != last) {
-        txn.put(LAST_TAGS, row_key, &last)?;
+
+    for name in saved_as {
+        let present = row_key(row.rest.write_id, bucket.id, key).into();
+        let tags = row.rest.state.settings.tags.clone();
+        set(txn, &name, Some(LastTagsRow { present, tags }))?;
     }
     Ok(())
+}
+
+fn former_names(rows: &impl Rows, present: &[u8]) -> Result<Vec<ByteBuf>, StoreError> {
+    Ok(rows.row(FORMER_NAMES, present)?.unwrap_or_default())
+}
+
+/// Writes or deletes a row of `last_tags`, and updates `former_names` to match.
+fn set(txn: &mut Txn<'_, '_>, name: &[u8], new: Option<LastTagsRow>) -> Result<(), StoreError> {
+    let old = txn.row::<LastTagsRow>(LAST_TAGS, name)?;
+    let [from, to] = [&old, &new].map(|row| {
+        row.as_ref().map(|row| row.present.as_slice()).filter(|present| *present != name)
+    });
+
+    if let Some(from) = from.filter(|_| from != to) {
+        let mut names = former_names(txn, from)?;
+        names.retain(|other| other != name);
+        match names.is_empty() {
+            true => drop(txn.delete(FORMER_NAMES, from)?),
+            false => txn.put(FORMER_NAMES, from, &names)?,
+        }
+    }
+    if let Some(to) = to.filter(|_| from != to) {
+        let mut names = former_names(txn, to)?;
+        names.push(ByteBuf::from(name));
+        txn.put(FORMER_NAMES, to, &names)?;
+    }
+
+    match &new {
+        _ if new == old => Ok(()),
+        Some(row) => txn.put(LAST_TAGS, name, row),
+        None => txn.delete(LAST_TAGS, name).map(drop),
+    }
 }
 
 /// Records the tags of a key's current object before it is replaced, if they were changed before
@@ -124,7 +158,7 @@ pub(crate) fn record_untracked(
     let own = row_key(old.rest.write_id, bucket.id, key);
     if txn.contains(HOLDER, &own)? && !txn.contains(LAST_TAGS, &own)? {
         let tags = old.rest.state.settings.tags;
-        txn.put(LAST_TAGS, &own, &LastTagsRow { key: key.clone(), tags })?;
+        txn.put(LAST_TAGS, &own, &LastTagsRow { present: own.clone().into(), tags })?;
     }
     Ok(())
 }
@@ -132,7 +166,7 @@ pub(crate) fn record_untracked(
 /// Removes the row that belongs to a count in `holder`, because that count has become zero.
 pub(crate) fn forget(txn: &mut Txn<'_, '_>, holder_row_key: &[u8]) -> Result<(), StoreError> {
     if txn.level >= FeatureLevel::V0_5 {
-        txn.delete(LAST_TAGS, holder_row_key)?;
+        set(txn, holder_row_key, None)?;
     }
     Ok(())
 }

@@ -21,8 +21,8 @@ use wire::operator::{
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
-    BucketRow, HOLDER, KEY, LAST_TAGS, NULL_VERSION, PAST, SNAPSHOT, UPLOAD, UPLOAD_ORDER, VERSION,
-    bucket_of_row_key, bucket_row_key, corrupt, decode,
+    BucketRow, FORMER_NAMES, HOLDER, KEY, LAST_TAGS, NULL_VERSION, PAST, SNAPSHOT, UPLOAD,
+    UPLOAD_ORDER, VERSION, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
 use crate::state::{
@@ -256,7 +256,9 @@ pub(crate) fn names_in(
             let key = row_key.get(8..).map(|key| String::from_utf8_lossy(key).into_owned());
             (bucket_at(row_key), key)
         }
-        HOLDER | LAST_TAGS => names_in(rows, KEY, row_key.get(16..).unwrap_or_default()),
+        HOLDER | LAST_TAGS | FORMER_NAMES => {
+            names_in(rows, KEY, row_key.get(16..).unwrap_or_default())
+        }
         UPLOAD | UPLOAD_ORDER | BUCKET_ID | BUCKET_CONFIG | SNAPSHOT => (bucket_at(row_key), None),
         BUCKET => (bucket_of_row_key(row_key).map(|(_, name)| name.as_str().to_owned()), None),
         _ => (None, None),

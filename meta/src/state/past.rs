@@ -21,7 +21,8 @@ use wire::names::KeyName;
 use wire::om::is_copy_mark;
 
 use crate::state::schema::{
-    BUCKET, BucketRow, KEY, KeyRow, PAST, bucket_row_key, corrupt, key_row_key, past_row_key,
+    BUCKET, BucketRow, KEY, KeyRow, META, META_FIRST_COUNTED_SNAPSHOT, PAST, UsageRow,
+    bucket_row_key, corrupt, key_row_key, past_row_key,
 };
 use crate::state::{Bucket, RowsExt, Txn, after, holder, listing};
 
@@ -84,6 +85,7 @@ pub(crate) fn save(
                 (bucket.id, key),
                 (holder::saved(bucket.id), key),
             )?;
+            count(txn, bucket, newest, 1)?;
         }
         return txn.put_bytes(PAST, &row_key, &value);
     };
@@ -91,6 +93,26 @@ pub(crate) fn save(
     // The present will say the same. So keys that come and go leave no rows, which no quota bounds.
     if is_deletion && value.is_empty() && txn.first_row_key(PAST, &after(&found), &end)?.is_none() {
         txn.delete(PAST, &found)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the objects that are saved for a snapshot count against the quota of keys. Those
+/// of snapshots from before feature level 6 were never added, so they must not be subtracted.
+pub(crate) fn is_counted(rows: &impl Rows, snapshot: SnapshotId) -> Result<bool, StoreError> {
+    let first: Option<u64> = rows.row(META, META_FIRST_COUNTED_SNAPSHOT)?;
+    Ok(first.is_some_and(|first| snapshot.0 >= first))
+}
+
+/// Adds to the number of a bucket's saved objects.
+pub(super) fn count(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    saved_for: SnapshotId,
+    saved_objects: i64,
+) -> Result<(), StoreError> {
+    if is_counted(txn, saved_for)? {
+        txn.usage.add(bucket, UsageRow { saved_objects, ..UsageRow::default() });
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ impl Apply for RenameKey {
         if !wire::planted::rename_keeps_source() {
             version::delete(txn, &bucket, &source_key, WriteCondition::None)?;
         }
-        last_tags::record_move(txn, &bucket, (&source_key, &key), &row)?;
+        last_tags::record_move(txn, &bucket, (row.rest.write_id, &source_key), &key, &row)?;
         txn.ignores_quotas = false;
         usage::check_quota(txn, &bucket, UsageRow::default())?;
         Ok(committed)

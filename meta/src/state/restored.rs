@@ -19,10 +19,10 @@ use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
 use crate::state::command::{Apply, DirectCall, EndLeases, NoteReconciliation, NoteSalvage};
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, LEASE, LeaseRow, META,
-    META_ACCESS_VERSION, META_DEFAULTS, META_DOUBT, META_HANDOVER, META_HANDOVER_BATCH,
-    META_INITIAL_DEFAULTS, META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED,
-    META_RESTORED_HERE, META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow,
-    access_row_key, encode, work_row_key,
+    META_ACCESS_VERSION, META_DEFAULT_CHOSEN, META_DEFAULTS, META_DOUBT, META_HANDOVER,
+    META_HANDOVER_BATCH, META_JOIN_TOKENS, META_RECONCILIATION, META_RESTORED, META_RESTORED_HERE,
+    META_SALVAGED, SESSION, SessionRow, UserRow, WORK, WORK_NOW, Work, WorkRow, access_row_key,
+    encode, work_row_key,
 };
 use crate::state::{
     ClusterSettings, RowsExt, StateError, Txn, bucket, end_of, groups, session, subscription,
@@ -164,8 +164,8 @@ fn raise_counts(batch: &mut WriteBatch<'_>, floor: u64, is_closed: bool) -> Resu
     // writes the row before there are buckets.
     if batch.contains(META, META_DEFAULTS)? {
         (defaults.version, defaults.is_closed) = (raised(defaults.version), is_closed);
-        if bucket::has_initial_defaults(batch)? {
-            batch.put(META, META_INITIAL_DEFAULTS, &encode(&defaults.version))?;
+        if bucket::is_default_chosen(batch)? {
+            batch.put(META, META_DEFAULT_CHOSEN, &encode(&true))?;
         }
         batch.put(META, META_DEFAULTS, &encode(&defaults))?;
     }

@@ -136,6 +136,8 @@ pub(crate) const SNAPSHOT_COUNT: Table = Table::new(42, "snapshot_count").since(
 pub(crate) const USED_ELSEWHERE: Table = Table::new(43, "used_elsewhere").since(FeatureLevel::V0_4);
 /// The key of a count of saved rows in `holder` -> [`LastTagsRow`].
 pub(crate) const LAST_TAGS: Table = Table::new(44, "last_tags").since(FeatureLevel::V0_5);
+/// [`LastTagsRow::present`] -> the row keys of the other rows in `last_tags` that have this value.
+pub(crate) const FORMER_NAMES: Table = Table::new(45, "former_names").since(FeatureLevel::V0_5);
 
 /// All tables, each at its index. Append only.
 pub(crate) const TABLES: &[Table] = &[
@@ -184,6 +186,7 @@ pub(crate) const TABLES: &[Table] = &[
     SNAPSHOT_COUNT,
     USED_ELSEWHERE,
     LAST_TAGS,
+    FORMER_NAMES,
 ];
 
 /// [`ClockRow`].
@@ -192,9 +195,10 @@ pub(crate) const META_CLOCK: &[u8] = b"clock";
 pub(crate) const META_ACCESS_VERSION: &[u8] = b"access_version";
 /// [`DefaultsRow`].
 pub(crate) const META_DEFAULTS: &[u8] = b"defaults";
-/// The [`DefaultsRow::version`] at which the default replication was still the initial one, if a
-/// restore has raised that version. Otherwise it is 0.
-pub(crate) const META_INITIAL_DEFAULTS: &[u8] = b"initial_defaults";
+/// Whether an operator has chosen the default replication. Written from feature level 6.
+pub(crate) const META_DEFAULT_CHOSEN: &[u8] = b"default_chosen";
+/// The id of the first snapshot that was taken at feature level 6 or later.
+pub(crate) const META_FIRST_COUNTED_SNAPSHOT: &[u8] = b"first_counted_snapshot";
 /// [`HandoverRow`], while a batch of freed blocks is on its way to SCM.
 pub(crate) const META_HANDOVER: &[u8] = b"handover";
 /// The number of the last batch handed to SCM.
@@ -459,13 +463,18 @@ pub(crate) struct UsageRow {
     /// The bytes of the writes that saved rows hold, and no version in their bucket does.
     #[serde(default)]
     pub(crate) snapshot_bytes: i64,
+    /// The number of objects that snapshots have saved, see `past::is_counted`.
+    #[serde(default)]
+    pub(crate) saved_objects: i64,
 }
 
 /// Leaves out groups of zeros at the end, so that the bytes are the same as from former versions.
 impl Serialize for UsageRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { keys, bytes, versions, uploads, snapshot_bytes } = *self;
-        if snapshot_bytes != 0 {
+        let Self { keys, bytes, versions, uploads, snapshot_bytes, saved_objects } = *self;
+        if saved_objects != 0 {
+            (keys, bytes, versions, uploads, snapshot_bytes, saved_objects).serialize(serializer)
+        } else if snapshot_bytes != 0 {
             (keys, bytes, versions, uploads, snapshot_bytes).serialize(serializer)
         } else if uploads != UploadUsage::default() {
             (keys, bytes, versions, uploads).serialize(serializer)
@@ -506,6 +515,7 @@ impl UsageRow {
         self.uploads.count += delta.uploads.count;
         self.uploads.bytes += delta.uploads.bytes;
         self.snapshot_bytes += delta.snapshot_bytes;
+        self.saved_objects += delta.saved_objects;
     }
 
     /// Returns what must be added to `other` to get this.
@@ -515,6 +525,7 @@ impl UsageRow {
             keys: self.keys - other.keys,
             bytes: self.bytes - other.bytes,
             snapshot_bytes: self.snapshot_bytes - other.snapshot_bytes,
+            saved_objects: self.saved_objects - other.saved_objects,
             versions: VersionUsage {
                 noncurrent: mine.noncurrent - its.noncurrent,
                 noncurrent_bytes: mine.noncurrent_bytes - its.noncurrent_bytes,
@@ -535,7 +546,7 @@ impl UsageRow {
     /// Returns how many keys count for a quota. Delete markers do not, or a full bucket could not
     /// be emptied.
     pub(crate) fn charged_keys(&self) -> i64 {
-        self.objects() + self.uploads.count
+        self.objects() + self.uploads.count + self.saved_objects
     }
 
     /// Returns how many bytes count for a quota.
@@ -1285,8 +1296,9 @@ pub(crate) struct IdRow {
 /// What has become of an object that a snapshot has saved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastTagsRow {
-    /// Its last key, which differs from the saved one after a rename.
-    pub(crate) key: KeyName,
+    /// The row key for its last write and key. It differs from the row's own after a rename or a
+    /// rewrite.
+    pub(crate) present: ByteBuf,
     pub(crate) tags: Vec<(String, String)>,
 }
 

@@ -8,12 +8,13 @@ use consensus::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SnapshotId};
 use wire::om::{Rejection, SnapshotInfo, SnapshotKind, SnapshotName, SnapshotSchedule};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
-    PAST, SCHEDULE, SNAPSHOT, SNAPSHOT_COUNT, SWEEP, SnapshotRow, SweepRow, Work, pair,
-    snapshot_of_row_key,
+    META, META_FIRST_COUNTED_SNAPSHOT, PAST, SCHEDULE, SNAPSHOT, SNAPSHOT_COUNT, SWEEP,
+    SnapshotRow, SweepRow, UsageRow, Work, pair, snapshot_of_row_key,
 };
-use crate::state::{Bucket, RowsExt, StateError, Txn, end_of, holder, usage, work_queue};
+use crate::state::{Bucket, RowsExt, StateError, Txn, end_of, usage, work_queue};
 
 /// Maximum number of manual snapshots of an account.
 const ACCOUNT_SNAPSHOTS_MAX: u64 = 2000;
@@ -82,6 +83,10 @@ pub(super) fn add(
     let info = SnapshotInfo { name, created_ms: txn.now_ms, kind, links: Vec::new() };
     let row = SnapshotRow { info, aged_from_ms: txn.retention_ms, counted_for, kept_until_ms: 0 };
     txn.put(SNAPSHOT, &pair(bucket.id.0, txn.index), &row)?;
+    if txn.level >= FeatureLevel::V0_5 && !txn.contains(META, META_FIRST_COUNTED_SNAPSHOT)? {
+        let id = txn.index;
+        txn.put(META, META_FIRST_COUNTED_SNAPSHOT, &id)?;
+    }
     Ok(row.info)
 }
 
@@ -164,7 +169,9 @@ pub(super) fn end_all(
 /// Sets the bytes that only the snapshots of a bucket hold to zero.
 pub(super) fn forget_bytes(txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), StoreError> {
     let row_key = usage::bucket_usage_key(bucket.id);
-    let before = usage::before_command(txn, &row_key)?.snapshot_bytes;
-    holder::count_saved(txn, bucket, -before - txn.usage.of(&row_key).snapshot_bytes);
+    let mut used = usage::before_command(txn, &row_key)?;
+    used.add(&txn.usage.of(&row_key));
+    let (snapshot_bytes, saved_objects) = (-used.snapshot_bytes, -used.saved_objects);
+    txn.usage.add(bucket, UsageRow { snapshot_bytes, saved_objects, ..UsageRow::default() });
     Ok(())
 }

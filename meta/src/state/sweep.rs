@@ -50,7 +50,11 @@ pub(super) fn step(txn: &mut Txn<'_, '_>, id: BucketId) -> Result<(), StateError
         let older = &snapshots[..snapshots.partition_point(|(id, _)| *id <= saved_for)];
         if !older.last().is_some_and(reads) {
             txn.delete(PAST, &row_key)?;
-            if let Some(row) = past::decode(&row_key, &value)?
+            let object = past::decode(&row_key, &value)?;
+            if let Some(bucket) = bucket.as_ref().filter(|_| object.is_some()) {
+                past::count(txn, bucket, saved_for, -1)?;
+            }
+            if let Some(row) = object
                 && holder::release_saved(txn, &row, bucket.as_ref(), (id, &key))?
             {
                 deletion::retire_version(txn, row.rest.write_id, &row.rest.data)?;

@@ -37,23 +37,23 @@ const STEP_PART_ROWS_MAX: usize = 440;
 const STEP_UPLOADS_MAX: usize = 100;
 
 /// Returns the row key of the next work that is due and is not marked as damaged.
+///
+/// Due work is taken in the order in which it was queued, whether or not it had to wait for the
+/// delete grace. Otherwise a steady supply of snapshot sweeps would keep all other work waiting.
 pub(crate) fn next_due(
     rows: &impl Rows,
     grace: Cutoff,
     is_marked_damaged: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    if let Some((row_key, _)) =
-        next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_marked_damaged)?
-    {
-        return Ok(Some(row_key));
-    }
+    let immediate = next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_marked_damaged)?;
+    let mut due = Vec::from_iter(immediate.map(|(row_key, _)| row_key));
 
-    let Some((row_key, value)) = next_of(rows, &[WORK_AFTER_GRACE], None, is_marked_damaged)?
-    else {
-        return Ok(None);
-    };
-    let row: WorkRow = decode(WORK, &row_key, &value)?;
-    Ok(grace.covers(&row_key[1..], row.queued_ms).then_some(row_key))
+    if let Some((row_key, value)) = next_of(rows, &[WORK_AFTER_GRACE], None, is_marked_damaged)? {
+        let row: WorkRow = decode(WORK, &row_key, &value)?;
+        due.extend(grace.covers(&row_key[1..], row.queued_ms).then_some(row_key));
+    }
+    // The Raft index follows the queue's byte.
+    Ok(due.into_iter().min_by(|one, other| one[1..].cmp(&other[1..])))
 }
 
 fn next_of(
@@ -302,4 +302,25 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
 
     session::forget(txn, session)?;
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::schema::{encode, work_row_key};
+    use crate::state::tests::TestState;
+
+    #[test]
+    fn newer_sweeps_do_not_overtake_work_whose_grace_has_passed() {
+        let mut core = TestState::new();
+        let (waiting, sweep) = (work_row_key(WORK_AFTER_GRACE, 5, 0), work_row_key(WORK_NOW, 9, 0));
+        for row_key in [&waiting, &sweep] {
+            let row = WorkRow { queued_ms: 1000, work: Work::Sweep { bucket: BucketId(1) } };
+            core.store.write(|batch| batch.put(WORK, row_key, &encode(&row))).unwrap();
+        }
+
+        let next = |before_ms| next_due(&core.view(), Cutoff::before(before_ms), &|_| false);
+        assert_eq!(next(500).unwrap().unwrap(), sweep);
+        assert_eq!(next(2000).unwrap().unwrap(), waiting);
+    }
 }

@@ -6,7 +6,8 @@
 //! intact, so no other check notices that it cannot be read.
 //!
 //! So once group 0 has been recovered, the other groups have it open the data key of each of their
-//! encrypted objects. This is the first step of every complete pass of `reconciliation`.
+//! encrypted objects. This is the first step of the next complete pass of `reconciliation`, and of
+//! later ones for as long as any object is lost.
 
 use std::ops::ControlFlow;
 
@@ -51,11 +52,17 @@ impl EncryptionAudit {
         self.findings.take_if(|_| is_finished)
     }
 
-    /// Checks the next rows. Returns their number.
-    pub(super) async fn step(&mut self, om: &Om) -> Result<u64, Failure> {
+    /// Checks the next rows, unless the `last` search has found nothing and is still valid. Returns
+    /// their number.
+    pub(super) async fn step(
+        &mut self,
+        om: &Om,
+        last: &EncryptionFindings,
+    ) -> Result<u64, Failure> {
         let view = om.applied_view()?;
         let era_floor = first_group_era(&view).map_err(|error| om.fault(&error))?;
-        let Some(first_group) = om.access_checks().filter(|_| era_floor > 0) else {
+        let is_needed = last.era_floor < era_floor || last.has_more || !last.lost.is_empty();
+        let Some(first_group) = om.access_checks().filter(|_| is_needed) else {
             self.table = TABLES.len();
             return Ok(0);
         };
@@ -173,7 +180,9 @@ pub(crate) fn undecryptable_rows(
         }
     }
 
-    let (has_more, is_pending) = (findings.has_more, is_pending(view, findings)?);
+    // An object that has left its row may have been renamed or become an older version.
+    let is_pending = rows.len() < findings.lost.len() || is_pending(view, findings)?;
+    let has_more = findings.has_more;
     let found = UndecryptableRows { rows, has_more, is_pending };
     Ok(Some(found).filter(|found| *found != UndecryptableRows::default()))
 }

@@ -111,7 +111,7 @@ fn may_grow(om: &Om) -> Result<bool, Failure> {
     Ok(config.group.is_first()
         && (config.grows_to_three_replicas || config.default_replication == Replication::Three)
         && defaults.replication == Replication::One
-        && bucket::has_initial_defaults(&view).map_err(|error| om.fault(&error))?)
+        && !bucket::is_default_chosen(&view).map_err(|error| om.fault(&error))?)
 }
 
 /// Makes three replicas the store's default.
@@ -176,6 +176,9 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     *memory.coding.lock() = synced.coding;
     *memory.wanted_lists.lock() = synced.wanted_lists;
     memory.lists_wakeup.notify_one();
+    if !synced.to_reconcile.is_empty() {
+        memory.reconciliation.request_containers(synced.to_reconcile);
+    }
 
     if may_grow && synced.datanodes > 1 {
         grow(om, memory).await?;

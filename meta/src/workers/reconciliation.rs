@@ -16,7 +16,7 @@
 //! SCM's leader knows only from these lists which blocks were in containers that are gone. Such
 //! lists are repeated each minute, so that status names their keys under a new leader too.
 //!
-//! After a recovery of OM group 0, each pass also looks for objects whose encryption key is lost
+//! After a recovery of OM group 0, a pass also looks for objects whose encryption key is lost
 //! (see `encryption_audit`).
 //!
 //! Not here: what is an orphan (see `state::orphan`), what happens about missing blocks (SCM).
@@ -273,7 +273,8 @@ impl Worker for Reconciliation {
         }
 
         if !pass.is_partial && !pass.audit.is_finished() {
-            let checked = pass.audit.step(om).await?;
+            let last = memory.reconciliation.encryption_findings();
+            let checked = pass.audit.step(om, &last).await?;
             if let Some(findings) = pass.audit.take_findings() {
                 memory.reconciliation.state.lock().encryption = findings;
             }

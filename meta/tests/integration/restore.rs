@@ -94,7 +94,11 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
             .unwrap();
 
         for (bucket, signing, session) in &known {
-            let get_request = GetBucketConfig { bucket: BucketRef::clone(bucket), kind: KIND };
+            let get_request = GetBucketConfig {
+                bucket: BucketRef::clone(bucket),
+                kind: KIND,
+                is_for_gateway: false,
+            };
             let refusal = fixture.call(get_request).await;
             assert!(
                 matches!(refusal, Err(CallError::Rejected(Rejection::StaleBucket(_)))),

@@ -400,7 +400,8 @@ async fn documents_of_a_bucket_are_bounded_and_outlive_a_restart() {
     let found = fixture.call(get_request.clone()).await.unwrap();
     assert_eq!(found.settings.documents, (0..BUCKET_DOCUMENTS_MAX).map(kind).collect::<Vec<_>>());
     let bucket = bucket_ref(found.clone());
-    let get = |at| GetBucketConfig { bucket: bucket.clone(), kind: kind(at) };
+    let get =
+        |at| GetBucketConfig { bucket: bucket.clone(), kind: kind(at), is_for_gateway: false };
     assert_eq!(fixture.call(get(0)).await.unwrap(), Some(bytes(BUCKET_DOCUMENT_BYTES_MAX)));
     assert_eq!(fixture.call(get(1)).await.unwrap(), Some(bytes(0)));
     assert_eq!(fixture.call(get(BUCKET_DOCUMENTS_MAX)).await.unwrap(), None);

@@ -105,15 +105,23 @@ impl Worker for Scrub {
         // The walk keeps pages of the index from being reused, so no pause may interrupt it.
         if self.state.lock().is_index_due && !node.disk.is_failed() {
             self.rest = Duration::from_nanos(REST_NS_MAX);
-            match check_index(&node.disk).await {
+            let is_incomplete = match check_index(&node.disk).await {
                 // Reading a bad sector again and again would take the disk out of service.
                 Err(error) if error.status != Status::NotReady && !node.disk.is_failed() => {
+                    tracing::warn!(
+                        disk = %node.disk.io.name(),
+                        %error,
+                        "the scrub could not verify the disk's index"
+                    );
                     outcome = Err(error);
+                    true
                 }
-                checked => checked?,
-            }
+                checked => checked.map(|()| false)?,
+            };
+
             let (scrub, node) = (self.state.clone(), node.clone());
-            let ended = task::spawn_blocking(move || scrub.lock().end_pass(&node)).await;
+            let end_pass = move || scrub.lock().end_pass(&node, is_incomplete);
+            let ended = task::spawn_blocking(end_pass).await;
             ended.map_err(|_| Failure::new(Status::Internal, "a scrub panicked"))??;
         }
 
@@ -368,14 +376,15 @@ impl DiskScrub {
         Ok(if offset == 0 { 2 * PAGE_BYTES } else { 0 })
     }
 
-    fn end_pass(&mut self, node: &DatanodeInner) -> Result<(), BlockError> {
+    fn end_pass(&mut self, node: &DatanodeInner, is_incomplete: bool) -> Result<(), BlockError> {
         self.is_index_due = false;
         let Some(pass) = self.record.running.take() else { return Ok(()) };
-        self.record.completed = Some(pass);
+        self.record.completed = Some(ScrubPass { is_incomplete, ..pass });
         tracing::info!(
             disk = %self.disk.io.name(),
             bytes = pass.checked_bytes,
             damaged_blocks = pass.damaged_blocks,
+            is_incomplete,
             "disk scrubbed"
         );
         self.save(node)
@@ -498,14 +507,8 @@ async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
         let walk = commit.check_internal_tables().and_then(|()| commit.walk(|_| true));
         walk.map(|walk| (walk, view)).map_err(|error| index_page_failed(&own, "", error))
     });
-    let mut next = match begun.await? {
-        // No commit can be pinned on a full disk, whose blocks are scrubbed all the same.
-        Err(BlockError::DiskFull) => {
-            tracing::warn!(disk = %disk.io.name(), "disk is full: the scrub left out its index");
-            None
-        }
-        begun => Some(begun?),
-    };
+    // No commit can be pinned on a full disk.
+    let mut next = Some(begun.await??);
 
     // Meanwhile each change of the index takes new space, which deletions on a full disk need.
     let mut free_min = None;

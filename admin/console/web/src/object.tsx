@@ -330,14 +330,27 @@ function Tags({
 }) {
   const [isOpen, setOpen] = useState(false);
   const [problem, setProblem] = useState<unknown>();
+  const toggle = (opens: boolean) => {
+    setOpen(opens);
+    setProblem(undefined);
+  };
   const save = async (event: SubmitEvent) => {
     event.preventDefault();
     const body = tagging(new FormData(event.currentTarget as HTMLFormElement));
     try {
+      // S3 can only replace all tags, and a policy may depend on one that was added meanwhile.
+      const present = (await details(bucket, name)).tags;
+      if (JSON.stringify(present) !== JSON.stringify(tags)) {
+        await onChange();
+        setOpen(false);
+        setProblem(
+          "Nothing was saved, because another user has changed the tags. Edit them again.",
+        );
+        return;
+      }
       await s3(target(bucket, name, { tagging: "" }), { method: body ? "PUT" : "DELETE", body });
       await onChange();
-      setOpen(false);
-      setProblem(undefined);
+      toggle(false);
     } catch (error) {
       setProblem(error);
     }
@@ -346,7 +359,8 @@ function Tags({
     return (
       <>
         <Pairs title="Tags" pairs={tags} />
-        <button class="plain" onClick={() => setOpen(true)}>
+        <Problem of={problem} />
+        <button class="plain" onClick={() => toggle(true)}>
           {tags.length ? "Change tags" : "Add tags"}
         </button>
       </>
@@ -359,7 +373,7 @@ function Tags({
       <Problem of={problem} />
       <p class="row">
         <button>Save</button>
-        <button type="button" class="plain" onClick={() => setOpen(false)}>
+        <button type="button" class="plain" onClick={() => toggle(false)}>
           Cancel
         </button>
       </p>

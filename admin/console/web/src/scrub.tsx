@@ -17,9 +17,10 @@ export function Verified({ disk, datanode }: { disk: DiskReport; datanode: Datan
   const { completed, running, is_overdue } = disk.scrub;
   const percent = running && (100 * running.checked_bytes) / (running.total_bytes || 1);
   return (
-    <span class={is_overdue ? "warning" : ""}>
+    <span class={is_overdue || completed?.is_incomplete ? "warning" : ""}>
       {completed ? <Time at={new Date(completed.started_ms)} /> : "never"}
       {is_overdue && ", overdue"}
+      {completed?.is_incomplete && ", index not verified"}
       {running &&
         datanode.liveness === "live" &&
         `, next scrub at ${Math.min(99, Math.floor(percent ?? 0))}%`}

@@ -171,7 +171,7 @@ fn add_datanode(samples: &mut Samples, datanode: &DatanodeInfo, disk_full_percen
         samples.set("disk_repaired_blocks_total", &labels, disk.scrub.repairs.blocks);
         samples.set("disk_repaired_bytes_total", &labels, disk.scrub.repairs.bytes);
         samples.set("disk_scrub_overdue", &labels, disk.scrub.is_overdue);
-        if let Some(pass) = disk.scrub.completed {
+        if let Some(pass) = disk.scrub.completed.filter(|pass| !pass.is_incomplete) {
             samples.set("disk_scrub_timestamp_seconds", &labels, pass.started_ms / 1000);
         }
     }

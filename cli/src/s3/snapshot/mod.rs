@@ -158,7 +158,7 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
             outcome?;
         }
         SnapshotVerb::Rollback { keys, dry_run, yes } => {
-            let SnapshotKeysArgs { place: S3Address { bucket, key }, name, .. } = keys;
+            let SnapshotKeysArgs { place: S3Address { bucket, .. }, name, .. } = keys;
             if !list(of(bucket)).await?.snapshots.iter().any(|it| it.name == *name) {
                 return Err(not_found(format!("s3://{bucket} has no snapshot {name}")));
             }

@@ -279,6 +279,7 @@ impl Namespace {
         let digest = BlockDigest(number);
         CommitKey {
             staged: None,
+            rewrites: None,
             context,
             bucket: self.bucket.clone(),
             key: key.clone(),

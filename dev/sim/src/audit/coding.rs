@@ -21,7 +21,6 @@ use wire::chunk::ChunkRun;
 use wire::erasure::GetCoding;
 use wire::ids::{BlockId, ContainerId};
 use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
-use wire::reconcile::StartReconciliation;
 use wire::scm::ContainerState;
 
 use super::{REPAIR_TIMEOUT, containers, owned, stored_id, valid, within};
@@ -42,15 +41,6 @@ pub(crate) async fn watch(run: Rc<Run>) {
 
         check_shard_counts(&run).await;
         check_read_backs(&run).await;
-    }
-}
-
-/// Asks for the weekly reconciliation again and again. SCM keeps no deletions for a shard on a disk
-/// that is out of service, so only that makes up for them if the disk returns.
-pub(crate) async fn reconcile(run: Rc<Run>) {
-    while !run.has_failed() {
-        drop(run.cluster.admin(StartReconciliation {}).await);
-        tokio::time::sleep(Duration::from_secs(30)).await;
     }
 }
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use client::service::CallError;
 use http::StatusCode;
 use wire::names::KeyName;
-use wire::om::{BucketInfo, Rejection};
+use wire::om::{BucketInfo, ConfigKind, Rejection};
 
-use crate::access::documents::{ENCRYPTION, LOGGING as NAME};
+use crate::access::documents::{ENCRYPTION, LOGGING_NAME};
 use crate::access::gateway::Gateway;
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
@@ -24,7 +24,7 @@ use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWri
 
 /// `?logging` of a bucket.
 static LOGGING: XmlConfigKind = XmlConfigKind {
-    name: NAME,
+    name: ConfigKind::from_static(LOGGING_NAME),
     missing: ("NoSuchConfiguration", "The bucket has no access log"),
     root: "BucketLoggingStatus",
     write,
@@ -39,7 +39,7 @@ fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
 
 /// Answers with the document, which is empty if the bucket has no access log.
 pub(crate) async fn get(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
-    if context.fresh_bucket().await?.info.settings.documents.contains(&NAME) {
+    if context.fresh_bucket().await?.info.settings.documents.contains(&LOGGING.name) {
         config::get(context, body, &LOGGING).await
     } else {
         config::default(context, body, LOGGING.root, "").await
@@ -73,15 +73,6 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 
     config::store(context, &LOGGING.name, move |_| Ok(document.clone())).await?;
     Ok(response::empty(StatusCode::OK))
-}
-
-/// Returns where the access log of a bucket is written now, or None if it has none.
-pub(crate) async fn fetch_current(
-    gateway: &Gateway,
-    source: &BucketInfo,
-) -> Result<Option<LoggingConfig>, CallError> {
-    let document = LOGGING.fetch_current(gateway, &source.name).await?;
-    Ok(document.and_then(|document| logging::read(&document).ok().flatten()))
 }
 
 /// Finds the bucket that gets a log, and makes the request that writes the log there. Refuses a

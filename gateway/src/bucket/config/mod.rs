@@ -118,7 +118,8 @@ pub(crate) async fn load(
     }
 
     let read = |bucket: AuthorizedBucket| async move {
-        let request = GetBucketConfig { bucket: bucket.reference, kind: name.clone() };
+        let request =
+            GetBucketConfig { bucket: bucket.reference, kind: name.clone(), is_for_gateway: false };
         context.gateway.session.call(request).await
     };
     let document = context.with_bucket::<_, CallError, _>(read).await?;

@@ -2,7 +2,9 @@
 //! the caller's account. The response has a line of JSON for each event, and does not end.
 //!
 //! A stream is a watch whose cursor the gateway keeps. It reads the next page only when the client
-//! has taken the last one, so the events of a slow client wait in the journal.
+//! has taken the last one, so the events of a slow client wait in the journal. It reads only
+//! buckets that have changed (`access::watch_polls`), and each such read counts as a request for the
+//! caller's rate limit.
 //!
 //! Invariants:
 //! * Each page is authorized like a new request. A refusal ends the stream, and the client learns
@@ -29,13 +31,14 @@ use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::{
     CHANGES_PER_PAGE, Change, ClientInfo, EventType, ListBuckets, ListItem, ListKeys,
-    PrincipalKind, RequestInfo, WatchPage,
+    PrincipalKind, RequestInfo, WatchPage, WatchSubject,
 };
 use wire::status::{Failure, Status};
 
 use crate::access::listener::ListenerRight;
 use crate::access::permission::{AccessResource, AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
+use crate::access::watch_polls::Fingerprints;
 use crate::body::request_body::BodySource;
 use crate::bucket::config::subscriptions::warn_of_unsent;
 use crate::bucket::watch::{POLL_PAUSE, poll_turn, read_changes};
@@ -44,10 +47,12 @@ use crate::protocol::error::S3Error;
 use crate::protocol::notification::minio_filter;
 use crate::protocol::response::{HandlerResult, Response, ResponseBody};
 
-/// Maximum number of buckets in the stream of an account. Each costs a call to OM in each round.
+/// Maximum number of buckets in the stream of an account.
 const BUCKETS_MAX: u32 = 1000;
-/// The pause between two rounds grows by this for each bucket.
+/// The pause after a failed read if other buckets are waiting to be read.
 const PAUSE_PER_BUCKET: Duration = Duration::from_millis(5);
+/// How long a stream catches up with a backlog before it checks its other buckets.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 /// Approximate memory in bytes that a stream holds for a bucket.
 const BUCKET_BYTES: usize = 512;
 /// A bucket counts as new if it was created at most this long before the stream began, in
@@ -64,7 +69,8 @@ pub(crate) async fn listen(context: &Arc<RequestContext>, _: BodySource) -> Hand
 
     // All cursors exist before the response begins, so no later change is missed.
     let mut listener = Listener::new(context.clone())?;
-    listener.begin_round().await?;
+    listener.find_buckets().await?;
+    listener.round = listener.buckets.keys().map(|name| (name.clone(), None)).collect();
     while !listener.round.is_empty() {
         listener.read_next_bucket().await?;
     }
@@ -85,7 +91,7 @@ pub(crate) async fn listen(context: &Arc<RequestContext>, _: BodySource) -> Hand
     Ok(response)
 }
 
-/// The state of a stream. It reads one page of each of its buckets in a *round*.
+/// The state of a stream. It reads one page of each changed bucket in a *round*.
 struct Listener {
     context: Arc<RequestContext>,
     events: Vec<EventType>,
@@ -99,10 +105,14 @@ struct Listener {
     buckets: BTreeMap<BucketName, Position>,
     /// The memory for many buckets.
     memory: Option<BudgetGrant>,
-    /// The buckets that the round has not read yet.
-    round: Vec<BucketName>,
-    /// Whether one of them had more than a page.
-    is_behind: bool,
+    /// The buckets that the round has not read yet, with their present fingerprints.
+    round: Vec<(BucketName, Option<u64>)>,
+    /// When the last poll ended.
+    polled_at: Instant,
+    /// The fingerprint of the account's set of buckets, or of the bucket's name.
+    names_fingerprint: Option<u64>,
+    /// The fingerprint of the caller's access key and policies.
+    access_fingerprint: Option<u64>,
     /// The time of the last record, and how many records before it have that time too.
     last_record: (UnixMs, u64),
 }
@@ -110,6 +120,12 @@ struct Listener {
 /// How far a stream has read a bucket.
 #[derive(Clone, Default)]
 struct Position {
+    /// None until the stream has found out which bucket has the name.
+    id: Option<BucketId>,
+    /// The journal's fingerprint before the last read. None if the bucket must be read again.
+    fingerprint: Option<u64>,
+    /// Whether the last page ended before the journal did.
+    is_behind: bool,
     /// None until the bucket is first read, and while the caller may not listen to it.
     cursor: Option<(BucketId, ByteBuf)>,
     /// Set for a new bucket, whose first keys may have been written before it had a journal. The
@@ -160,7 +176,9 @@ impl Listener {
             buckets: BTreeMap::new(),
             memory: None,
             round: Vec::new(),
-            is_behind: false,
+            polled_at: Instant::now(),
+            names_fingerprint: None,
+            access_fingerprint: None,
             last_record: (0, 0),
             context,
         })
@@ -194,24 +212,72 @@ impl Listener {
 
     async fn step(&mut self) -> Result<Bytes, S3Error> {
         if self.round.is_empty() {
-            if self.is_of_account() && !std::mem::take(&mut self.is_behind) {
-                sleep(POLL_PAUSE.max(PAUSE_PER_BUCKET * self.buckets.len() as u32)).await;
-            }
             self.begin_round().await?;
-            self.check_account()?;
         }
         let lines = self.read_next_bucket().await?;
         // The credentials may have ended during the wait.
         self.context.check_expiry()?;
+        if self.round.is_empty() {
+            self.check_account()?;
+        }
         Ok(lines)
     }
 
-    /// Finds the buckets of the next round.
+    /// Waits for the next poll, unless there is a backlog, and finds the buckets to read.
     async fn begin_round(&mut self) -> Result<(), S3Error> {
+        if self.polled_at.elapsed() < CATCH_UP_MAX {
+            let behind = self.buckets.iter().filter(|(_, position)| position.is_behind);
+            self.round = behind.map(|(name, at)| (name.clone(), at.fingerprint)).collect();
+            if !self.round.is_empty() {
+                return Ok(());
+            }
+        }
+
+        let fingerprints = self.poll().await?;
+        let changed = self.buckets.iter().rev().filter_map(|(name, position)| {
+            let now = position.id.and_then(|id| fingerprints.get(&WatchSubject::Journal(id)));
+            let is_unchanged = now.is_some() && now == position.fingerprint.as_ref();
+            (position.is_behind || !is_unchanged).then(|| (name.clone(), now.copied()))
+        });
+        self.round = changed.collect();
+        Ok(())
+    }
+
+    /// Waits for the next poll, and handles changes of the caller's access and of bucket names.
+    async fn poll(&mut self) -> Result<Arc<Fingerprints>, S3Error> {
+        let context = &self.context;
+        let access = WatchSubject::Access(context.caller.authority());
+        let names = match self.is_of_account() {
+            true => WatchSubject::Account(context.owner()?.id),
+            false => WatchSubject::Name(context.bucket_name()?.clone()),
+        };
+        let journals = self.buckets.values().filter_map(|it| it.id.map(WatchSubject::Journal));
+        let subjects = journals.chain([access.clone(), names.clone()]).collect();
+        let fingerprints = context.gateway.poll_watches(subjects).await;
+        self.polled_at = Instant::now();
+
+        let [access, names] = [access, names].map(|subject| fingerprints.get(&subject).copied());
+        let has_access_changed = access.is_none() || access != self.access_fingerprint;
+        let have_names_changed = names.is_none() || names != self.names_fingerprint;
+        if has_access_changed || (have_names_changed && !self.is_of_account()) {
+            self.buckets.values_mut().for_each(|position| position.fingerprint = None);
+        }
+        if has_access_changed || have_names_changed {
+            if self.names_fingerprint.is_some() {
+                self.context.wait_for_rate_limit().await?;
+            }
+            self.find_buckets().await?;
+        }
+        (self.access_fingerprint, self.names_fingerprint) = (access, names);
+        Ok(fingerprints)
+    }
+
+    /// Updates the set of buckets that the stream follows.
+    async fn find_buckets(&mut self) -> Result<(), S3Error> {
         let context = &self.context;
         context.check_expiry()?;
         if !self.is_of_account() {
-            self.round.push(context.bucket_name()?.clone());
+            self.buckets.entry(context.bucket_name()?.clone()).or_default();
             return Ok(());
         }
 
@@ -237,12 +303,15 @@ impl Listener {
         let mut former = std::mem::take(&mut self.buckets);
         for bucket in page.buckets {
             let is_new = self.has_begun && bucket.created_ms + CLOCK_SLACK_MS >= self.started_ms;
-            let first = Position { cursor: None, listed_until: is_new.then(String::new) };
+            let first = Position { listed_until: is_new.then(String::new), ..Position::default() };
             let position = former.remove(&bucket.name).unwrap_or(first);
+            let fingerprint = position.fingerprint.filter(|_| position.id == Some(bucket.id));
+            let position = Position { id: Some(bucket.id), fingerprint, ..position };
             self.buckets.insert(bucket.name, position);
         }
-        self.buckets.extend(former.into_iter().filter(|(_, position)| position.cursor.is_some()));
-        self.round = self.buckets.keys().rev().cloned().collect();
+        for (name, position) in former.into_iter().filter(|(_, it)| it.cursor.is_some()) {
+            self.buckets.insert(name, Position { fingerprint: None, ..position });
+        }
         Ok(())
     }
 
@@ -261,9 +330,13 @@ impl Listener {
     /// Reads a page of the round's next bucket, and returns its lines. After an error the position
     /// in that bucket stays.
     async fn read_next_bucket(&mut self) -> Result<Bytes, S3Error> {
-        let Some(name) = self.round.pop() else { return Ok(Bytes::new()) };
+        let Some((name, fingerprint)) = self.round.pop() else { return Ok(Bytes::new()) };
         let position = self.buckets.get(&name).cloned().unwrap_or_default();
-        let _turn = if self.is_of_account() { Some(poll_turn(&self.context).await?) } else { None };
+        // The first read of a bucket belongs to the request that opened the stream or made the bucket.
+        if position.fingerprint.is_some() {
+            self.context.wait_for_rate_limit().await?;
+        }
+        let _turn = poll_turn(&self.context).await?;
 
         // Nobody is refused by a cached configuration.
         let page = match self.read_page(&name, &position).await {
@@ -284,11 +357,14 @@ impl Listener {
                 if !is_followed && !self.is_of_account() {
                     return Err(error);
                 }
+                // Another bucket may have the name by now.
+                self.names_fingerprint = None;
                 let line = is_followed.then(|| self.bucket_line(BUCKET_REMOVED, &name));
                 return Ok(line.unwrap_or_default().into());
             }
             Err(error) if self.is_of_account() && matches!(error.status.as_u16(), 403 | 404) => {
-                self.buckets.insert(name, Position::default());
+                self.buckets
+                    .insert(name, Position { id: position.id, fingerprint, ..Position::default() });
                 return Ok(Bytes::new());
             }
             Err(error) => return Err(error),
@@ -312,8 +388,8 @@ impl Listener {
         }
 
         let grant = self.reserve(lines.len())?;
-        self.is_behind |= page.is_truncated;
-        self.buckets.insert(name, page.next);
+        let (id, is_behind) = (Some(page.bucket.info.id), page.is_truncated);
+        self.buckets.insert(name, Position { id, fingerprint, is_behind, ..page.next });
         Ok(guarded(lines.into(), grant))
     }
 
@@ -321,7 +397,7 @@ impl Listener {
     async fn read_page(&self, name: &BucketName, position: &Position) -> Result<Page, S3Error> {
         let context = &*self.context;
         let read = |bucket: AuthorizedBucket| async move {
-            let Position { cursor, listed_until } = position.clone();
+            let Position { cursor, listed_until, .. } = position.clone();
             if cursor.as_ref().is_some_and(|(id, _)| *id != bucket.info.id) {
                 // It was deleted, and a new one has its name.
                 return Err(S3Error::no_such_bucket(name.as_str()).into());
@@ -329,19 +405,23 @@ impl Listener {
             let right = context.authorize_listener(&self.prefix, &bucket)?;
             if let (Some(_), Some(after)) = (&cursor, &listed_until) {
                 let (changes, listed_until) = self.list_first_keys(&bucket, after).await?;
-                let next = Position { cursor, listed_until };
+                let next = Position { cursor, listed_until, ..Position::default() };
                 return Ok(Page { bucket, right, changes, next, is_truncated: true });
             }
 
-            let (from, waits) = (cursor.map(|(_, cursor)| cursor), !self.is_of_account());
-            let page = read_changes(context, &bucket, &self.prefix, from, waits).await?;
+            let from = cursor.map(|(_, cursor)| cursor);
+            let page = read_changes(context, &bucket, &self.prefix, from, false).await?;
             let WatchPage::Changes { changes, next, is_truncated } = page else {
                 let message = "Events were dropped before the listener has read them.";
                 return Err(S3Error::new(EXPIRED, StatusCode::GONE, message).into());
             };
             let changes = changes.into_iter().map(|(_, change)| change).collect();
             let is_truncated = is_truncated || listed_until.is_some();
-            let next = Position { cursor: Some((bucket.info.id, next)), listed_until };
+            let next = Position {
+                cursor: Some((bucket.info.id, next)),
+                listed_until,
+                ..Position::default()
+            };
             Ok::<_, AttemptError>(Page { bucket, right, changes, next, is_truncated })
         };
         Ok(context.with_bucket_of(AccessResource::of_bucket(name), read).await?)

@@ -17,6 +17,7 @@ use wire::load::Traffic;
 use crate::limits::rate::LONG_BODY_BYTES;
 use crate::logs::activity::CompletedRequest;
 use crate::protocol::response;
+use crate::service::audit;
 use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
@@ -60,6 +61,10 @@ impl LogGuard {
             bytes_in: exchange.bytes_in.load(Ordering::Relaxed),
             bytes_out: response.body().size_hint().exact().unwrap_or_default(),
         };
+
+        if state.is_audited {
+            audit::record(&completed);
+        }
 
         let records = state.records.or_else(|| {
             let (context, route) = state.running?;

@@ -242,6 +242,7 @@ impl TestOm {
             settings: Default::default(),
             modified_ms: None,
             staged: None,
+            rewrites: None,
         };
         self.session.command(make).await.unwrap();
     }
@@ -298,6 +299,7 @@ impl ScmService for GrantingScm {
             }
             ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {
                 datanodes: 1,
+                to_reconcile: Vec::new(),
                 is_unused: true,
                 end: Vec::new(),
                 unknown_to_om: Vec::new(),

@@ -2,7 +2,8 @@
 //!
 //! Requests that wait hold connections and memory that the buckets of other groups need. So while a
 //! group is *down*, only a few calls wait for it. It is down if it has no leader, or if its leader
-//! cannot reach group 0. A group that is only slow is not down. Nor does one go down while group 0 is
+//! cannot reach group 0 or its own disk. A sole voter whose disk hangs is down only for writes.
+//! A group that is only slow is not down. Nor does one go down while group 0 is
 //! silent too, because no other bucket could use what the calls hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::om::{ListOmGroups, OmReply, OmRequest, ProbeOmGroup, Route};
+use wire::om::{ListOmGroups, OmGroupHealth, OmReply, OmRequest, ProbeOmGroup, Route};
 use wire::status::{Failure, Status};
 
 use crate::failover::{HEDGE_DELAY, OmClient};
@@ -55,6 +56,8 @@ pub(super) struct GroupLink {
     /// Whether a call about a bucket was answered since the last probe began.
     has_answered: AtomicBool,
     down_since: watch::Sender<Option<Instant>>,
+    /// Whether it answers reads although it is down.
+    serves_reads: AtomicBool,
     waiting_calls: Semaphore,
     waiting_commits: Semaphore,
 }
@@ -74,6 +77,7 @@ impl GroupLink {
             is_probing: AtomicBool::new(false),
             has_answered: AtomicBool::new(false),
             down_since: watch::Sender::new(None),
+            serves_reads: AtomicBool::new(false),
             waiting_calls: Semaphore::new(WAITING_CALLS_MAX),
             waiting_commits: Semaphore::new(WAITING_COMMITS_MAX),
         })
@@ -103,8 +107,13 @@ impl GroupLink {
         let first = timeout(PROBE_DELAY, call_om(&*self.first_group, ProbeOmGroup {}));
         let (own, first) = join(timeout(PROBE_TIMEOUT, probe), first).await;
 
-        let serves = matches!(own, Ok(Ok(()))) || self.has_answered.load(Ordering::Relaxed);
-        !serves && (matches!(first, Ok(Ok(()))) || self.down_since.borrow().is_some())
+        let health = own.ok().and_then(Result::ok);
+        self.serves_reads.store(health == Some(OmGroupHealth::WritesStalled), Ordering::Relaxed);
+        let serves = health.map_or_else(
+            || self.has_answered.load(Ordering::Relaxed),
+            |health| health == OmGroupHealth::Serving,
+        );
+        !serves && (matches!(first, Ok(Ok(_))) || self.down_since.borrow().is_some())
     }
 
     /// Probes the group until it is not down.
@@ -181,7 +190,8 @@ impl OmService for GroupLink {
         // A leader answers calls about sessions also while it cannot reach group 0.
         let is_checked = matches!(request.route(), Route::Bucket(_));
 
-        let is_down = self.down_since.borrow().is_some();
+        let is_exempt = request.write_id().is_none() && self.serves_reads.load(Ordering::Relaxed);
+        let is_down = self.down_since.borrow().is_some() && !is_exempt;
         let place = is_down.then(|| self.places(waiting)?.try_acquire().ok()).flatten();
         if is_down && needs_leader && place.is_none() {
             let is_loan = matches!(request, OmRequest::TakeLoan(_));

@@ -56,7 +56,9 @@ impl OmService for FakeGroup {
             OmRequest::RenewSession(_) => OmReply::RenewSession(()),
             OmRequest::OpenGroupSession(_) => OmReply::OpenGroupSession(SessionId(1)),
             OmRequest::StageBlocks(_) => OmReply::StageBlocks(()),
-            OmRequest::ProbeOmGroup(_) => return Ok(OmReply::ProbeOmGroup(())),
+            OmRequest::ProbeOmGroup(_) => {
+                return Ok(OmReply::ProbeOmGroup(wire::om::OmGroupHealth::Serving));
+            }
             _ => return Err(Failure::new(Status::Refused, "not needed").into()),
         };
         sleep(self.delay).await;

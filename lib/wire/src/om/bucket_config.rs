@@ -110,6 +110,9 @@ pub struct GetBucketConfig {
     pub bucket: BucketRef,
     /// The kind of the document.
     pub kind: ConfigKind,
+    /// Whether the gateway needs the document to authorize or log requests, and does not show it to
+    /// a client. A closed store allows that without an access key.
+    pub is_for_gateway: bool,
 }
 
 /// Creates or replaces a document, and raises the bucket's `config_version`.

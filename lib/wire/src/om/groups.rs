@@ -73,6 +73,17 @@ pub struct ListOmGroups {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeOmGroup {}
 
+/// The answer to [`ProbeOmGroup`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OmGroupHealth {
+    /// The leader serves all calls.
+    Serving,
+    /// The disk of the only voter hangs. Reads are still answered.
+    WritesStalled,
+    /// The disk of the leader hangs, and no other voter has taken over.
+    Stalled,
+}
+
 /// Changes the list of groups. The answer is the group that it is about. OM logs this request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeOmGroups {

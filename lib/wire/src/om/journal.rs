@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{
-    BucketRef, ConfigKind, DataKeyHolder, KeyAttributes, KeyHead, KeySettings, StorageClass,
-    TokenSession, UserId, WriteContext,
+    Authority, BucketRef, ConfigKind, DataKeyHolder, KeyAttributes, KeyHead, KeySettings,
+    StorageClass, TokenSession, UserId, WriteContext,
 };
 use crate::checksum::Etag;
 use crate::clock::UnixMs;
-use crate::ids::{BucketId, SubscriptionId};
+use crate::ids::{BucketId, OmGroupId, SubscriptionId};
 use crate::names::{BucketName, KeyName};
 
 /// The kind of the document with a bucket's notification rules, as XML.
@@ -372,6 +372,44 @@ pub struct WatchChanges {
     /// Whether to answer at once if there are no changes, instead of waiting a moment.
     #[serde(default)]
     pub is_immediate: bool,
+}
+
+/// Maximum number of subjects in one [`PollWatches`].
+pub const WATCH_SUBJECTS_MAX: usize = 1000;
+
+/// Asks cheaply whether any event stream of a gateway has something to read.
+///
+/// The reply has a *fingerprint* for each subject, in order: a number that changes when the subject
+/// does. Gateways never show fingerprints to clients, so the call needs no permission.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PollWatches {
+    /// The group of all subjects.
+    pub group: OmGroupId,
+    /// At most [`WATCH_SUBJECTS_MAX`]. Further ones get no fingerprint.
+    pub subjects: Vec<WatchSubject>,
+}
+
+/// Something whose change concerns an event stream.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum WatchSubject {
+    /// The caller's access key and policies.
+    Access(Authority),
+    /// The set of an account's buckets.
+    Account(UserId),
+    /// Which bucket a name leads to.
+    Name(BucketName),
+    /// The journal and the configuration of a bucket.
+    Journal(BucketId),
+}
+
+impl WatchSubject {
+    /// Returns the OM group that knows it.
+    pub fn group(&self) -> OmGroupId {
+        match self {
+            Self::Journal(bucket) => bucket.group(),
+            Self::Access(_) | Self::Account(_) | Self::Name(_) => OmGroupId::FIRST,
+        }
+    }
 }
 
 /// The answer to [`WatchChanges`]. Its cursors are encrypted, so they say nothing about other keys

@@ -280,8 +280,12 @@ pub struct CommitKey {
     #[serde(default)]
     pub modified_ms: Option<GivenTime>,
     /// The write id of the staged blocks that come before `blocks`, which must then not be empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub staged: Option<WriteId>,
+    /// The write of the key's object that this one replaces with the same content, as when a copy
+    /// onto itself encrypts it. Policies then treat both as one object in snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewrites: Option<WriteId>,
 }
 
 /// The answer to a command that created a version of a key or a part.

@@ -203,13 +203,14 @@ service_calls! {
 
     once OpenGroupSession => SessionId,
     read ListOmGroups => Vec<OmGroupInfo>,
-    read ProbeOmGroup => (),
+    read ProbeOmGroup => OmGroupHealth,
     change ChangeOmGroups => OmGroupId,
     once ReportOmGroup => OmGroupReported,
     read ReadSharedRows => SharedRowPage,
     once ReserveName => BucketInfo,
     once CorrectDirectory => bool,
     once BatchCalls => Vec<BatchedReply>,
+    read PollWatches => Vec<u64>,
 }
 
 // Operators' requests that OM logs as commands. Their fields are a stored format.

@@ -68,6 +68,7 @@ impl OmRequest {
             Self::GetSubscription(call) => Route::Group(call.subscription.bucket.group()),
             Self::ReadChanges(call) => Route::Group(call.subscription.bucket.group()),
             Self::AdvanceCursor(call) => Route::Group(call.subscription.bucket.group()),
+            Self::PollWatches(call) => Route::Group(call.group),
             Self::ListFailures(call) => Route::Group(call.id.group()),
             // These are the blocks of one object.
             Self::RenewTokens(call) => {

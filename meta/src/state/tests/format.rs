@@ -1,4 +1,4 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_8.txt`, one
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_9.txt`, one
 //! sample per line.
 //!
 //! A change of the encoding fails here. If the change is intended (an appended field), keep the old
@@ -425,6 +425,7 @@ fn all_commands() -> Vec<Command> {
         last: None,
         is_requested: true,
         gone: [ContainerId(2)].into(),
+        encryption: None,
     };
     let (account, user) = ("root".to_owned(), Some("app".to_owned()));
     let limit = wire::om::RateLimit { account, user, requests: Some(10), bytes: None };
@@ -467,7 +468,7 @@ fn commands_with_groups() -> Vec<Command> {
 fn of_replicas(core: &TestState) -> Vec<Command> {
     let view = core.view();
     let (bucket, row) = crate::state::bucket::row_by_id(&view, BucketId(3)).unwrap().unwrap();
-    let info = row.info(bucket.name, view.current().unwrap().defaults);
+    let info = row.info(bucket.name, view.current().unwrap());
     let bucket = info.reference(Default::default());
 
     let modified_ms = Some(wire::om::GivenTime::Replica((5000,)));
@@ -546,8 +547,10 @@ fn samples() -> (String, String) {
     let row_key = schema::layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
     core.store.write(|batch| batch.put(schema::LAYOUT, &row_key, &encode(&[part]))).unwrap();
 
-    let key = KeyName::new("renamed").unwrap();
-    let last = schema::LastTagsRow { key, tags: vec![("class".into(), "secret".into())] };
+    let present = ByteBuf::from("renamed");
+    let former = encode(&[ByteBuf::from(row_key.to_vec())]);
+    core.store.write(|batch| batch.put(schema::FORMER_NAMES, &present, &former)).unwrap();
+    let last = schema::LastTagsRow { present, tags: vec![("class".into(), "secret".into())] };
     core.store.write(|batch| batch.put(schema::LAST_TAGS, &row_key, &encode(&last))).unwrap();
 
     let tables = [schema::META, schema::BUCKET, schema::USED_ELSEWHERE];
@@ -602,7 +605,7 @@ fn what_is_written_is_what_is_committed() {
             rows.lines().chain(include_str!("../../../tests/fixtures/rows_7.txt").lines());
         assert!(lines.any(|line| line.starts_with(&start)), "{start}has no sample");
     }
-    for (name, text) in [("rows_8.txt", rows), ("commands_8.txt", commands)] {
+    for (name, text) in [("rows_9.txt", rows), ("commands_9.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();

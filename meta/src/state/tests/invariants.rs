@@ -18,11 +18,11 @@ use crate::state::loan::first_of;
 use crate::state::multipart::runs_contain;
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
-    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FootprintRow, HOLDER, KEY,
-    KeyRow, LAST_TAGS, LOAN, LastTagsRow, LoanRow, NULL_VERSION, PART, PAST, PartRow, SCHEDULE,
-    SESSION, SESSION_NONCE, SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP, SessionRow,
-    SnapshotRow, StagedRow, SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME,
-    VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key,
+    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FORMER_NAMES, FootprintRow,
+    HOLDER, KEY, KeyRow, LAST_TAGS, LOAN, LastTagsRow, LoanRow, NULL_VERSION, PART, PAST, PartRow,
+    SCHEDULE, SESSION, SESSION_NONCE, SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP,
+    SessionRow, SnapshotRow, StagedRow, SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION,
+    VOLUME, VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key,
     holder_of_row_key, snapshot_of_row_key, version_order_of,
 };
 use crate::state::upload_usage::upload_usage_key;
@@ -363,9 +363,18 @@ fn check_snapshots(view: &ReadView) {
             *counts.entry(account.0.into_bytes()).or_default() += 1;
         }
     }
-    for (row_key, _) in all::<LastTagsRow>(view, LAST_TAGS) {
+    let mut former_names = BTreeSet::new();
+    for (row_key, row) in all::<LastTagsRow>(view, LAST_TAGS) {
         assert!(view.contains(HOLDER, &row_key).unwrap(), "last tags go with their saved rows");
+        if row.present != row_key {
+            former_names.insert((row.present.into_vec(), row_key));
+        }
     }
+    let indexed = all::<Vec<serde_bytes::ByteBuf>>(view, FORMER_NAMES).into_iter();
+    let indexed = indexed.flat_map(|(present, names)| {
+        names.into_iter().map(move |name| (present.clone(), name.into_vec()))
+    });
+    assert_eq!(BTreeSet::from_iter(indexed), former_names, "former names index the last tags");
     assert_eq!(all::<u64>(view, SNAPSHOT_COUNT), Vec::from_iter(counts), "accounts count them");
 
     for (row_key, row) in all::<BucketRow>(view, BUCKET) {
@@ -533,6 +542,14 @@ pub(super) fn check_usage(view: &ReadView) {
             && view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap()
         {
             expected.entry(bucket_usage_key(bucket)).or_default().snapshot_bytes += *size as i64;
+        }
+    }
+    for ((bucket, _), snapshot, object) in saved_rows(view) {
+        if object.is_some()
+            && past::is_counted(view, snapshot).unwrap()
+            && view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap()
+        {
+            expected.entry(bucket_usage_key(bucket)).or_default().saved_objects += 1;
         }
     }
 

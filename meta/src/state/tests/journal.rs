@@ -167,7 +167,7 @@ impl Fixture {
     fn bucket(&self) -> BucketRef {
         let view = self.core.view();
         let (bucket, row) = bucket::row_by_id(&view, self.id).unwrap().unwrap();
-        row.info(bucket.name, view.current().unwrap().defaults).reference(Default::default())
+        row.info(bucket.name, view.current().unwrap()).reference(Default::default())
     }
 
     fn set_versioning(&mut self, is_enabled: bool) -> Reply {

@@ -296,6 +296,7 @@ pub(crate) fn commit_key(
         settings: Default::default(),
         modified_ms: None,
         staged: None,
+        rewrites: None,
     }
 }
 

@@ -42,7 +42,7 @@ impl Gateway {
     pub(super) fn reference(&self, bucket: &str) -> BucketRef {
         let (view, bucket) = (self.core.view(), name::<BucketName>(bucket));
         let (_, row) = bucket::resolve_reader(&view, s3_volume(), bucket.clone()).unwrap();
-        row.info(bucket, view.current().unwrap().defaults).reference(Default::default())
+        row.info(bucket, view.current().unwrap()).reference(Default::default())
     }
 
     pub(super) fn at(&self, snapshot: &str) -> BucketRef {
@@ -382,7 +382,8 @@ fn check_cost_of_snapshot_and_diff(keys: usize) {
         let (diff, read) = gateway.diff("old", new, "", 1000);
         println!("{keys} keys: snapshots write {first} and {second} rows, a diff reads {read}");
         assert!(diff.iter().map(|it| it.key.as_str()).eq(&changed));
-        assert!(first <= 5 && second <= 5 && read <= 1000);
+        // The first snapshot of a store also writes `first_counted_snapshot`.
+        assert!(first <= 6 && second <= 5 && read <= 1000);
     }
 }
 

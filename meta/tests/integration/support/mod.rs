@@ -119,6 +119,7 @@ impl ScmService for FakeScm {
                 let token_keys = vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
                 Ok(ScmReply::SyncLeases(LeasesSynced {
                     datanodes: 1,
+                    to_reconcile: Vec::new(),
                     is_unused: true,
                     end,
                     unknown_to_om: Vec::new(),
@@ -271,6 +272,7 @@ impl OmFixture {
             settings: Default::default(),
             modified_ms: None,
             staged: None,
+            rewrites: None,
         }
     }
 

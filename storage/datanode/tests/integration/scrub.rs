@@ -104,6 +104,22 @@ fn bad_sectors_cost_only_their_blocks_however_often_they_are_met() {
 }
 
 #[test]
+fn a_pass_that_cannot_read_the_index_is_incomplete() {
+    simulated(1, async {
+        let node = TestDatanode::new().await;
+        write(&node, 1, 5000).await;
+        assert!(!scrub(&node).await.is_incomplete);
+
+        node.disk.set_capacity(0);
+        let pass = scrub(&node).await;
+        assert_eq!((pass.checked_bytes, pass.is_incomplete), (5000, true));
+
+        node.disk.set_capacity(1 << 30);
+        assert!(!scrub(&node).await.is_incomplete);
+    });
+}
+
+#[test]
 fn the_first_pages_are_restored_and_counted_durably() {
     simulated(1, async {
         let mut node = TestDatanode::new().await;

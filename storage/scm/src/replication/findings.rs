@@ -61,10 +61,12 @@ pub(crate) enum Label {
     /// It has a task that copies a replica or repairs blocks.
     HasRepairTask,
     HasConversionTask,
+    /// Its shards have done all deletions, but one of them has more blocks than another.
+    HasSurplusBlocks,
 }
 
 /// The labels whose containers can be listed. Few have them, unless much is to be done.
-const LISTED: [Label; 7] = [
+const LISTED: [Label; 8] = [
     Label::Active,
     Label::Impaired,
     Label::Missing,
@@ -72,6 +74,7 @@ const LISTED: [Label; 7] = [
     Label::Retirable,
     Label::AwaitsConversion,
     Label::ConversionRequested,
+    Label::HasSurplusBlocks,
 ];
 
 /// What was found of one container.
@@ -158,6 +161,7 @@ impl Finding {
             (Label::Retirable, is_retirable(container)),
             (Label::AwaitsConversion, goal.is_some_and(|goal| goal.includes(container))),
             (Label::ConversionRequested, goal.is_some_and(|goal| goal.is_requested(container))),
+            (Label::HasSurplusBlocks, has_surplus_blocks(container)),
             (Label::Open, row.state == ContainerState::Open),
             (Label::Closed, row.state == ContainerState::Closed),
             (Label::Deleting, row.state == ContainerState::Deleting),
@@ -307,6 +311,17 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
         true => set.insert(item),
         false => set.remove(&item),
     };
+}
+
+/// Returns whether a shard may have missed deletions. SCM keeps none for a shard whose disk is out of
+/// service, so only a comparison with OM's blocks can remove them after the disk has returned.
+fn has_surplus_blocks(container: &ContainerView<'_>) -> bool {
+    let row = container.row;
+    let counts = || container.readable().map(|(_, report)| report.block_count);
+    row.is_coded()
+        && row.state == ContainerState::Closed
+        && row.purged_deletion == row.last_deletion
+        && counts().min() != counts().max()
 }
 
 /// Returns the labels that say what is known of a container's redundancy. Its health says what

@@ -14,7 +14,7 @@ use wire::block::ContainerLocation;
 use wire::clock::UnixMs;
 use wire::failpoint;
 use wire::host::HostPort;
-use wire::ids::{ContainerId, DatanodeId};
+use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::operator::PAGE_MAX;
 use wire::recovery::OmEra;
@@ -127,6 +127,7 @@ impl Scm {
         })?;
         Ok(LeasesSynced {
             datanodes,
+            to_reconcile: self.next_to_reconcile(leader, request.group),
             end,
             unknown_to_om,
             token_keys,
@@ -135,6 +136,30 @@ impl Scm {
             is_unused,
             coding,
         })
+    }
+
+    /// Returns the next of a group's containers whose shards differ, if it is time to ask again.
+    fn next_to_reconcile(&self, leader: &ScmLeader, group: OmGroupId) -> Vec<ContainerId> {
+        const INTERVAL_NS: u64 = 30_000_000_000;
+        const CONTAINERS_MAX: usize = 64;
+
+        let (start, now_ns) = (ContainerId(group.id(0)), self.clock.steady_ns());
+        let mut requests = leader.reconcile_requests.lock();
+        let (due_ns, after) = requests.entry(group).or_insert((0, start));
+        if now_ns < *due_ns {
+            return Vec::new();
+        }
+
+        // Each request continues after the last, so containers that stay unequal starve no others.
+        let findings = &leader.replication.lock().findings;
+        let origins = findings.list(Label::HasSurplusBlocks, *after).map(|(origin, _)| origin);
+        let found =
+            Vec::from_iter(origins.take_while(|id| id.group() == group).take(CONTAINERS_MAX));
+        *after = found.get(CONTAINERS_MAX - 1).copied().unwrap_or(start);
+        if !found.is_empty() {
+            *due_ns = now_ns + INTERVAL_NS;
+        }
+        found
     }
 
     async fn log_deletions(

@@ -61,7 +61,7 @@ impl Scm {
         let choice = policy(&*view).map_err(store_failure)?.choice;
         let is_restored = self.is_restore_unconfirmed()?;
         let is_paused = paused_workers(&*view).map_err(store_failure)?.contains(CODER);
-        self.update_findings(leader).await?;
+        let is_complete = self.update_findings_briefly(leader).await?;
 
         self.manage(leader, |manager, cluster, rows, _| {
             let goal = CodingGoal::of(cluster);
@@ -96,6 +96,7 @@ impl Scm {
                 converting_containers: findings.count(Label::Converting),
                 requested_containers: findings.count(Label::ConversionRequested),
                 blocked,
+                is_scan_incomplete: !is_complete,
             })
         })
     }

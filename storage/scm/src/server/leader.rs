@@ -5,8 +5,12 @@
 //!
 //! Not here: who leads, and when terms begin and end (`consensus`).
 
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use wire::ids::{ContainerId, OmGroupId};
 
 use super::worker_reports::WorkerReports;
 use crate::containers::checks::BlockChecks;
@@ -32,6 +36,11 @@ pub(crate) struct ScmLeader {
     pub(crate) rotating: tokio::sync::Mutex<()>,
     /// Allows one long step at a time, with the pause that follows it.
     pub(crate) stepping: tokio::sync::Mutex<()>,
+    /// Whether the last question of an operator was answered before the scan was complete.
+    pub(crate) is_scan_long: AtomicBool,
+    /// For each OM group, the steady time from which it may be asked to reconcile containers again,
+    /// and the container after which that request continues.
+    pub(crate) reconcile_requests: Mutex<BTreeMap<OmGroupId, (u64, ContainerId)>>,
     /// Wakes a datanode that waits for its turn to register.
     pub(crate) registered: Notify,
     /// Blocks that datanodes are asked to check.
@@ -54,6 +63,8 @@ impl ScmLeader {
             changing_datanode: tokio::sync::Mutex::default(),
             rotating: tokio::sync::Mutex::default(),
             stepping: tokio::sync::Mutex::default(),
+            is_scan_long: AtomicBool::new(false),
+            reconcile_requests: Mutex::default(),
             registered: Notify::new(),
             checks: Mutex::default(),
             unlisted: Mutex::default(),

@@ -7,6 +7,7 @@
 //!
 //! Not here: the decisions (`replication`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use consensus::Priority;
@@ -31,6 +32,11 @@ use crate::state::Reply;
 /// Number of watched containers that a question of an operator has judged again. So the answer in a
 /// small cluster is exact.
 const STATUS_VISITS: usize = 64;
+/// Number of containers for whose scan a question of an operator waits. That takes about half a
+/// second.
+const BRIEF_CONTAINERS: usize = 4096;
+/// Maximum number of steps for which it waits.
+const BRIEF_STEPS_MAX: usize = 64;
 /// How long a round goes on with a backlog before the regular work is done again.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -111,18 +117,44 @@ impl Scm {
     /// Waits until the findings show the rows and reports of this moment. Under a new leader that
     /// takes its first pass over all containers.
     pub(crate) async fn update_findings(&self, leader: &ScmLeader) -> Result<(), Failure> {
+        self.update_findings_within(leader, usize::MAX).await.map(drop)
+    }
+
+    /// Like [`Self::update_findings`], for an operator's question, which must be answered promptly
+    /// even with a million containers. Returns whether the findings are complete.
+    pub(crate) async fn update_findings_briefly(
+        &self,
+        leader: &ScmLeader,
+    ) -> Result<bool, Failure> {
+        // Once a question has waited in vain, the next ones do not wait for the same scan.
+        let steps_max = match leader.is_scan_long.load(Ordering::Relaxed) {
+            true => 1,
+            false => (BRIEF_CONTAINERS / self.config.scan_batch_size).clamp(1, BRIEF_STEPS_MAX),
+        };
+        let is_complete = self.update_findings_within(leader, steps_max).await?;
+        leader.is_scan_long.store(!is_complete, Ordering::Relaxed);
+        Ok(is_complete)
+    }
+
+    async fn update_findings_within(
+        &self,
+        leader: &ScmLeader,
+        steps_max: usize,
+    ) -> Result<bool, Failure> {
         let goal = self.manage(leader, |manager, cluster, rows, _| {
             manager.watch_datanodes(cluster, rows);
             manager.revisit(cluster, rows, STATUS_VISITS);
             Ok(manager.is_behind().then(|| manager.marks_goal()))
         })?;
-        let Some(goal) = goal else { return Ok(()) };
-        loop {
+        let Some(goal) = goal else { return Ok(true) };
+
+        for _ in 0..steps_max {
             self.catch_up(leader).await?;
             if leader.replication.lock().has_reached(goal) {
-                return Ok(());
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
     /// Proposes the next commands that the reports call for. Callers that come together share them.

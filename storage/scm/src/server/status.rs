@@ -36,18 +36,30 @@ impl Scm {
         leader: &ScmLeader,
     ) -> Result<Vec<DatanodeInfo>, Failure> {
         drop(self.read().await?);
-        self.update_findings(leader).await?;
-        self.manage(leader, |manager, cluster, _, _| Ok(datanode_infos(cluster, &manager.findings)))
+        let is_complete = self.update_findings_briefly(leader).await?;
+        let mut infos = self.manage(leader, |manager, cluster, _, _| {
+            Ok(datanode_infos(cluster, &manager.findings))
+        })?;
+
+        // A datanode must not look dispensable because its containers have not been checked yet.
+        for info in infos.iter_mut().filter(|_| !is_complete) {
+            info.containers_needing_it = info.containers_needing_it.max(info.containers);
+        }
+        Ok(infos)
     }
 
-    /// Returns the origins after `after` whose containers have a label now, ascending.
+    /// Returns the origins after `after` whose containers have a label now, ascending. Except for
+    /// [`Label::Active`], which OM relies on, the list may be partial while a long scan is running.
     pub(crate) async fn origins_with(
         &self,
         leader: &ScmLeader,
         label: Label,
         after: ContainerId,
     ) -> Result<Vec<ContainerId>, Failure> {
-        self.update_findings(leader).await?;
+        match label {
+            Label::Active => self.update_findings(leader).await?,
+            _ => drop(self.update_findings_briefly(leader).await?),
+        }
         Ok(leader
             .replication
             .lock()
@@ -133,7 +145,7 @@ impl Scm {
 
     pub(crate) async fn get_repair(&self, leader: &ScmLeader) -> Result<RepairInfo, Failure> {
         drop(self.read().await?);
-        self.update_findings(leader).await?;
+        let is_complete = self.update_findings_briefly(leader).await?;
         self.manage(leader, |manager, cluster, _, _| {
             let count = |label| manager.findings.count(label);
             let copies = copies(cluster, &manager.activity);
@@ -153,6 +165,7 @@ impl Scm {
                     below_two: count(Label::BelowTwo),
                     sharing_node: count(Label::SharingNode),
                     single_by_default: count(Label::SingleByDefault),
+                    is_scan_incomplete: !is_complete,
                 },
                 misplaced: count(Label::MisReplicated),
                 beyond_repair: count(Label::BeyondRepair),
@@ -175,7 +188,7 @@ impl Scm {
         let (awaiting_types, awaiting) = awaiting;
 
         let leases = count(&*view, LEASE).map_err(store_failure)?;
-        self.update_findings(leader).await?;
+        self.update_findings_briefly(leader).await?;
         let findings = &leader.replication.lock().findings;
         Ok(ScmOverview {
             open: findings.count(Label::Open),

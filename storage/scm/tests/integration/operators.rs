@@ -27,6 +27,34 @@ async fn turns<T>(work: impl Future<Output = T>) -> (T, usize) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn status_does_not_wait_for_a_long_scan_and_says_so() {
+    const CONTAINERS: usize = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let mut small = config(dir.path());
+    (small.scan_batch_size, small.open_containers, small.open_containers_max) =
+        (1, CONTAINERS, CONTAINERS);
+    let cluster = TestScm::open_with(small, Arc::default()).await;
+    cluster.register(1, 1).await;
+    for request in 1..=CONTAINERS as u64 {
+        cluster.grant(Replication::One, request, &[]).await.unwrap();
+    }
+
+    // A further datanode makes the leader check every container again.
+    cluster.register(2, 1).await;
+    let is_incomplete =
+        async || call_scm(&*cluster.scm, GetRepair {}).await.unwrap().redundancy.is_scan_incomplete;
+    assert!(is_incomplete().await);
+
+    let mut questions = 0;
+    while is_incomplete().await {
+        questions += 1;
+        assert!(questions < 2 * CONTAINERS, "the scan does not end");
+    }
+    assert_eq!(cluster.overview().await.open, CONTAINERS as u64);
+    cluster.scm.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn looks_at_all_containers_let_others_have_their_turn() {
     const CONTAINERS: usize = 40;
     let dir = tempfile::tempdir().unwrap();

@@ -7,9 +7,9 @@ use wire::block::Replication;
 use wire::clock::Clock;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview,
-    ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo,
-    SetDatanode,
+    CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetContainers, GetRepair,
+    GetScmOverview, ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo,
+    OperationalInfo, SetDatanode,
 };
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, GENERATION_UNKNOWN, ListRetirable, LogDeletions,

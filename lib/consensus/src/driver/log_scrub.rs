@@ -27,6 +27,8 @@ pub(super) struct LogScrub {
     due: u64,
     /// The next entry to read, and the end of the pass. `None` between passes.
     pass: Option<(u64, u64)>,
+    /// Whether the corruption that is waiting for a spare segment has been logged.
+    has_warned: bool,
     /// The log must be recycled up to this entry, because of corruption at or before it.
     pub(super) drop_through: Option<u64>,
 }
@@ -34,7 +36,7 @@ pub(super) struct LogScrub {
 impl LogScrub {
     pub(super) fn new(interval_ticks: u64) -> Self {
         let due = interval_ticks.min(FIRST_PASS_TICKS_MAX);
-        Self { interval_ticks, due, pass: None, drop_through: None }
+        Self { interval_ticks, due, pass: None, has_warned: false, drop_through: None }
     }
 }
 
@@ -66,16 +68,20 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     fn drop_corrupt_entries(&mut self, error: &LogError) {
+        if !std::mem::replace(&mut self.log_scrub.has_warned, true) {
+            tracing::warn!(
+                group = %self.shared.name,
+                %error,
+                "the Raft log is corrupt. Nothing is lost, and the affected segments will be \
+                 discarded. Check the disk"
+            );
+        }
         // Without a spare segment, a later step finds the corruption again.
         if self.node.has_ready() || !self.node.mut_store().roll_early() {
             return;
         }
-        tracing::warn!(
-            group = %self.shared.name,
-            %error,
-            "the Raft log is corrupt. Nothing is lost, and the affected segments are discarded. \
-             Check the disk"
-        );
+
+        self.log_scrub.has_warned = false;
         self.log_scrub.drop_through = Some(self.node.store().log().last_index());
         self.shared.checkpoint_wanted.store(true, Ordering::Release);
     }

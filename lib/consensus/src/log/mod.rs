@@ -89,8 +89,8 @@ pub(crate) trait Log: Send {
     /// entry is corrupt or cannot be read.
     fn scrub(&self, low: u64, high: u64) -> Result<u64, LogError>;
 
-    /// Begins a new segment, so that all present entries can be recycled. Returns false if no spare
-    /// is ready.
+    /// Begins a new segment, so that all present entries can be recycled. If no spare is ready,
+    /// starts to prepare one and returns false.
     fn roll_early(&mut self) -> Result<bool, LogError>;
 
     /// Returns the entries with a leader's id, the oldest first: index and term, and the id.

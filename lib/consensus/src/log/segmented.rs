@@ -990,6 +990,7 @@ impl Log for SegmentedLog {
 
     fn roll_early(&mut self) -> Result<bool, LogError> {
         if self.spares.is_empty() {
+            self.start_preparing();
             return Ok(false);
         }
         self.roll().map(|()| true)

@@ -411,19 +411,11 @@ impl VoterKeeper {
             ) => {
                 let _choice =
                     if group == Group::Scm { None } else { Some(set.om_choice.lock().await) };
-                let Some(disk) = self.choose_disk(set) else { return Ok(false) };
-                let fits = match step {
-                    Step::MoveToMetadataDir => disk.is_for_metadata && has_room(&disk, 0),
-                    Step::MoveFromFullDisk(raft_id) => match replicas.get(&raft_id) {
-                        // A snapshot needs twice the size of the state while it is installed.
-                        Some(replica) => has_room(&disk, 2 * size_of_replica(replica).await?),
-                        None => false,
-                    },
-                    _ => true,
+                let disk = match step {
+                    Step::AddLearner => self.choose_disk(set),
+                    _ => self.choose_disk_for_move(set, &step, replicas).await?,
                 };
-                if !fits {
-                    return Ok(false);
-                }
+                let Some(disk) = disk else { return Ok(false) };
                 self.add_learner(set, disk).await?;
             }
         }
@@ -576,6 +568,33 @@ impl VoterKeeper {
     /// Returns a working disk without a working replica. It prefers one with free space, then
     /// `metadata_dirs`, and then a device without a replica. There is none if the node may not hold the group.
     fn choose_disk(&self, set: &DiskSet) -> Option<Arc<Disk>> {
+        self.choose_disk_for(set, 0)
+    }
+
+    /// Returns the disk to which a working voter moves. It must have room for the replica, or the
+    /// voter could move back and forth.
+    async fn choose_disk_for_move(
+        &self,
+        set: &DiskSet,
+        step: &Step,
+        replicas: &BTreeMap<u64, Arc<Replica>>,
+    ) -> anyhow::Result<Option<Arc<Disk>>> {
+        let moved = match step {
+            Step::MoveFromFullDisk(raft_id) => replicas.get(raft_id),
+            _ => replicas.values().find(|replica| !replica.disk.is_for_metadata),
+        };
+        let choose = |bytes| {
+            let is_wanted = |disk: &Disk| *step != Step::MoveToMetadataDir || disk.is_for_metadata;
+            self.choose_disk_for(set, bytes).filter(|disk| is_wanted(disk) && has_room(disk, bytes))
+        };
+        let Some(moved) = moved.filter(|_| choose(0).is_some()) else { return Ok(None) };
+
+        // A snapshot needs twice the size of the state while it is installed.
+        Ok(choose(2 * size_of_replica(moved).await?))
+    }
+
+    /// Like [`Self::choose_disk`], for a replica that needs this many bytes.
+    fn choose_disk_for(&self, set: &DiskSet, bytes: u64) -> Option<Arc<Disk>> {
         if !set.may_hold(self.voters.group) {
             return None;
         }
@@ -595,7 +614,7 @@ impl VoterKeeper {
         };
         let free = disks.into_iter().filter(is_free);
         let shares_device = |disk: &Disk| taken.iter().any(|other| other.device == disk.device);
-        free.min_by_key(|disk| (!has_room(disk, 0), !disk.is_for_metadata, shares_device(disk)))
+        free.min_by_key(|disk| (!has_room(disk, bytes), !disk.is_for_metadata, shares_device(disk)))
     }
 
     /// Prepares a disk for a new replica.

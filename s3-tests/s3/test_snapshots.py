@@ -22,6 +22,7 @@ from harness.clients import (
 from harness.disk_set import ferrozone
 from harness.forms import form, post
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
+from harness.minio import DropIn
 from harness.replicas import listing, replicate
 from harness.snapshots import Snapshots, bodies_of, set_quota
 from harness.waiting import wait_until
@@ -739,6 +740,32 @@ def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, c
     ]
 
 
+def test_the_rules_for_snapshots_also_hold_for_policies_of_minio(tmp_path):
+    server = DropIn(tmp_path)
+    try:
+        root = Caller(server.start())
+        bucket = root.new_bucket()
+        snapshots = Snapshots(root, bucket)
+        link = snapshots.take("a")
+
+        def reads(*statements):
+            """Returns the statuses of a read of the object, of the snapshot and of the link."""
+            user = root.new_user(*statements)
+            direct = snapshots.by(user).request("GET", "k", snapshotName="a").status
+            return user.reads(bucket)[0], direct, user.reads(link)[0]
+
+        of_snapshots, only_current = allow("snapshot:Read"), {"Null": {"s3:versionid": "true"}}
+        assert reads(allow("s3:GetObject")) == (200, 403, 200)
+        assert reads(allow("s3:GetObject"), of_snapshots) == (200, 200, 200)
+        assert reads(allow("s3:GetObject", Condition=only_current), of_snapshots) == (200, 403, 403)
+
+        user = root.new_user(allow("*"), deny("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/*")]))
+        root.s3.delete_bucket(Bucket=link)
+        assert snapshots.by(user).outcome("delete", "a") == DENIED
+    finally:
+        server.end()
+
+
 def test_last_tags_follow_each_of_many_renamed_copies(root, s3, bucket, snapshots):
     keys = [f"copy{number:02}" for number in range(20)]
     for key in keys:
@@ -751,6 +778,17 @@ def test_last_tags_follow_each_of_many_renamed_copies(root, s3, bucket, snapshot
     condition = {"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}
     user = root.new_user(allow("*"), deny("s3:GetObject", Condition=condition))
     assert [user.reads(link, key) for key in keys] == [OK] * 19 + [DENIED]
+
+
+def test_copies_that_are_renamed_onto_one_key_do_not_accumulate(s3, bucket, snapshots):
+    keys = [f"copy{number}" for number in range(140)]
+    for key in keys:
+        s3.copy_object(Bucket=bucket, Key=key, CopySource=f"{bucket}/k")
+    snapshots.call("create", "a")
+    for key in keys:
+        s3.rename_object(Bucket=bucket, Key="last", RenameSource=key)
+    set_tags(s3, bucket, "last", {"class": "secret"})
+    assert keys_of(s3, bucket) == ["k", "last"]
 
 
 def test_a_condition_sees_the_tags_in_the_snapshot(root, s3, bucket, snapshots):

@@ -22,13 +22,17 @@ use consensus::{Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
+use wire::om::Rejection;
 use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     FORMER_NAMES, HOLDER, KeyRow, LAST_TAGS, LastTagsRow, VERSION, VersionRow, holder_row_key,
     version_row_key,
 };
-use crate::state::{Bucket, RowsExt, Txn, holder, version};
+use crate::state::{Bucket, RowsExt, StateError, Txn, holder, version};
+
+/// Maximum number of former identities of one object. A change of its tags writes a row for each.
+const FORMER_NAMES_MAX: usize = 128;
 
 type Tags = Vec<(String, String)>;
 
@@ -82,57 +86,91 @@ pub(crate) fn record(
     key: &KeyName,
     row: &KeyRow,
 ) -> Result<(), StoreError> {
-    record_move(txn, bucket, (row.rest.write_id, key), key, row)
+    if !is_tracked(txn, bucket) {
+        return Ok(());
+    }
+    let own = row_key(row.rest.write_id, bucket.id, key);
+    let tags = row.rest.state.settings.tags.clone();
+    let last = LastTagsRow { present: own.clone().into(), tags };
+
+    for name in former_names(txn, &own)? {
+        txn.put(LAST_TAGS, &name, &last)?;
+    }
+    if txn.contains(HOLDER, &own)? {
+        set(txn, &own, Some(last))?;
+    }
+    Ok(())
 }
 
 /// Like [`record`], for an object that had another write or key before.
+///
+/// # Errors
+/// Rejects the move if snapshots know the object under [`FORMER_NAMES_MAX`] identities already.
 pub(crate) fn record_move(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     (old_write, old_key): (WriteId, &KeyName),
     key: &KeyName,
     row: &KeyRow,
-) -> Result<(), StoreError> {
-    if !is_tracked(txn, bucket) {
+) -> Result<(), StateError> {
+    let old = row_key(old_write, bucket.id, old_key);
+    let present = row_key(row.rest.write_id, bucket.id, key);
+    if !is_tracked(txn, bucket) || old == present {
         return Ok(());
     }
-    let old = row_key(old_write, bucket.id, old_key);
-    let mut saved_as = former_names(txn, &old)?;
-    if txn.contains(HOLDER, &old)? {
-        saved_as.push(old.into());
+
+    // A copy with the same write may have been overwritten. Its tags are final.
+    for name in take_former_names(txn, &present)? {
+        if let Some(row) = txn.row::<LastTagsRow>(LAST_TAGS, &name)? {
+            txn.put(LAST_TAGS, &name, &LastTagsRow { present: name.clone(), ..row })?;
+        }
     }
 
-    for name in saved_as {
-        let present = row_key(row.rest.write_id, bucket.id, key).into();
-        let tags = row.rest.state.settings.tags.clone();
-        set(txn, &name, Some(LastTagsRow { present, tags }))?;
+    let mut names = take_former_names(txn, &old)?;
+    if txn.contains(HOLDER, &old)? {
+        set(txn, &old, None)?;
+        names.push(old.into());
+    }
+    if names.len() > FORMER_NAMES_MAX {
+        return Err(Rejection::Invalid(format!(
+            "snapshots hold this object under more than {FORMER_NAMES_MAX} former names: delete \
+             old snapshots, or copy the object instead"
+        ))
+        .into());
+    }
+
+    let last = LastTagsRow { present: present.into(), tags: row.rest.state.settings.tags.clone() };
+    for name in &names {
+        txn.put(LAST_TAGS, name, &last)?;
+    }
+    names.retain(|name| *name != last.present);
+    if !names.is_empty() {
+        txn.put(FORMER_NAMES, &last.present, &names)?;
     }
     Ok(())
+}
+
+fn take_former_names(txn: &mut Txn<'_, '_>, present: &[u8]) -> Result<Vec<ByteBuf>, StoreError> {
+    let names = former_names(txn, present)?;
+    if !names.is_empty() {
+        txn.delete(FORMER_NAMES, present)?;
+    }
+    Ok(names)
 }
 
 fn former_names(rows: &impl Rows, present: &[u8]) -> Result<Vec<ByteBuf>, StoreError> {
     Ok(rows.row(FORMER_NAMES, present)?.unwrap_or_default())
 }
 
-/// Writes or deletes a row of `last_tags`, and updates `former_names` to match.
+/// Writes or deletes the row of an object that has no other identity, or whose other one has ended.
 fn set(txn: &mut Txn<'_, '_>, name: &[u8], new: Option<LastTagsRow>) -> Result<(), StoreError> {
     let old = txn.row::<LastTagsRow>(LAST_TAGS, name)?;
-    let [from, to] = [&old, &new].map(|row| {
-        row.as_ref().map(|row| row.present.as_slice()).filter(|present| *present != name)
-    });
-
-    if let Some(from) = from.filter(|_| from != to) {
-        let mut names = former_names(txn, from)?;
+    if let Some(old) = old.as_ref().filter(|old| old.present != name) {
+        let mut names = take_former_names(txn, &old.present)?;
         names.retain(|other| other != name);
-        match names.is_empty() {
-            true => drop(txn.delete(FORMER_NAMES, from)?),
-            false => txn.put(FORMER_NAMES, from, &names)?,
+        if !names.is_empty() {
+            txn.put(FORMER_NAMES, &old.present, &names)?;
         }
-    }
-    if let Some(to) = to.filter(|_| from != to) {
-        let mut names = former_names(txn, to)?;
-        names.push(ByteBuf::from(name));
-        txn.put(FORMER_NAMES, to, &names)?;
     }
 
     match &new {

@@ -63,7 +63,7 @@ async fn storage_class_chooses_the_replication() {
     let (gateway, om) = gateway().await;
     assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
     for (bucket, class, replication) in [
-        (Replication::One, None, Replication::One),
+        (Replication::One, None, Replication::PinnedOne),
         (Replication::Three, None, Replication::Three),
         (Replication::Three, Some("STANDARD"), Replication::Three),
         (Replication::Three, Some("REDUCED_REDUNDANCY"), Replication::PinnedOne),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use client::service::CallError;
 use consensus::{Priority, ReadView, StoreError};
+use futures_util::future::join_all;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout_at};
 use wire::clock;
@@ -37,6 +38,8 @@ use crate::state::{RowsExt, StateError, access, bucket, journal};
 const CHANGE_WAIT: Duration = Duration::from_millis(400);
 /// How many times a day the use of a watch is logged.
 const WATCH_RENEWALS_PER_DAY: u64 = 24;
+/// Maximum number of watches that one [`PollWatches`] renews.
+const RENEWALS_PER_POLL_MAX: usize = 64;
 /// Maximum number of pages of the journal that a watch searches for its prefix in one call.
 const WATCH_PAGES_MAX: usize = 32;
 
@@ -322,22 +325,29 @@ impl Handle for WatchChanges {
 impl Handle for PollWatches {
     async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<Vec<u64>, CallError> {
         self.subjects.truncate(WATCH_SUBJECTS_MAX);
+        let (now_ms, changes_max) = (clock::now_ms(), om.config().journal_changes_max);
         let renewal_ms = om.config().lifecycle_day.ms() / WATCH_RENEWALS_PER_DAY;
-        let period = clock::now_ms() / renewal_ms.max(1);
-        om.read_many(false, move |view| {
-            self.subjects.iter().map(|subject| fingerprint(view, subject, period)).collect()
-        })
-        .await
+        let read = move |view: &ReadView| {
+            // Idle streams do not read their journals, so the poll renews their watches.
+            let due = self.subjects.iter().filter_map(|subject| {
+                let WatchSubject::Journal(bucket) = *subject else { return None };
+                let watch = journal::get(view, bucket).ok()??.watch?;
+                (now_ms.abs_diff(watch.used_ms) > renewal_ms).then_some(bucket)
+            });
+            let due: Vec<BucketId> = due.take(RENEWALS_PER_POLL_MAX).collect();
+            let fingerprints = self.subjects.iter().map(|subject| fingerprint(view, subject));
+            Ok((fingerprints.collect::<Result<Vec<u64>, _>>()?, due))
+        };
+        let (fingerprints, due) = om.read_many(false, read).await?;
+
+        // The next poll repeats a renewal that fails.
+        join_all(due.into_iter().map(|bucket| om.propose(KeepWatch { bucket, changes_max }))).await;
+        Ok(fingerprints)
     }
 }
 
-/// Returns a number that changes when the subject does. That of a journal also changes with
-/// `renewal_period`, so that an idle stream reads the journal often enough to keep its watch.
-fn fingerprint(
-    view: &ReadView,
-    subject: &WatchSubject,
-    renewal_period: u64,
-) -> Result<u64, StateError> {
+/// Returns a number that changes when the subject does.
+fn fingerprint(view: &ReadView, subject: &WatchSubject) -> Result<u64, StateError> {
     let (mut hasher, current) = (DefaultHasher::new(), view.current()?);
     let hashed = match subject {
         WatchSubject::Access(Authority { access_key, access_version }) => {
@@ -356,7 +366,7 @@ fn fingerprint(
         WatchSubject::Journal(id) => bucket::row_by_id(view, *id).and_then(|found| {
             let config_version = found.map(|(_, row)| row.config_version);
             let end = journal::get(view, *id)?.map(|journal| journal.next);
-            (config_version, end, renewal_period).hash(&mut hasher);
+            (config_version, end).hash(&mut hasher);
             Ok(())
         }),
     };

@@ -333,7 +333,8 @@ impl Listener {
         let Some((name, fingerprint)) = self.round.pop() else { return Ok(Bytes::new()) };
         let position = self.buckets.get(&name).cloned().unwrap_or_default();
         // The first read of a bucket belongs to the request that opened the stream or made the bucket.
-        if position.fingerprint.is_some() {
+        // Nor is the caller charged for reads that are repeated because OM did not answer the poll.
+        if position.fingerprint.is_some() && fingerprint.is_some() {
             self.context.wait_for_rate_limit().await?;
         }
         let _turn = poll_turn(&self.context).await?;
@@ -352,15 +353,11 @@ impl Listener {
         };
         let mut page = match page {
             Ok(page) => page,
-            Err(error) if error.code == "NoSuchBucket" && self.has_begun => {
-                let is_followed = self.buckets.remove(&name).is_some_and(|it| it.cursor.is_some());
-                if !is_followed && !self.is_of_account() {
-                    return Err(error);
-                }
+            Err(error) if error.code == "NoSuchBucket" && position.cursor.is_some() => {
                 // Another bucket may have the name by now.
+                self.buckets.remove(&name);
                 self.names_fingerprint = None;
-                let line = is_followed.then(|| self.bucket_line(BUCKET_REMOVED, &name));
-                return Ok(line.unwrap_or_default().into());
+                return Ok(self.bucket_line(BUCKET_REMOVED, &name).into());
             }
             Err(error) if self.is_of_account() && matches!(error.status.as_u16(), 403 | 404) => {
                 self.buckets

@@ -227,6 +227,9 @@ pub struct Damage {
     /// Whether the search for such keys is still in progress.
     #[serde(default)]
     pub is_checking_encryption: bool,
+    /// Whether SCM has not checked all containers yet, so that keys may be missing from the lists.
+    #[serde(default)]
+    pub is_scan_incomplete: bool,
     /// Keys whose data is intact, but has fewer replicas or shards than it should. Status leaves
     /// this empty.
     #[serde(default)]

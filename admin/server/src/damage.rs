@@ -35,7 +35,10 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
-    let mut damage = find(context, KEYS_MAX).await?;
+    // This is asked first, because the scan may finish between two of the lists.
+    let repair = context.scm(wire::operator::GetRepair {}).await?;
+    let is_scan_incomplete = repair.redundancy.is_scan_incomplete;
+    let mut damage = Damage { is_scan_incomplete, ..find(context, KEYS_MAX).await? };
     let mut keys = under_replicated_keys(context, &damage.silent_om_groups).await?;
 
     let worse = [&damage.unreadable_keys, &damage.unreachable.keys, &damage.at_risk.keys];
@@ -102,6 +105,7 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
         unreachable,
         undecryptable: undecryptable.into_list(),
         is_checking_encryption: encrypted.is_pending,
+        is_scan_incomplete: false,
         under_replicated: KeyList::default(),
         silent_om_groups: silent,
     })

@@ -1234,6 +1234,7 @@ pub(crate) mod tests {
             under_replicated: Default::default(),
             undecryptable: Default::default(),
             is_checking_encryption: false,
+            is_scan_incomplete: false,
         });
 
         let status = diagnose(status, &BTreeSet::new(), 0, 90);

@@ -36,7 +36,8 @@ pub(super) fn text(damage: &Damage) -> String {
     keys.retain(|key| damage.undecryptable.keys.binary_search(key).is_err());
     let has_keys = damage.names_keys()
         || !damage.under_replicated.keys.is_empty()
-        || damage.is_checking_encryption;
+        || damage.is_checking_encryption
+        || damage.is_scan_incomplete;
     if !has_keys && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
@@ -51,6 +52,11 @@ pub(super) fn text(damage: &Damage) -> String {
         parts.push(format!("{head}\n\n{}{more}", key_table(&keys)));
     }
 
+    if damage.is_scan_incomplete {
+        parts.push(
+            "The scan of all containers is incomplete, so more objects may be affected.\n".into(),
+        );
+    }
     if damage.is_checking_encryption {
         parts.push("The search for objects whose encryption key is lost is not finished.\n".into());
     }
@@ -124,6 +130,7 @@ mod tests {
             under_replicated: Default::default(),
             undecryptable: Default::default(),
             is_checking_encryption: false,
+            is_scan_incomplete: false,
             rows: DamagedRows { count: 1, rows: vec![row], undecryptable: None },
         };
 

@@ -379,6 +379,7 @@ mod tests {
                 under_replicated: Default::default(),
                 undecryptable: Default::default(),
                 is_checking_encryption: false,
+                is_scan_incomplete: false,
             },
         }
     }

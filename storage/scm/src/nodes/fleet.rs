@@ -447,6 +447,11 @@ impl RegisteredDatanode {
         self.disks.first().map(|disk| disk.figures).unwrap_or_default()
     }
 
+    /// Returns the number of replicas that it has reported.
+    pub(crate) fn replica_count(&self) -> u64 {
+        self.replicas.all().len() as u64
+    }
+
     /// Returns the disks that take new blocks.
     pub(crate) fn working_disks(&self) -> impl Iterator<Item = &DiskReport> {
         self.disks.iter().filter(|disk| !disk.is_failed && !disk.figures.is_failing)

@@ -37,15 +37,17 @@ impl Scm {
     ) -> Result<Vec<DatanodeInfo>, Failure> {
         drop(self.read().await?);
         let is_complete = self.update_findings_briefly(leader).await?;
-        let mut infos = self.manage(leader, |manager, cluster, _, _| {
-            Ok(datanode_infos(cluster, &manager.findings))
-        })?;
+        self.manage(leader, |manager, cluster, _, _| {
+            let mut infos = datanode_infos(cluster, &manager.findings);
 
-        // A datanode must not look dispensable because its containers have not been checked yet.
-        for info in infos.iter_mut().filter(|_| !is_complete) {
-            info.containers_needing_it = info.containers_needing_it.max(info.containers);
-        }
-        Ok(infos)
+            // A datanode must not look dispensable because its containers are not checked yet.
+            for info in infos.iter_mut().filter(|_| !is_complete) {
+                let node = cluster.fleet.node(info.datanode.id);
+                info.containers = info.containers.max(node.map_or(0, |it| it.replica_count()));
+                info.containers_needing_it = info.containers;
+            }
+            Ok(infos)
+        })
     }
 
     /// Returns the origins after `after` whose containers have a label now, ascending. Except for

@@ -219,6 +219,21 @@ def test_undelete_takes_the_newest_snapshot_of_each_key(run, snapshot, s3, bucke
     run("undelete", f"s3://{bucket}/q", code=4)
 
 
+def test_undelete_says_that_it_skipped_snapshots(
+    run, client_environment, snapshot, root, s3, bucket
+):
+    fill(s3, bucket, {"k": "saved"})
+    snapshot("create", "a")
+    s3.delete_object(Bucket=bucket, Key="k")
+
+    user = root.new_user(allow("s3:*"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(client_environment, "AWS_ACCESS_KEY_ID", user.access_key)
+        patch.setitem(client_environment, "AWS_SECRET_ACCESS_KEY", user.secret_key)
+        assert "snapshot:Read" in run("undelete", f"s3://{bucket}/k", code=4)
+    assert contents(s3, bucket) == {}
+
+
 def test_restore_without_versioning_is_a_rollback(run, snapshot, s3, bucket, taken):
     snapshot("create", "later")
     assert "no snapshot from" in run("restore", f"s3://{bucket}/", "--at", "1d", code=4)

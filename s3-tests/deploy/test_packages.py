@@ -148,8 +148,11 @@ def test_the_debian_package_is_whole(packages, tmp_path):
     )
     assert done.stdout.startswith(b"["), done.stderr
 
+    # Standard error has the log, and would otherwise be discarded like standard output.
+    unit = root / "usr/lib/systemd/system/ferrozone.service"
+    assert {"StandardOutput=null", "StandardError=journal"} <= set(unit.read_text().splitlines())
+
     if shutil.which("systemd-analyze"):
-        unit = root / "usr/lib/systemd/system/ferrozone.service"
         # It looks for the program at its place.
         unit.write_text(unit.read_text().replace("/usr/bin/ferrozone", str(program)))
         done = subprocess.run(

@@ -323,6 +323,10 @@ def test_after_going_back_to_a_backup_the_store_is_closed(make_disk_server, tmp_
     bodies, iam = fill(server), Caller(server).client("iam")
     iam.create_user(UserName="gone")
     key = iam.create_access_key(UserName="gone")["AccessKey"]
+    # Root can read a closed store's bucket even if the gateway must fetch its policy first.
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObjectAcl"}
+    policy = {"Statement": [denial | {"Resource": "arn:aws:s3:::box/*"}]}
+    client_of(server).put_bucket_policy(Bucket="box", Policy=json.dumps(policy))
     admin(server, "backup", str(tmp_path / "today.backup"))
     iam.delete_access_key(UserName="gone", AccessKeyId=key["AccessKeyId"])
     fill(server, 1)

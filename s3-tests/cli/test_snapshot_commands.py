@@ -230,7 +230,7 @@ def test_undelete_says_that_it_skipped_snapshots(
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(client_environment, "AWS_ACCESS_KEY_ID", user.access_key)
         patch.setitem(client_environment, "AWS_SECRET_ACCESS_KEY", user.secret_key)
-        assert "snapshot:Read" in run("undelete", f"s3://{bucket}/k", code=4)
+        assert "snapshot:Read" in run("undelete", f"s3://{bucket}/k", code=3)
     assert contents(s3, bucket) == {}
 
 

@@ -360,14 +360,15 @@ def test_an_encryption_key_is_rotated_and_disabled_for_all_groups(store, root, s
 @pytest.mark.parametrize("request_kind", REQUESTS)
 def test_a_change_of_access_counts_at_the_next_request(store, root, request_kind):
     owner = root.new_account()
-    bucket, user = filled_in(1, owner), owner.new_user(allow("s3:*"))
+    granted = allow(["s3:*", "snapshot:List"])
+    bucket, user = filled_in(1, owner), owner.new_user(granted)
     callers = [user.at(store.nodes[1]), user.session().at(store.nodes[2])]
     outcomes = lambda: {REQUESTS[request_kind](caller, bucket) for caller in callers}
     assert outcomes() == {OK}
 
     owner.set_policy(user, allow("sts:*"))
     assert outcomes() == {DENIED}
-    owner.set_policy(user, allow("s3:*"))
+    owner.set_policy(user, granted)
     assert outcomes() == {OK}
 
     admin(store, "account", "suspend", owner.name)

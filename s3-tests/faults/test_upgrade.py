@@ -35,7 +35,7 @@ from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
 RELEASES = ["0.3.0"]
-NEWEST_LEVEL = 5
+NEWEST_LEVEL = 6
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
 CLUSTER_FILES = pathlib.Path(__file__).parents[2] / "dev/cluster_files.py"

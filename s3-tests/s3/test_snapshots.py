@@ -22,7 +22,7 @@ from harness.clients import (
 from harness.disk_set import ferrozone
 from harness.forms import form, post
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
-from harness.minio import DropIn
+from harness.minio import DropIn, Mc
 from harness.replicas import listing, replicate
 from harness.snapshots import Snapshots, bodies_of, set_quota
 from harness.waiting import wait_until
@@ -740,26 +740,34 @@ def test_a_read_must_also_pass_with_the_last_tags(root, s3, bucket, snapshots, c
     ]
 
 
+@pytest.mark.slow
 def test_the_rules_for_snapshots_also_hold_for_policies_of_minio(tmp_path):
     server = DropIn(tmp_path)
     try:
         root = Caller(server.start())
-        bucket = root.new_bucket()
+        mc, bucket = Mc(server), root.new_bucket()
         snapshots = Snapshots(root, bucket)
         link = snapshots.take("a")
 
-        def reads(*statements):
+        def user_with(statement, *of_iam):
+            """Returns a user with one statement that has MinIO's rules, and others of IAM."""
+            user, name = root.new_user(*of_iam), fresh_name()
+            mc(f"admin policy create m {name} policy.json", document(statement))
+            mc(f"admin policy attach m {name} --user {user.name}")
+            return user
+
+        def reads(user):
             """Returns the statuses of a read of the object, of the snapshot and of the link."""
-            user = root.new_user(*statements)
             direct = snapshots.by(user).request("GET", "k", snapshotName="a").status
             return user.reads(bucket)[0], direct, user.reads(link)[0]
 
-        of_snapshots, only_current = allow("snapshot:Read"), {"Null": {"s3:versionid": "true"}}
-        assert reads(allow("s3:GetObject")) == (200, 403, 200)
-        assert reads(allow("s3:GetObject"), of_snapshots) == (200, 200, 200)
-        assert reads(allow("s3:GetObject", Condition=only_current), of_snapshots) == (200, 403, 403)
+        plain, of_snapshots = allow("s3:GetObject", s3_arn("*")), allow("snapshot:Read")
+        only_current = plain | {"Condition": {"StringEquals": {"s3:versionid": ""}}}
+        assert reads(user_with(plain)) == (200, 403, 200)
+        assert reads(user_with(plain, of_snapshots)) == (200, 200, 200)
+        assert reads(user_with(only_current, of_snapshots)) == (200, 403, 403)
 
-        user = root.new_user(allow("*"), deny("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/*")]))
+        user = user_with(deny("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/*")]), allow("*"))
         root.s3.delete_bucket(Bucket=link)
         assert snapshots.by(user).outcome("delete", "a") == DENIED
     finally:

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import os
 import pathlib
 import random
 import shutil
@@ -76,6 +77,18 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
         away.rename(disk)
 
 
+def wait_until_freed(server):
+    """Waits until nothing is left of the replicas that ran before a disk of three returned."""
+
+    def count_raft_threads():
+        threads = pathlib.Path(f"/proc/{server.process.pid}/task").glob("*/comm")
+        return sum(name.read_text().strip().endswith(("-raft", "-apply")) for name in threads)
+
+    wait_until("the old caches to be freed", lambda: "freed the caches" in server.log(), DEADLINE_S)
+    # OM and SCM have three voters each, and a voter has two threads.
+    assert count_raft_threads() == 12
+
+
 def test_a_disk_that_was_away_returns_without_a_restart(make_disk_server):
     server = make_disk_server(3).start()
     bodies, (first, second, third) = fill(server), server.disks
@@ -88,6 +101,7 @@ def test_a_disk_that_was_away_returns_without_a_restart(make_disk_server):
         wait_until("the failure", lambda: server.status()["disk_set"]["unused"], DEADLINE_S)
         bodies |= fill(server, 2)
     server.wait_for_redundancy(server.disks)
+    wait_until_freed(server)
 
     lose(server, [third])
     check(server, bodies | fill(server, 2))
@@ -615,11 +629,26 @@ def test_a_disk_that_has_hung_returns_with_its_voters(server_on_volumes):
         writers.wait_for_more(30)
         signal_disk(disk, signal.SIGCONT)
         server.wait_for_redundancy(server.disks)
+        wait_until_freed(server)
 
         cut_power(other)
         writers.wait_for_more(30)
     check(server, writers.bodies)
     assert "the server restarts" not in server.log()
+
+
+@pytest.mark.slow
+def test_voters_leave_a_full_disk_for_one_with_room(server_on_volumes):
+    server = server_on_volumes
+    bodies = fill(server)
+    server.wait_for_redundancy(server.disks)
+    full = min(set.intersection(*server.voters()))
+
+    with open(f"{full}/other-program", "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(full).free - (1 << 20))
+    others = {str(disk) for disk in server.disks} - {full}
+    wait_until("voters on the other disks", lambda: server.voters() == [others] * 2, DEADLINE_S, 1)
+    check(server, bodies | fill(server, 2))
 
 
 @pytest.mark.slow

@@ -29,16 +29,26 @@ pub(crate) fn end_replica(why: &str) -> ! {
     }
 }
 
-/// Logs the reason and aborts. No destructor runs, because a clean close after an error would write
-/// an unknown state.
+/// Logs the reason and aborts. No destructor runs while the files are open, because a clean close
+/// after an error would write an unknown state.
 pub(crate) fn fatal(group: &str, what: &str, error: &dyn std::error::Error) -> ! {
+    platform::abort::abort_and_unwind(&log_fatal(group, what, error))
+}
+
+/// Like [`fatal`], for code that redb calls with its locks held. The thread never unwinds.
+pub(crate) fn fatal_below_redb(group: &str, what: &str, error: &dyn std::error::Error) -> ! {
+    platform::abort::abort(&log_fatal(group, what, error))
+}
+
+/// Logs why a replica aborts, and returns that reason.
+fn log_fatal(group: &str, what: &str, error: &dyn std::error::Error) -> String {
     let causes = format!(": {}", with_causes(error));
     tracing::error!(group, "{what}{causes}; aborting, the next start replays");
     // The reason must be visible even where no subscriber was set.
     if !tracing::dispatcher::has_been_set() && !platform::machine::is_simulated() {
         eprintln!("ferrozone: {group}: {what}{causes}; aborting, the next start replays");
     }
-    platform::abort::abort(&format!("{group}: {what}{causes}"))
+    format!("{group}: {what}{causes}")
 }
 
 /// Returns the text of an error, followed by those of its causes.

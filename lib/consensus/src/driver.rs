@@ -895,7 +895,7 @@ impl<R: Send + 'static> Driver<R> {
         match apply.try_send(ApplyInput::Batch(batch)) {
             Ok(()) => None,
             Err(TrySendError::Full(ApplyInput::Batch(batch))) => Some(batch),
-            Err(_) => unreachable!("the apply thread ends after this one, or aborts the process"),
+            Err(_) => platform::abort::abort_and_unwind("the apply thread has aborted"),
         }
     }
 

@@ -24,6 +24,22 @@ pub fn abort(why: &str) -> ! {
     }
 }
 
+/// Like [`abort`], but a bulkhead's thread unwinds as soon as its [fence](crate::fence) is released,
+/// so that a disk that keeps failing and returning leaks no threads and caches.
+///
+/// Do not call it below code that holds a `std::sync::Mutex`, such as redb. Unwinding would poison
+/// the mutex, and a destructor that then panics would end the process.
+pub fn abort_and_unwind(why: &str) -> ! {
+    if let Some(scope) = scope::current().filter(|_| !is_simulated() && !std::thread::panicking())
+        && let Some(fence) = &scope.fence
+    {
+        scope.stop(why);
+        fence.wait_until_released();
+        panic::resume_unwind(Box::new(Aborted));
+    }
+    abort(why)
+}
+
 /// Ends the process, even from inside a bulkhead.
 pub fn crash(why: &str) -> ! {
     if !is_simulated() {
@@ -55,14 +71,14 @@ pub fn restart(why: &str) -> ! {
 }
 
 /// Ends the process if the thread that holds this panics. A server that lost only
-/// one thread would answer nothing.
+/// one thread would answer nothing. This does not apply once the thread's disk has been released.
 #[derive(Debug)]
 pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         // In the simulator aborts unwind too, and any other panic fails the run.
-        if std::thread::panicking() && !is_simulated() {
+        if std::thread::panicking() && !is_simulated() && !scope::is_cut_off() {
             std::process::abort();
         }
     }

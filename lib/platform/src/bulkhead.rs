@@ -6,7 +6,8 @@
 //!
 //! [`abort`](crate::abort::abort) on one of them *stops* the bulkhead instead of the process. That
 //! thread never runs again, so none of its destructors can write. The other threads cannot tell this
-//! from a very slow thread, which they must tolerate anyway.
+//! from a very slow thread, which they must tolerate anyway. With
+//! [`abort_and_unwind`](crate::abort::abort_and_unwind), the thread ends once its disk's files are closed.
 //!
 //! A node with one directory has nothing to protect from its disk. Its bulkheads are
 //! [inline](Bulkhead::inline), which saves two changes of thread in every call.
@@ -42,6 +43,12 @@ pub fn current_disk() -> Option<Arc<str>> {
 /// disk that hangs would block connections that others share.
 pub fn is_inside() -> bool {
     scope::current().is_some()
+}
+
+/// Returns whether this thread belongs to a stopped bulkhead whose fence is released. Nothing that
+/// such a thread does can reach a disk or a caller, so it should end.
+pub fn is_cut_off() -> bool {
+    scope::is_cut_off()
 }
 
 /// A group of threads. Dropping it ends its tasks, but waits for none of them.
@@ -251,6 +258,28 @@ mod tests {
         assert_eq!(failing.run(async { 1 }).await, None);
         assert_eq!(other.run(async { current_disk() }).await, Some(Some("/d2".into())));
         assert_eq!(dropped.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[tokio::test]
+    async fn an_aborted_thread_frees_its_state_only_after_the_release() {
+        let fence = Arc::<Fence>::default();
+        let bulkhead = Bulkhead::start("a", "/d1", fence.clone(), 1).unwrap();
+        let (witness, mut dropped) = oneshot::channel::<()>();
+        let outcome = bulkhead.run(async move {
+            let (sender, inbox) = mpsc::channel(1);
+            let step = move |_: &mut Vec<()>| -> ControlFlow<()> {
+                let _held = (&witness, abort::AbortOnPanic);
+                abort::abort_and_unwind("a write failed")
+            };
+            let ended = actor::start("actor", inbox, step).unwrap();
+            sender.send(()).await.unwrap();
+            ended.await
+        });
+        assert_eq!(outcome.await, None);
+        assert_eq!(dropped.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+
+        fence.release();
+        assert!(dropped.await.is_err());
     }
 
     #[tokio::test]

@@ -5,19 +5,40 @@
 //! disk, that is the same as the kill of a process.
 //!
 //! Invariant: once [`Fence::is_released`] is true, no call through the fence is under way or will
-//! reach the disk, and its files and locks are given back to the system.
+//! reach the disk, and its files and locks are given back to the system. From then on, destructors
+//! cannot write to the disk or wait for it, so the failed code's memory and threads can be freed.
 //!
 //! Not here: stopping the threads (`bulkhead`).
 
-use std::fmt::Debug;
+use std::any::Any;
+use std::fmt::{self, Debug};
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
+
+/// The cause of the error of every call through a closed fence.
+#[derive(Debug)]
+pub struct OutOfService;
+
+impl fmt::Display for OutOfService {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the disk is out of service")
+    }
+}
+
+impl std::error::Error for OutOfService {}
+
+impl OutOfService {
+    /// Returns whether a call failed only because its fence is closed.
+    pub fn is_cause_of(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
+    }
+}
 
 /// The open directories and files of one disk.
 #[derive(Debug, Default)]
@@ -25,7 +46,22 @@ pub struct Fence {
     is_closed: AtomicBool,
     is_released: AtomicBool,
     has_failed_sync: AtomicBool,
+    /// Whether [`Self::keep_until_released`] was called.
+    has_failed_user: AtomicBool,
     handles: Mutex<Vec<Weak<dyn Release>>>,
+    /// See [`Self::keep_until_released`].
+    kept: Mutex<Vec<Box<dyn Any + Send>>>,
+    /// Notified with the lock of `kept`.
+    released: Condvar,
+}
+
+impl Drop for Fence {
+    fn drop(&mut self) {
+        // Every file and every thread of the disk has held the fence.
+        if *self.has_failed_user.get_mut() {
+            tracing::info!("freed the caches and threads of a disk that was out of service");
+        }
+    }
 }
 
 impl Fence {
@@ -48,7 +84,29 @@ impl Fence {
         while let Some(handle) = self.take_handle() {
             handle.upgrade().inspect(|handle| handle.release());
         }
-        self.is_released.store(true, Ordering::Release);
+
+        let kept = {
+            let mut kept = self.kept.lock();
+            self.is_released.store(true, Ordering::Release);
+            self.released.notify_all();
+            std::mem::take(&mut *kept)
+        };
+        drop(kept);
+    }
+
+    /// Drops `value` once the fence is released. Use it for values whose destructors could write to
+    /// a disk that has failed, or wait for one that hangs.
+    pub fn keep_until_released(&self, value: impl Any + Send) {
+        self.has_failed_user.store(true, Ordering::Relaxed);
+        let mut kept = self.kept.lock();
+        if !self.is_released() {
+            kept.push(Box::new(value));
+        }
+    }
+
+    /// Blocks until the fence is released, which may never happen.
+    pub(crate) fn wait_until_released(&self) {
+        self.released.wait_while(&mut self.kept.lock(), |_| !self.is_released());
     }
 
     /// Returns whether [`Self::release`] has finished.
@@ -96,7 +154,7 @@ impl<T: ?Sized> Handle<T> {
         let inner = self.inner.try_read_recursive();
         match inner.as_deref() {
             Some(Some(inner)) if !self.fence.is_closed.load(Ordering::SeqCst) => call(inner),
-            _ => Err(io::Error::other("the disk is out of service")),
+            _ => Err(io::Error::other(OutOfService)),
         }
     }
 
@@ -303,6 +361,18 @@ mod tests {
             assert!(is_refused && !is_released);
         });
         assert!(fence.is_released());
+    }
+
+    #[test]
+    fn a_kept_value_is_dropped_by_the_release() {
+        let (fence, value) = (Fence::default(), Arc::new(()));
+        fence.keep_until_released(value.clone());
+        fence.close();
+        assert_eq!(Arc::strong_count(&value), 2);
+
+        fence.release();
+        fence.keep_until_released(value.clone());
+        assert_eq!(Arc::strong_count(&value), 1);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::fence::Fence;
+use crate::fence::{Fence, OutOfService};
 use crate::watch;
 
 thread_local! {
@@ -58,9 +58,15 @@ pub(crate) fn join(scope: Option<Arc<Scope>>) -> Option<Arc<Scope>> {
 /// Fails if this thread's bulkhead has stopped. Its paths may lead to another disk by now.
 pub(crate) fn check_running() -> io::Result<()> {
     match CURRENT.with_borrow(|scope| scope.as_deref().is_some_and(Scope::is_stopped)) {
-        true => Err(io::Error::other("the disk is out of service")),
+        true => Err(io::Error::other(OutOfService)),
         false => Ok(()),
     }
+}
+
+/// See [`crate::bulkhead::is_cut_off`].
+pub(crate) fn is_cut_off() -> bool {
+    let is_released = |scope: &Scope| scope.fence.as_ref().is_some_and(|it| it.is_released());
+    current().is_some_and(|scope| is_released(&scope) && scope.is_stopped())
 }
 
 /// Simulated tasks that end together. It holds `None` once they have.

@@ -99,7 +99,7 @@ pub fn spawn_vital(future: impl Future<Output = ()> + Send + 'static) -> JoinHan
 fn spawn_vital_boxed(future: BoxFuture<'static, ()>) -> JoinHandle<()> {
     spawn(async move {
         if let Err(panic) = AssertUnwindSafe(future).catch_unwind().await {
-            if !is_simulated() {
+            if !is_simulated() && !scope::is_cut_off() {
                 // The panic hook has reported the panic.
                 std::process::abort();
             }

@@ -36,7 +36,6 @@ use wire::status::{Failure, Status};
 
 use super::backups::{DiskBackup, RunningBackup};
 use super::list::{LIST_NAME, ListFile, member_on};
-use super::returns::RETURNS_MAX;
 use super::survey::{AdoptedDisk, describe_drive};
 use super::{CLOSE_TIMEOUT, DiskSetLinks, POLL_INTERVAL, PROBE_INTERVAL};
 use crate::config::{Config, DATANODE_NAME, Group};
@@ -295,7 +294,7 @@ impl Disk {
 
     /// Returns whether it is taken back without a restart if it works again.
     pub(super) fn may_return(&self) -> bool {
-        !self.fence.has_failed_sync() && self.returns < RETURNS_MAX
+        !self.fence.has_failed_sync()
     }
 
     /// Takes the disk out of service, except that its datanode still reads its sealed replicas.

@@ -24,9 +24,6 @@ use super::survey::{AdoptedDisk, Findings, on_disk};
 use super::{DiskSet, PROBE_INTERVAL, only_copy};
 use crate::config::DATANODE_NAME;
 
-/// A disk returns at most this often, because its old replicas keep their memory and some threads.
-pub(super) const RETURNS_MAX: u32 = 20;
-
 /// A directory whose disk is not in service.
 pub(super) struct Absence {
     /// The disk that was in service there, if one was.

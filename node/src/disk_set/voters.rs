@@ -153,7 +153,7 @@ impl Replica {
         self.bulkhead.close(limit, shutdown).await;
         if has_failed {
             // Closing its files could write to them, or wait for a disk that hangs.
-            std::mem::forget(self.clone());
+            self.disk.fence.keep_until_released(self.clone());
         }
     }
 }

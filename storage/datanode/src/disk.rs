@@ -467,8 +467,11 @@ impl Disk {
     /// Notes that the container's row or blocks have changed and must go to the index and to SCM.
     pub(crate) fn mark_dirty(&self, container: &Arc<Container>) {
         {
-            // A late reader may have marked a replica that this one has replaced.
             let mut dirty = self.dirty.lock();
+            if self.is_failed() && self.is_stopping() {
+                return;
+            }
+            // A late reader may have marked a replica that this one has replaced.
             let marked = dirty.entry(container.id()).or_insert_with(|| container.clone());
             if !Arc::ptr_eq(marked, container) && marked.state.lock().is_dropped {
                 *marked = container.clone();
@@ -606,6 +609,10 @@ impl Disk {
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         self.commits.close();
+        // A failed disk never writes its index. Its containers refer to it, so they would leak it.
+        if self.is_failed() {
+            drop(std::mem::take(&mut *self.dirty.lock()));
+        }
         // If the queues are full, the loops wake up anyway.
         let _ = self.indexer.try_send(());
         let _ = self.preparer.try_send(None);

@@ -99,9 +99,7 @@ impl<R: Send + 'static> Driver<R> {
                 Err(TrySendError::Full(ApplyInput::Install(received))) => {
                     installing.received = Some(received)
                 }
-                Err(_) => {
-                    unreachable!("the apply thread ends after this one, or aborts the process")
-                }
+                Err(_) => platform::abort::abort_and_unwind("the apply thread has aborted"),
             }
             return true;
         }

@@ -374,6 +374,10 @@ fn start_driver<R: Send + 'static>(
 
     let step = move |inputs: &mut Vec<DriverInput<R>>| {
         let Some((driver, ..)) = &mut running else { return ControlFlow::Break(()) };
+        // The apply thread may have aborted, and would never confirm a stop.
+        if platform::bulkhead::is_cut_off() {
+            return ControlFlow::Break(());
+        }
         if !std::mem::replace(&mut begun, true) {
             driver.begin();
         }

@@ -20,10 +20,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use metrics::Counter;
 use parking_lot::Mutex;
 use platform::disk::BlockFile;
+use platform::fence::OutOfService;
 use platform::pages::{DamagedPage, PageChecks};
 use redb::StorageBackend;
 
-use crate::abort::fatal;
+use crate::abort::fatal_below_redb;
 use crate::space::{SpaceReserve, is_full};
 use crate::state::StateHealth;
 
@@ -137,10 +138,13 @@ impl StorageBackend for StateBackend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if let Err(error) = self.file.sync_data() {
-            fatal(&self.group, "cannot sync the state file", &error);
+        match self.file.sync_data() {
+            Err(error) if !OutOfService::is_cause_of(&error) => {
+                fatal_below_redb(&self.group, "cannot sync the state file", &error)
+            }
+            // No later call passes a closed fence either, so none can hide the error.
+            outcome => outcome,
         }
-        Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::fence::OutOfService;
 use platform::pages::DamagedPage;
 
 use crate::error::{ADVICE, ADVICE_FOR_ROWS};
@@ -175,7 +176,7 @@ impl StateHealth {
     /// Reports that a read has failed.
     pub(super) fn found_unreadable(&self, offset: u64, error: &io::Error) {
         let what = format!("the page at byte {offset} cannot be read: {error}");
-        if !is_process_error(error) {
+        if !is_process_error(error) && !OutOfService::is_cause_of(error) {
             self.rebuild_if_protected(&what);
         }
         let _ = self.failed_read.set(what);
@@ -192,7 +193,7 @@ impl StateHealth {
              replica ends. Look after the disk if it happens again. {}",
             ADVICE
         );
-        platform::abort::abort(&format!("{}: {what}", self.group));
+        platform::abort::abort_and_unwind(&format!("{}: {what}", self.group));
     }
 
     /// Makes the next start read the whole state file.

@@ -241,8 +241,8 @@ pub(super) struct VoterKeeper {
     last_raft_id: u64,
     /// Until when each disk gets no new replica.
     paused_until: BTreeMap<Uuid, Instant>,
-    /// For how many looks in a row each running voter has not answered the leader.
-    silent_looks: BTreeMap<u64, u32>,
+    /// For how many consecutive checks each running replica has not answered the leader.
+    silent_checks: BTreeMap<u64, u32>,
     /// For each stopped replica that was looked at, whether a majority had other rows.
     outvoted: BTreeMap<u64, bool>,
     /// When a node without a replica warns that it still waits. `None` while it has one.
@@ -266,7 +266,7 @@ impl VoterKeeper {
             interval,
             last_raft_id,
             paused_until: BTreeMap::new(),
-            silent_looks: BTreeMap::new(),
+            silent_checks: BTreeMap::new(),
             outvoted: BTreeMap::new(),
             warn_at: None,
             growth_at: Instant::now(),
@@ -312,7 +312,7 @@ impl VoterKeeper {
             failpoint::hit("om_group_after_found");
         }
         self.report_outvoted(set, &replicas).await?;
-        self.stop_silent(&info, &replicas, set.config.scm.dead_after.0);
+        self.stop_silent(set, &info, &replicas);
 
         let members = info.members.iter().map(|info| info.member.raft_id);
         self.last_raft_id =
@@ -542,25 +542,34 @@ impl VoterKeeper {
         Ok(())
     }
 
-    /// Stops the voters that have not answered for `limit`. Their disk may hang only in writes, which
-    /// its probe does not notice.
+    /// Stops the replicas that have not answered for `scm.dead_after`, so that they are replaced.
+    /// Their disk may hang only in writes, which its probe does not notice.
     fn stop_silent(
         &mut self,
+        set: &DiskSet,
         group: &GroupInfo,
         replicas: &BTreeMap<u64, Arc<Replica>>,
-        limit: Duration,
     ) {
-        let before = std::mem::take(&mut self.silent_looks);
-        let is_silent =
-            |info: &&MemberInfo| info.role == MemberRole::Voter && info.is_active == Some(false);
-        for raft_id in group.members.iter().filter(is_silent).map(|info| info.member.raft_id) {
+        let limit = set.config.scm.dead_after.0;
+        let before = std::mem::take(&mut self.silent_checks);
+        for info in group.members.iter().filter(|info| info.is_active == Some(false)) {
+            let raft_id = info.member.raft_id;
             let Some(replica) = replicas.get(&raft_id).filter(|at| at.is_running()) else {
                 continue;
             };
-            let looks = before.get(&raft_id).map_or(1, |looks| looks + 1);
-            self.silent_looks.insert(raft_id, looks);
-            if self.interval * looks > limit {
+            // A learner blocks all other changes, but stopping it helps only if it can move.
+            let is_learner = info.role == MemberRole::Learner;
+            if is_learner && !self.choose_disk(set).is_some_and(|disk| has_room(&disk, 0)) {
+                continue;
+            }
+
+            let checks = before.get(&raft_id).map_or(1, |checks| checks + 1);
+            self.silent_checks.insert(raft_id, checks);
+            if self.interval * checks > limit {
                 replica.bulkhead.stop("it does not answer its leader");
+                if is_learner {
+                    self.paused_until.insert(replica.disk.id, Instant::now() + 10 * limit);
+                }
             }
         }
     }

@@ -232,7 +232,7 @@ impl<R: Send + 'static> Driver<R> {
         self.routes.forget(former);
         self.shared.fencing.lock().forget(former);
         if former.contains(&me) {
-            tracing::warn!(
+            tracing::info!(
                 group = %self.shared.name,
                 raft_id = me,
                 "this replica was removed from its group"

@@ -18,6 +18,7 @@ use wire::ids::{BucketId, OmGroupId};
 use wire::names::S3_VOLUME;
 use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};
 use wire::operator::Quota;
+use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     ACCESS, ACCESS_ACCOUNT, AccountRow, FOOTPRINT, FootprintRow, USAGE, UsageRow, access_row_key,
@@ -28,6 +29,12 @@ use crate::state::{Bucket, RowsExt, StateError, Txn, groups, volume};
 /// Number of bytes of an account's footprint that do not count towards its quota. So an account
 /// that is full of objects can still have about a thousand users and buckets.
 pub(crate) const METADATA_FREE_BYTES: u64 = 3 << 19;
+
+/// An account may have one object, version or delete marker for every so many bytes of its quota.
+/// Otherwise empty objects could fill the metadata's disk for everybody.
+const QUOTA_BYTES_PER_ROW: u64 = 1024;
+/// Number of these rows that an account may have in addition, however small its quota is.
+pub(crate) const FREE_ROWS: u64 = 4096;
 
 /// Changes by row key of `usage`.
 #[derive(Debug, Default)]
@@ -124,13 +131,46 @@ pub(crate) fn check_quota(
     if !txn.usage.deltas.is_empty() {
         delta.add(&txn.usage.of(&bucket_usage_key(bucket.id)));
     }
+    check_rows(txn, bucket, delta, 1)?;
     check_quota_with(txn, bucket, delta, |row_key| before_command(txn, row_key))
+}
+
+/// Refuses a delete marker for a key that has no visible object, if the account has too many rows.
+/// Other markers always pass, so that a full account can be emptied.
+pub(crate) fn check_extra_marker(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(), StateError> {
+    if txn.ignores_quotas {
+        return Ok(());
+    }
+    let mut delta = txn.usage.of(&bucket_usage_key(bucket.id));
+    delta.versions.markers += 1;
+    check_rows(txn, bucket, delta, 1)
+}
+
+/// Refuses a change that would give an account more than `factor` times the rows that its quota of
+/// bytes allows in one OM group, see [`QUOTA_BYTES_PER_ROW`].
+fn check_rows(
+    txn: &Txn<'_, '_>,
+    bucket: &Bucket,
+    delta: UsageRow,
+    factor: u64,
+) -> Result<(), StateError> {
+    let rows = |usage: UsageRow| usage.charged_keys() + usage.versions.markers;
+    if txn.level < FeatureLevel::V0_5 || rows(delta) <= 0 || bucket.volume.as_str() != S3_VOLUME {
+        return Ok(());
+    }
+    let Some(bytes) = account_quota(txn, &bucket.owner)?.bytes else { return Ok(()) };
+
+    let now = rows(before_command(txn, &account_usage_key(&bucket.owner))?);
+    let limit = FREE_ROWS + bytes / QUOTA_BYTES_PER_ROW;
+    let of = || account_name(&bucket.owner);
+    Ok(check_limit(factor, of, QuotaUnit::Keys, Some(limit), now, rows(delta))?)
 }
 
 /// Refuses a step of a rollback, once it is made, if it goes beyond twice a quota. That is enough for
 /// a full bucket. Without a bound, repeated rollbacks could add versions without end.
 pub(crate) fn check_rollback(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(), StateError> {
     let delta = txn.usage.of(&bucket_usage_key(bucket.id));
+    check_rows(txn, bucket, delta, 2)?;
     check_multiple(txn, bucket, delta, 2, |row_key| before_command(txn, row_key))
 }
 

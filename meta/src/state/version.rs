@@ -243,6 +243,9 @@ pub(crate) fn replace_current(
             add_version(txn, bucket, key, versioning, old, NewVersion::Object(new))?
         }
         (Some(versioning), None) => {
+            if old.is_none() {
+                usage::check_extra_marker(txn, bucket)?;
+            }
             let by = by.unwrap_or(UserId(String::new()));
             add_version(txn, bucket, key, versioning, old, NewVersion::Marker { by })?
         }
@@ -298,7 +301,11 @@ fn replace_only(
     if let Some(old) = &old {
         delta.add(&current_usage(old, -1));
     }
-    count(txn, bucket, delta)?;
+    if new.is_some() {
+        count(txn, bucket, delta)?
+    } else {
+        count_deletion(txn, bucket, delta)?
+    }
 
     // A copy with the same write takes the place of the old version among its holders.
     let is_kept =
@@ -369,6 +376,7 @@ fn add_version(
         put_noncurrent(txn, bucket.id, key, old.order(), VersionRow::Object(old))?;
     }
 
+    let is_marker = matches!(new, NewVersion::Marker { .. });
     let name = match new {
         NewVersion::Object(mut new) => {
             new.head.version = versioning.is_enabled.then_some(new.rest.version);
@@ -404,7 +412,11 @@ fn add_version(
         }
     };
 
-    count(txn, bucket, delta)?;
+    if is_marker {
+        count_deletion(txn, bucket, delta)?
+    } else {
+        count(txn, bucket, delta)?
+    }
     if let Some(removable) = removable {
         removable.release(txn, bucket, key)?;
     }
@@ -488,7 +500,7 @@ pub(crate) fn remove(
         }
     }
 
-    count(txn, bucket, delta)?;
+    count_deletion(txn, bucket, delta)?;
     let head = removable.as_ref().map(|RemovableVersion(row)| &row.head);
     journal::record(txn, bucket, key, EventType::Delete, (version.name, head), None)?;
     if let Some(removable) = removable {
@@ -556,7 +568,7 @@ fn promote_newest(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Resu
     row.rest.state.noncurrent_ms = None;
     delta.add(&current_usage(&row, 1));
     write_current(txn, bucket, key, Some(&row))?;
-    count(txn, bucket, delta)
+    count_deletion(txn, bucket, delta)
 }
 
 /// Drops unreadable versions: the visible one if `has_current`, and those at the places
@@ -569,7 +581,7 @@ pub(crate) fn drop_unreadable(
     noncurrent: &[VersionOrder],
     delta: UsageRow,
 ) -> Result<(), StateError> {
-    count(txn, bucket, delta)?;
+    count_deletion(txn, bucket, delta)?;
     if has_current {
         txn.discard(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
         journal::record(txn, bucket, key, EventType::Delete, (VersionName::Null, None), None)?;
@@ -632,6 +644,22 @@ fn remove_noncurrent(
 fn count(txn: &mut Txn<'_, '_>, bucket: &Bucket, delta: UsageRow) -> Result<(), StateError> {
     if delta != UsageRow::default() {
         usage::check_quota(txn, bucket, delta)?;
+        txn.usage.add(bucket, delta);
+    }
+    Ok(())
+}
+
+/// Changes the counters for a deletion, which no quota refuses. A snapshot may have just saved the
+/// object, and DeleteKeys would continue with its next key without undoing what was written.
+fn count_deletion(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    delta: UsageRow,
+) -> Result<(), StateError> {
+    if txn.level < FeatureLevel::V0_5 {
+        return count(txn, bucket, delta);
+    }
+    if delta != UsageRow::default() {
         txn.usage.add(bucket, delta);
     }
     Ok(())

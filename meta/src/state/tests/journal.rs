@@ -6,11 +6,12 @@ use serde_bytes::ByteBuf;
 use wire::ids::{BucketId, SessionId, SubscriptionId};
 use wire::names::KeyName;
 use wire::om::{
-    AccountEdit, AccountQuota, AdvanceCursor, BucketRef, ChangeAccount, ChangeTarget, ConfigKind,
-    CreateBucket, DELETE_KEYS_PER_COMMAND, DeleteBucket, DeleteKeys, DeletedVersion, EventType,
-    FailedDelivery, FailureId, NOTIFICATION, NotificationRule, REPLICATION, Rejection,
-    ReplicationRule, ReplicationStatus, SetBucketRules, SetBucketVersioning, SubscriptionRef,
-    SubscriptionRules, TargetAction, TargetKind, TargetSettings, WriteCondition, WriteContext,
+    AccountEdit, AccountQuota, AdvanceCursor, BucketRef, ChangeAccount, ChangeSnapshots,
+    ChangeTarget, ConfigKind, CreateBucket, DELETE_KEYS_PER_COMMAND, DeleteBucket, DeleteKeys,
+    DeletedVersion, EventType, FailedDelivery, FailureId, NOTIFICATION, NotificationRule,
+    REPLICATION, Rejection, ReplicationRule, ReplicationStatus, SetBucketRules,
+    SetBucketVersioning, SnapshotChange, SubscriptionRef, SubscriptionRules, TargetAction,
+    TargetKind, TargetSettings, WriteCondition, WriteContext,
 };
 use wire::version_id::VersionIdKey;
 
@@ -20,7 +21,7 @@ use crate::state::command::{
 };
 use crate::state::schema::{CHANGE, FAILURE, JOURNAL, SUBSCRIPTION};
 use crate::state::subscription::{self, StoredSubscription};
-use crate::state::{Reply, RowsExt, bucket, journal, version};
+use crate::state::{Reply, RowsExt, bucket, journal, usage, version};
 use crate::workers::journal_quota;
 
 pub(super) fn set_target(name: &str, kind: TargetKind) -> SetTarget {
@@ -606,4 +607,28 @@ fn the_same_rules_and_another_bucket_at_the_target_begin_a_comparison() {
     moved.settings.url += "2";
     fixture.core.apply(moved);
     assert_eq!(fixture.subscription("site").row.state.found, None);
+}
+
+#[test]
+fn a_quota_of_bytes_bounds_empty_objects_and_delete_markers() {
+    let mut fixture = Fixture::of(TestState::new());
+    fixture.set_versioning(true);
+    fixture.set_quota(2048);
+    fixture.put("kept");
+    let (context, bucket) = (fixture.context(), fixture.bucket());
+    let change = SnapshotChange::Create("saves-kept".to_owned().try_into().unwrap());
+    fixture.core.apply(ChangeSnapshots { context, bucket, change });
+    let mut delete = |key: &str, count: usize| {
+        fixture.delete(vec![unconditional(key); count], Vec::new()).iter().flatten().count() as u64
+    };
+
+    let markers: u64 = (0..300).map(|_| delete("absent", 16)).sum();
+    assert_eq!(1 + markers, usage::FREE_ROWS + 2);
+    assert_eq!(delete("kept", 2), 1, "a visible object can still be deleted");
+
+    let command = commit_key(fixture.context(), fixture.bucket(), "empty", Vec::new());
+    let reply = fixture.core.apply(command);
+    assert!(matches!(reply, Reply::Rejected(Rejection::QuotaExceeded { .. })), "{reply:?}");
+    fixture.set_quota(1 << 20);
+    fixture.put("empty");
 }

@@ -119,6 +119,7 @@ def test_the_server_log_says_who_opened_a_bucket_or_removed_a_protection(make_se
     root.s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
     lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": "2099-01-01T00:00:00Z"}
     version = s3.put_object(Bucket=bucket, Key="k", Body=b"", **lock)["VersionId"]
+    other = s3.put_object(Bucket=bucket, Key="other", Body=b"", **lock)["VersionId"]
     snapshots = Snapshots(root, bucket)
     snapshots.call("create", "monday")
 
@@ -128,6 +129,8 @@ def test_the_server_log_says_who_opened_a_bucket_or_removed_a_protection(make_se
     snapshots.by(user).call("delete", "monday")
     s3.put_object_legal_hold(Bucket=bucket, Key="k", LegalHold={"Status": "OFF"})
     s3.delete_object(Bucket=bucket, Key="k", VersionId=version, BypassGovernanceRetention=True)
+    listed = {"Objects": [{"Key": "other", "VersionId": other}]}
+    s3.delete_objects(Bucket=bucket, Delete=listed, BypassGovernanceRetention=True)
     assert outcome(reader.s3.delete_bucket_policy, Bucket=bucket) == DENIED
     server.stop()
 
@@ -140,7 +143,10 @@ def test_the_server_log_says_who_opened_a_bucket_or_removed_a_protection(make_se
         "DeleteSnapshot",
         "PutObjectLegalHold",
         "DeleteObject",
+        "DeleteObjects",
     ]
+    (bypassed,) = [line for line in server.log().splitlines() if "governance bypass" in line]
+    assert arn in bypassed and '"other"' in bypassed and other in bypassed
     assert "snapshot monday" in of_user[2] and version in of_user[4]
     assert not [line for line in lines if reader.access_key in line]
 

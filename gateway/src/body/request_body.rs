@@ -237,7 +237,20 @@ pub(crate) async fn read_whole(
     source: BodySource,
     limit: usize,
 ) -> Result<Bytes, S3Error> {
-    read_verified(context, source, limit, checksum::DeclaredDigests::of(context.headers())?).await
+    read_reserving_response(context, source, limit, |_| 0).await
+}
+
+/// Like [`read_whole`], and also reserves memory for the response. `response_bytes` returns its
+/// maximum size, given the body's length. A request with a long response needs this if it changes
+/// something, because it must not fail for lack of memory afterwards.
+pub(crate) async fn read_reserving_response(
+    context: &RequestContext,
+    source: BodySource,
+    limit: usize,
+    response_bytes: fn(usize) -> usize,
+) -> Result<Bytes, S3Error> {
+    let declared = checksum::DeclaredDigests::of(context.headers())?;
+    read_verified(context, source, limit, declared, response_bytes).await
 }
 
 /// Like [`read_whole`], but for a request whose `x-amz-checksum-*` headers describe the object that
@@ -252,7 +265,8 @@ pub(crate) async fn read_without_checksum(
         .get("content-md5")
         .map(|value| checksum::content_md5(value.as_bytes()))
         .transpose()?;
-    read_verified(context, source, limit, checksum::DeclaredDigests { md5, checksum: None }).await
+    let declared = checksum::DeclaredDigests { md5, checksum: None };
+    read_verified(context, source, limit, declared, |_| 0).await
 }
 
 async fn read_verified(
@@ -260,6 +274,7 @@ async fn read_verified(
     source: BodySource,
     limit: usize,
     declared: checksum::DeclaredDigests,
+    response_bytes: fn(usize) -> usize,
 ) -> Result<Bytes, S3Error> {
     let mut body = RequestBody::open(context, source)?;
     let too_long = || {
@@ -271,7 +286,9 @@ async fn read_verified(
     }
 
     let length = body.length().map(|length| length as usize);
-    let memory = context.reserve_document(DOCUMENT_COPIES * length.unwrap_or(limit)).await?;
+    let length_max = length.unwrap_or(limit);
+    let memory =
+        context.reserve_document(DOCUMENT_COPIES * length_max + response_bytes(length_max)).await?;
     let mut whole = BytesMut::with_capacity(length.unwrap_or(0));
     while let Some(data) = body.next().await? {
         if whole.len() + data.len() > limit {

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use http::{HeaderValue, StatusCode};
-use wire::limits::DELETE_KEYS_MAX;
+use wire::limits::{DELETE_KEYS_MAX, KEY_NAME_BYTES_MAX};
 use wire::names::KeyName;
 use wire::om::{DeleteKeys, DeletedVersion, KeysDeleted, Rejection, WriteCondition};
 
 use crate::access::documents::LOGGING;
 use crate::access::permission::{AttemptError, AuthorizedBucket, AuthorizedObject};
 use crate::access::request::{RequestContext, detached};
-use crate::body::request_body::{BodySource, read_whole};
+use crate::body::request_body::{BodySource, read_reserving_response};
 use crate::logs::bucket_log::DeletedKey;
 use crate::object::version::{self, VERSION_ID};
 use crate::protocol::checksum::DeclaredDigests;
@@ -115,6 +115,17 @@ struct DeleteEntry {
 /// error.
 type DeleteEntryResult = Result<Option<String>, S3Error>;
 
+/// Returns how many bytes the response to DeleteObjects can have beyond the memory for its request,
+/// given the length of the request's body.
+fn response_bytes_max(body_bytes: usize) -> usize {
+    /// An error message can name the caller's ARN and a policy.
+    const RESULT_BYTES_MAX: usize = 1024;
+    let entries_max = body_bytes / "<Object><Key>k</Key></Object>".len();
+    // Escaping can make a key six times as long, of which the request's memory covers half.
+    let escaped = 3 * body_bytes.min(DELETE_KEYS_MAX * KEY_NAME_BYTES_MAX);
+    entries_max.min(DELETE_KEYS_MAX) * RESULT_BYTES_MAX + escaped
+}
+
 /// DeleteObjects: deletes up to a thousand keys. Each succeeds or fails on its own.
 pub(crate) async fn delete_objects(
     context: &Arc<RequestContext>,
@@ -136,7 +147,8 @@ pub(crate) async fn delete_objects(
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;
     }
 
-    let body = read_whole(context, body, DELETE_XML_BYTES_MAX).await?;
+    let body =
+        read_reserving_response(context, body, DELETE_XML_BYTES_MAX, response_bytes_max).await?;
     let root = xml::read(&body, "Delete", DELETE_KEYS_MAX * ELEMENTS_PER_ENTRY_MAX)?;
     let quiet = match root.child_text("Quiet").map(str::trim) {
         None | Some("" | "false") => false,
@@ -288,6 +300,22 @@ async fn delete_permitted(
     }
     if keys.is_empty() {
         return Ok(outcomes);
+    }
+
+    // The request's own line in the server's log has no room for its keys. These lines come first,
+    // because the outcome may never be known.
+    if bypasses_governance && bucket.info.settings.lock.is_some() {
+        for (((key, _), version), outcome) in objects.iter().zip(&outcomes) {
+            if version.is_some() && outcome.is_ok() {
+                tracing::info!(
+                    by = context.caller.identity().map(|user| user.actor()),
+                    bucket = bucket.info.name.as_str(),
+                    key = key.as_str(),
+                    version,
+                    "deleting a version with the governance bypass"
+                );
+            }
+        }
     }
 
     let deleted = delete(context, &bucket, keys, versions).await?;

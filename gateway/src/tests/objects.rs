@@ -6,6 +6,7 @@ use wire::block::Replication;
 use wire::limits::BUCKET_CACHE_TTL;
 
 use crate::config::GatewayConfig;
+use crate::limits::payer::Payer;
 use crate::proxies::TrustedProxies;
 use crate::tests::harness::{
     TestRequest, gateway, gateway_with, put, read_until, serve, verdict, with_bucket,
@@ -39,6 +40,29 @@ async fn many_keys_are_deleted_each_for_itself() {
     assert_eq!(response.elements("Deleted").len(), 151);
     assert_eq!(response.elements("Code"), ["NoSuchVersion", "NoSuchKey"]);
     assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "204");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_key_is_deleted_without_memory_for_the_response() {
+    let (gateway, om) = with_bucket().await;
+    om.put_key("bucket", "k").await;
+    // Each of the short entries gets a long error.
+    let failing = "<Object><Key>k</Key><Size>1</Size></Object>".repeat(120);
+    let body = format!("<Delete><Object><Key>k</Key></Object>{failing}</Delete>");
+    let md5 = {
+        use base64::Engine;
+        use md5::{Digest, Md5};
+        base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body))
+    };
+    let call = TestRequest::new("POST", "/bucket?delete").body(body.as_bytes());
+    let call = call.header("content-md5", &md5);
+
+    let taken = gateway.document_memory.try_reserve(&Payer::user("other"), 1 << 40, 1 << 40);
+    assert_eq!(call.send(&gateway).await.verdict(), "503 SlowDown");
+    assert_eq!(verdict(&gateway, "HEAD", "/bucket/k").await, "200");
+
+    drop(taken);
+    assert_eq!(call.send(&gateway).await.elements("Deleted").len(), 1);
 }
 
 #[tokio::test]

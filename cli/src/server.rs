@@ -238,12 +238,13 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
         None
     });
 
+    let remainder = std::cell::Cell::default();
     let provision = async |node: &Node| match &args.provision {
         Some(_) if node.is_closed().await => {
             tracing::warn!("the store is closed, so it is not provisioned at this start");
             Ok(())
         }
-        Some(file) => provision::apply_at_start(file, node).await,
+        Some(file) => provision::apply_at_start(file, node).await.map(|it| remainder.set(it)),
         None => Ok(()),
     };
 
@@ -260,8 +261,15 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
             let data_dir = node.config().data_dir.display();
             tracing::info!(%s3, %admin, %data_dir, "serving");
             IS_LOG_QUIET.store(false, Ordering::Relaxed);
+            let finish_provisioning = async {
+                if let Some(file) = &args.provision {
+                    provision::finish(file, &node, remainder.take()).await;
+                }
+                std::future::pending().await
+            };
             tokio::select! {
                 () = stop.wait() => {}
+                () = finish_provisioning => {}
                 never = ready::answer(args.ready_socket.as_deref(), &node) => match never {},
                 () = temporary::end_of_stdin(args.stop_with_stdin) => {}
             }

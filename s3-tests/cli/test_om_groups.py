@@ -9,6 +9,7 @@ from harness.admin import admin, is_healthy, problems, run
 from harness.disk_set import DEADLINE_S, ferrozone
 from harness.iam import Caller, allow
 from harness.metrics import scrape, values
+from harness.minio import Mc
 from harness.om_groups import GATEWAY, GroupedStore
 from harness.server import Server
 from harness.waiting import wait_until
@@ -143,14 +144,26 @@ def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
 
 
 @pytest.mark.slow
-def test_a_node_provisions_what_it_can_while_a_group_is_down(store, tmp_path):
+def test_a_node_provisions_the_rest_when_a_group_is_back(store, tmp_path):
     file = tmp_path / "store.toml"
-    file.write_text("[buckets.far]\n[users.ann]\n")
+    file.write_text("[buckets.far]\nversioning = true\n[users.ann]\n")
     with store.killed(1):
         store.first.stop()
         store.first.start({"FERROZONE_PROVISION": str(file)})
         assert "OM group 1 is down, so the bucket far stays" in store.first.log()
         assert "ann" in admin(store, "user", "list")
+
+    is_applied = lambda: store.s3.get_bucket_versioning(Bucket="far").get("Status") == "Enabled"
+    wait_until("the bucket's settings", is_applied, DEADLINE_S, 0.5)
+
+
+@pytest.mark.slow
+def test_maintenance_is_refused_for_a_node_that_a_quorum_needs(tmp_path):
+    with GroupedStore(tmp_path, (1,)) as store:
+        store.join(3, ("datanode", *GATEWAY))
+        admin(store, "om-group", "add", "--nodes", "node2")
+        assert "0 of the 1 voters of om1" in refusal(store, "datanode maintenance node2")
+        admin(store, "datanode", "maintenance", "node3")
 
 
 @pytest.mark.slow
@@ -172,3 +185,11 @@ def test_a_decommissioned_node_must_run_until_its_group_has_left(tmp_path):
         admin(store, "om-group", "move", "1", "--nodes", "node3")
         assert "switch it off" in admin(store, *command, "10")
         assert "node2 is decommissioned" in refusal(store, "om-group add --nodes node2")
+
+
+@pytest.mark.slow
+def test_mc_admin_info_answers_while_a_group_is_down(tmp_path):
+    with GroupedStore(tmp_path, (1, 1), {"node": {"compat": "minio"}}) as store, store.killed(1):
+        [answer] = Mc(store.first).json("admin info m")
+        assert answer["status"] == "success" and answer["info"]["servers"]
+        assert answer["info"]["buckets"]["error"]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use admin_api::{
-    AddMember, GetGroup, PromoteMember, Reason, RemoveMember, Service, TransferLeadership,
+    AddMember, GetGroup, PromoteMember, Reason, RemoveMember, Service, TransferLeadership, node_of,
 };
 use tokio::time::timeout;
 use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
@@ -114,6 +114,30 @@ fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
              failures, not {now}: add another one first, or force it",
             group.group,
             rest().count()
+        )
+    })
+}
+
+/// Returns the reason not to stop `node`: it has a voter, and the healthy voters on the nodes that
+/// keep running are no majority. `may_stop` says which nodes do not keep running.
+pub(crate) fn quorum_loss(
+    group: &GroupInfo,
+    node: &str,
+    may_stop: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let voters = || group.members.iter().filter(|member| member.role == MemberRole::Voter);
+    let remains = |member: &&MemberInfo| {
+        member.is_active != Some(false) && !may_stop(node_of(&member.member.node))
+    };
+    let (remaining, all) = (voters().filter(remains).count(), voters().count());
+    let has_voter = voters().any(|member| node_of(&member.member.node) == node);
+
+    (has_voter && 2 * remaining <= all).then(|| {
+        format!(
+            "stopping {node} would make the metadata unavailable: only {remaining} of the {all} \
+             voters of {} would remain. Bring the other nodes back into service first, or force it \
+             and accept the outage",
+            group.group
         )
     })
 }

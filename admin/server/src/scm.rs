@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, GetStatus, KeyList, ListContainers, Loss,
-    Page, Reason, RecommissionDatanode, StartMaintenance,
+    Page, Reason, RecommissionDatanode, Service, StartMaintenance, node_of,
 };
 use wire::domain::SetFailureDomain;
 use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId, LocalId};
+use wire::om::OmGroupInfo;
 use wire::operator::{
     self, CodingInfo, ContainerDetails, ContainerHealth, DamageScope, DatanodeChange, DatanodeInfo,
     GetContainers, GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo,
@@ -21,7 +22,7 @@ use crate::api::{AdminContext, page_size};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::{status, tolerance};
+use crate::{group, status, tolerance};
 
 /// Maximum number of lost containers that are named.
 const LOSS_CONTAINERS_MAX: usize = 20;
@@ -161,8 +162,42 @@ async fn maintenance(
     context: &AdminContext,
     request: StartMaintenance,
 ) -> ApiResult<DatanodeChanged> {
+    if !request.force {
+        check_quorums(context, &find_among(context, &request.id, |it| !is_removable(it)).await?)
+            .await?;
+    }
     let change = DatanodeChange::Maintenance { until_ms: request.until_ms };
     set(context, &request.id, change, request.force).await
+}
+
+/// Refuses maintenance for the last datanode of a node, if a Raft group would have no quorum
+/// without the nodes in maintenance. SCM checks only the replicas of containers.
+async fn check_quorums(context: &AdminContext, leaving: &DatanodeInfo) -> ApiResult<()> {
+    let all = context.scm(ListDatanodes {}).await?;
+    let is_leaving = |it: &DatanodeInfo| {
+        use OperationalInfo::{EnteringMaintenance, Maintenance};
+        it.datanode.id == leaving.datanode.id
+            || matches!(it.operational, EnteringMaintenance | Maintenance)
+    };
+    let may_stop = |node: &str| {
+        let own = || all.iter().filter(|it| node_of(&it.node) == node);
+        own().any(is_leaving) && own().all(|it| is_leaving(it) || is_removable(it))
+    };
+    if leaving.datanode.address.is_none() || !may_stop(node_of(&leaving.node)) {
+        return Ok(());
+    }
+
+    // A group that is down must not prevent maintenance of the nodes that it does not use.
+    let node = node_of(&leaving.node);
+    let may_use_node = |it: &OmGroupInfo| it.id.is_first() || it.record.members.contains_key(node);
+    let om_groups = context.om_groups().await?.into_iter().filter(may_use_node);
+    for service in om_groups.map(|it| Service::Om(it.id)).chain([Service::Scm]) {
+        let info = group::info(context, service).await?;
+        if let Some(refusal) = group::quorum_loss(&info, node, may_stop) {
+            return Err(ApiError::Conflict(Reason::ToleranceLost, refusal));
+        }
+    }
+    Ok(())
 }
 
 async fn recommission(

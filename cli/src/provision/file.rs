@@ -62,6 +62,12 @@ impl Declaration {
         imported.map(|(title, _)| title.clone()).collect()
     }
 
+    /// Returns the part that configures these buckets.
+    pub(super) fn into_buckets(mut self, names: &[BucketName]) -> Self {
+        self.buckets.retain(|name, _| names.contains(name));
+        Self { buckets: self.buckets, ..Self::default() }
+    }
+
     /// Returns the part that creates one account and gives it its keys.
     pub(super) fn into_account(mut self, title: &str) -> Self {
         self.accounts.retain(|other, _| other == title);

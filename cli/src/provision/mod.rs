@@ -21,8 +21,9 @@ mod store;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
-use admin_api::{Client, ClientKey, GetOmGroups, Refusal};
+use admin_api::{Client, ClientKey, GetOmGroups, OmGroupStatus, Refusal};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use http_client::CertificatePin;
@@ -30,6 +31,7 @@ use node::config::{Config, Role};
 use node::identity::ClusterIdentity;
 use node::{Node, SetupError};
 use s3_client::{Credentials, S3Client};
+use wire::names::BucketName;
 
 use self::file::Declaration;
 use self::plan::{Change, Rewrite};
@@ -41,6 +43,9 @@ use crate::output::Exit;
 
 /// Stands for the account's id while a file is checked without a server.
 const ANY_ACCOUNT: &str = "000000000000";
+
+/// How often a server checks whether the OM groups that its provisioning file needs are back.
+const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Arguments of `ferrozone provision`.
 #[derive(Debug, Args)]
@@ -200,8 +205,47 @@ pub(crate) fn check(file: &Path, config: &Config) -> anyhow::Result<()> {
     file::load(file, ANY_ACCOUNT).map(drop)
 }
 
+/// What a start could not provision because an OM group was down.
+#[derive(Default)]
+pub(crate) enum Remainder {
+    #[default]
+    Nothing,
+    Buckets(Vec<BucketName>),
+    /// A call failed, so any part may be missing.
+    Unknown,
+}
+
+/// Applies the remainder once all OM groups answer. What was applied before is not repeated, because
+/// an operator may have revoked it since. The server is serving, so errors are only logged.
+pub(crate) async fn finish(file: &Path, node: &Node, mut remainder: Remainder) {
+    let attempts = async {
+        let (api, s3) = own_clients(node)?;
+        while !matches!(remainder, Remainder::Nothing) {
+            tokio::time::sleep(GROUP_POLL_INTERVAL).await;
+            let answers = |group: &OmGroupStatus| !group.is_founded || group.buckets.is_some();
+            if !api.call(GetOmGroups::default()).await.is_ok_and(|all| all.iter().all(answers)) {
+                continue;
+            }
+
+            let part = |all: Declaration| match &remainder {
+                Remainder::Buckets(names) => all.into_buckets(names),
+                Remainder::Nothing | Remainder::Unknown => all,
+            };
+            match apply_part(file, &api, &s3, part).await {
+                Err(error) if is_unavailable(&error) => {}
+                outcome => remainder = outcome?,
+            }
+        }
+        anyhow::Ok(())
+    };
+    if let Err(error) = attempts.await {
+        let error = format!("{error:#}");
+        tracing::warn!(error, "the provisioning file was applied only in part");
+    }
+}
+
 /// Applies a file to the server in this process. Nothing is pruned.
-pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<()> {
+pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<Remainder> {
     let (api, s3) = own_clients(node)?;
     // Each account comes first and alone, so that a conflict elsewhere does not lock its root out.
     for title in file::load(file, ANY_ACCOUNT).context(SetupError)?.imported_accounts() {
@@ -212,7 +256,7 @@ pub(crate) async fn apply_at_start(file: &Path, node: &Node) -> anyhow::Result<(
         Err(error) if is_unavailable(&error) && has_several_om_groups(&api).await => {
             let error = format!("{error:#}");
             tracing::warn!(error, "the provisioning file was applied only in part");
-            Ok(())
+            Ok(Remainder::Unknown)
         }
         outcome => outcome,
     }
@@ -233,7 +277,7 @@ async fn apply_part(
     api: &Client,
     s3: &S3Client,
     part: impl Fn(Declaration) -> Declaration,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Remainder> {
     let mut steps_before = usize::MAX;
     loop {
         let store = Store::open(api, s3.clone()).await?;
@@ -243,7 +287,7 @@ async fn apply_part(
             Err(error) if error.downcast_ref().is_some_and(Refusal::is_conflict) => {
                 let conflicts = format!("{error:#}");
                 tracing::warn!(conflicts, "the provisioning file was not applied");
-                return Ok(());
+                return Ok(Remainder::Nothing);
             }
             plan => plan?,
         };
@@ -281,13 +325,17 @@ async fn apply_part(
             Err(error) if error.downcast_ref().is_some_and(Refusal::is_conflict) => {
                 let conflict = format!("{error:#}");
                 tracing::warn!(conflict, "the provisioning file was applied only in part");
-                return Ok(());
+                return Ok(Remainder::Nothing);
             }
             outcome => {
                 for note in plan.notes {
                     tracing::warn!(note, "the server differs from its provisioning file");
                 }
-                return outcome.with_context(|| format!("apply {}", file.display()));
+                outcome.with_context(|| format!("apply {}", file.display()))?;
+                return Ok(match plan.skipped_buckets {
+                    names if names.is_empty() => Remainder::Nothing,
+                    names => Remainder::Buckets(names),
+                });
             }
         }
     }

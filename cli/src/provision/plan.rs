@@ -47,6 +47,9 @@ pub(super) struct Plan {
     /// Whether a setting stays that the file may want suspended or pruned, because it cannot be read.
     #[serde(skip)]
     pub(super) is_partial: bool,
+    /// The buckets that stay as they are because their OM group is down.
+    #[serde(skip)]
+    pub(super) skipped_buckets: Vec<BucketName>,
 }
 
 impl Plan {
@@ -56,6 +59,7 @@ impl Plan {
         let name = &bucket.name;
         self.notes.push(format!("OM group {id} is down, so the bucket {name} stays as it is."));
         self.is_partial = true;
+        self.skipped_buckets.push(name.clone());
         true
     }
 }

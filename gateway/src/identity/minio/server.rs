@@ -48,7 +48,15 @@ fn drives_of(datanode: &DatanodeInfo) -> impl Iterator<Item = Value> {
 
 impl RootCall<'_> {
     pub(super) async fn server_info(&self) -> HandlerResult {
-        let overview = self.om(GetOmOverview {}).await?;
+        // Operators need the state of the servers most when an OM group is down.
+        let [buckets, objects, usage] = match self.om(GetOmOverview {}).await {
+            Ok(overview) => [
+                json!({"count": overview.buckets}),
+                json!({"count": overview.keys}),
+                json!({"size": overview.bytes}),
+            ],
+            Err(error) => std::array::from_fn(|_| json!({"error": error.message})),
+        };
         let parity = self.om(GetWriteCoding {}).await?.map_or(0, |coding| coding.code.parity());
         let datanodes = self.mode.datanodes.list().await?;
 
@@ -80,9 +88,9 @@ impl RootCall<'_> {
         Ok(json_response(&json!({
             "mode": "online",
             "region": self.context.gateway.config.region,
-            "buckets": {"count": overview.buckets},
-            "objects": {"count": overview.keys},
-            "usage": {"size": overview.bytes},
+            "buckets": buckets,
+            "objects": objects,
+            "usage": usage,
             "backend": {
                 "backendType": "Erasure",
                 "onlineDisks": online,

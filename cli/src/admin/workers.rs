@@ -6,6 +6,7 @@ use admin_api::{GetWorkers, Refusal, SetWorkerPaused, WorkerList, WorkerState};
 use clap::Subcommand;
 use tokio::time::{sleep, timeout};
 use wire::clock::{self, UnixMs};
+use wire::worker::{LIFECYCLE_WORKER, REPORT_INTERVAL_MS};
 
 use super::{CliContext, word};
 use crate::show::{ago, or_dash, printable, table};
@@ -46,6 +47,11 @@ pub(super) async fn run(context: &CliContext, command: WorkersCommand) -> anyhow
 
 async fn pause(context: &CliContext, name: &str) -> anyhow::Result<()> {
     context.api.call(SetWorkerPaused { name: name.to_owned(), is_paused: true }).await?;
+
+    // OM stores this pause, so SCM cannot tell that a report is from an earlier one.
+    if name == LIFECYCLE_WORKER {
+        sleep(Duration::from_millis(2 * REPORT_INTERVAL_MS)).await;
+    }
 
     let list = timeout(PAUSE_TIMEOUT, wait_until_paused(context, name)).await.map_err(|_| {
         let message = format!(

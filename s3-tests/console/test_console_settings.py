@@ -388,6 +388,13 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
     assert s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"] == logging
     assert len(json.loads(s3.get_bucket_policy(Bucket=target)["Policy"])["Statement"]) == 2
 
+    policy = json.loads(s3.get_bucket_policy(Bucket=target)["Policy"])
+    denial = {"Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{target}/*"}
+    policy["Statement"].append({"Effect": "Deny", "Principal": "*", **denial})
+    s3.put_bucket_policy(Bucket=target, Policy=json.dumps(policy))
+    page.browser.refresh()
+    page.sees("has a Deny statement")
+
     s3.delete_bucket_policy(Bucket=target)
     page.browser.refresh()
     page.sees("On, but lost")

@@ -14,22 +14,41 @@ const FORMATS = {
   partitioned: "in folders for owner, region, bucket and day",
 };
 
+/** Returns whether a statement's actions and resources cover storing all objects of this ARN, which ends with `*`. */
+function coversPut(Action: string[], Resource: string[], arn: string): boolean {
+  return (
+    Resource.some((wanted) => wanted.endsWith("*") && arn.startsWith(wanted.slice(0, -1))) &&
+    Action.some((action) => ["s3:PutObject", "s3:Put*", "s3:*", "*"].includes(action))
+  );
+}
+
+/** Returns whether a bucket's policy denies the service for access logs unconditionally. */
+function isDenied({ policy }: Rules, arn: string): boolean {
+  const { Statement = [] }: Policy = JSON.parse(policy || "{}");
+  return [Statement].flat().some(({ Effect, Principal, Action, Resource, Condition }) => {
+    const names =
+      typeof Principal === "object" ? Object.values(Principal).flatMap(list) : list(Principal);
+    const isForService = names.includes("*") || names.includes(SERVICE);
+    return (
+      Effect === "Deny" &&
+      !Condition &&
+      isForService &&
+      coversPut(list(Action), list(Resource), arn)
+    );
+  });
+}
+
 /** Returns whether the rules of a bucket let the service for access logs store all objects of this ARN, which ends with `*`, for
  * requests to the bucket `source`. */
 function isPermitted({ policy, grants }: Rules, arn: string, source: string): boolean {
   const { Statement = [] }: Policy = JSON.parse(policy || "{}");
   const permits = [Statement].flat().some(({ Effect, Principal, Action, Resource, Condition }) => {
     const services = typeof Principal === "object" ? list(Principal.Service) : [];
-    const isCovered = list(Resource).some(
-      (wanted) => wanted.endsWith("*") && arn.startsWith(wanted.slice(0, -1)),
-    );
-    const isAbout = list(Action).some((action) =>
-      ["s3:PutObject", "s3:Put*", "s3:*", "*"].includes(action),
-    );
+    const isCovered = coversPut(list(Action), list(Resource), arn);
     // The usual condition names the bucket whose requests are logged.
     const isForSource =
       !Condition || JSON.stringify(Condition).includes(`"arn:aws:s3:::${source}"`);
-    return Effect === "Allow" && services.includes(SERVICE) && isAbout && isCovered && isForSource;
+    return Effect === "Allow" && services.includes(SERVICE) && isCovered && isForSource;
   });
   return (
     permits ||
@@ -74,18 +93,15 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
     const target = document ? field(document, "TargetBucket") : "";
     const prefix = document ? field(document, "TargetPrefix") : "";
     // Whoever may not see the target's rules is told nothing about them.
-    const isLost =
-      target !== "" &&
-      (await rulesOf(target).then(
-        (rules) => !isPermitted(rules, arnOf(target, prefix), bucket),
-        () => false,
-      ));
-    return { document, target, prefix, isLost };
+    const rules = target === "" ? undefined : await rulesOf(target).catch(() => undefined);
+    const arn = arnOf(target, prefix);
+    const isLost = rules && !isPermitted(rules, arn, bucket);
+    return { document, target, prefix, isLost, isBlocked: rules && isDenied(rules, arn) };
   });
   const [isOn, setOn] = useState<boolean>();
   const [refusal, setRefusal] = useState<unknown>();
   const { value, problem } = loaded;
-  const { document, target = "", prefix = "", isLost } = value ?? {};
+  const { document, target = "", prefix = "", isLost, isBlocked } = value ?? {};
   const format = document?.querySelector("PartitionedPrefix") ? "partitioned" : "simple";
   const isShown = isOn ?? true;
   const save = async (fields: FormData) => {
@@ -122,6 +138,11 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
     <>
       {!document ? (
         "Off. Requests to this bucket are not written down."
+      ) : isBlocked ? (
+        <span class="warning">
+          On, but lost: the policy of <Name of={target} /> has a Deny statement that rejects the
+          logs.
+        </span>
       ) : isLost ? (
         <span class="warning">
           On, but lost: <Name of={target} /> does not let the service for access logs write there.

@@ -265,6 +265,34 @@ def test_lost_disks_are_rebuilt_and_fail_no_upload(make_disk_server):
     read_without(server, [server.disks[2:4]], bodies | writers.bodies)
 
 
+def test_a_shard_catches_up_with_deletions_that_its_disk_missed(make_disk_server):
+    server = make_disk_server(6).start()
+    bodies = put(server, [2 * MIB] * 6)
+    code_all(server)
+    # OM frees no leftovers among the block ids that a gateway still has on loan.
+    server.stop()
+    server.start()
+
+    def block_counts():
+        """Returns the number of blocks on each disk."""
+        counts = collections.Counter()
+        for shard in itertools.chain.from_iterable(it["replicas"] for it in containers(server)):
+            counts[shard["disk"]] += shard["block_count"]
+        return sorted(counts.values())
+
+    with unmounted(server.disks[5:]):
+        wait_until("the failure", lambda: server.status()["disk_set"]["unused"], DEADLINE_S)
+        for key in ("key0", "key2", "key4"):
+            client_of(server).delete_object(Bucket="box", Key=key)
+            del bodies[key]
+        wait_until("the deletions", lambda: block_counts().count(3) >= 5, DEADLINE_S)
+        is_forgotten = lambda: not server.status()["scm"]["deletions_pending"]
+        wait_until("SCM to drop the deletions", is_forgotten, DEADLINE_S)
+
+    wait_until("the deletions on all disks", lambda: block_counts() == [3] * 6, DEADLINE_S, 1)
+    check(server, bodies)
+
+
 def damage(path, local, row=0):
     offset, _ = pieces_in(path)[local]
     flip(path, offset + row)

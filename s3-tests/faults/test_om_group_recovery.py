@@ -41,6 +41,13 @@ def warnings(store, code):
     return " ".join(it["what"] for it in problems(store) if it["code"] == code)
 
 
+def encrypt_with_new_key(store, bucket):
+    admin(store, "encryption-key", "create", "new-key")
+    default = {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "new-key"}
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
+    store.s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rules)
+
+
 def filled_in(store, group, name=None, s3=None):
     bucket = store.bucket_in(group, name, s3)
     put(s3 or store.s3, bucket, "k", BODY)
@@ -195,24 +202,22 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
         name, far = store.bucket_in(0), filled_in(store, 2)
         admin(store, "backup", tmp_path / "saved")
 
-        # Group 0 forgets an account, a key, and that a name has passed to group 1.
+        # Group 0 forgets an account, and that a name has passed to group 1.
         store.s3.delete_bucket(Bucket=name)
         filled_in(store, 1, name)
         orphan, sealed = filled_in(store, 1, s3=root.new_account().s3), filled_in(store, 1)
-        admin(store, "encryption-key", "create", "late")
-        default = {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "late"}
-        rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
-        store.s3.put_bucket_encryption(Bucket=sealed, ServerSideEncryptionConfiguration=rules)
+        encrypt_with_new_key(store, sealed)
         wait_for_backup(store, 2)
 
         with store.killed(2):
             store.first.kill()
             succeeds(store.first, "--only", tmp_path / "saved", "--yes")
             store.first.start()
-            expected = [f"{orphan} belongs", f"{sealed} has the default encryption", "was renamed"]
+            expected = [f"{orphan} belongs", "was renamed"]
             soon(
                 "the report", lambda: all(it in warnings(store, "metadata_lost") for it in expected)
             )
+            assert sealed not in warnings(store, "metadata_lost"), "the recovery has kept its key"
             assert root.writes(name, "new")[0] == 503
 
             assert "OM group 2 did not answer" in fails(store, "--open")
@@ -261,6 +266,8 @@ def test_group_0_goes_back_to_before_a_rotation_of_an_encryption_key(tmp_path, i
         wait_for_writes(store, bucket)
         admin(store, "encryption-key", "rotate", "vault")
         put(store.s3, bucket, "late", BODY, **encrypted)
+        sealed = filled_in(store, 1)
+        encrypt_with_new_key(store, sealed)
         store.first.kill()
 
         if is_destroyed:
@@ -279,6 +286,8 @@ def test_group_0_goes_back_to_before_a_rotation_of_an_encryption_key(tmp_path, i
             soon("the report", lambda: f"{bucket} late" in damage())
             assert "encryption key" in damage() and "early" not in damage()
             assert any(it["severity"] == "critical" for it in problems(store))
+            has_lost_key = f"{sealed} has the default encryption"
+            soon("the bucket's report", lambda: has_lost_key in warnings(store, "metadata_lost"))
 
             # The object stays in the report under its new name.
             succeeds(store, "--open")

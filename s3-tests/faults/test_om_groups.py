@@ -265,7 +265,8 @@ def test_a_link_follows_its_source_into_another_group(store, root, s3):
 @pytest.mark.slow
 @pytest.mark.parametrize("request_kind", REQUESTS)
 def test_a_replaced_link_no_longer_leads_to_its_old_source(store, root, request_kind):
-    send, user = REQUESTS[request_kind], root.new_user(allow("s3:*")).at(store.nodes[1])
+    send = REQUESTS[request_kind]
+    user = root.new_user(allow(["s3:*", "snapshot:List"])).at(store.nodes[1])
     link = link_to(root, filled_in(1, root))
     assert send(user, link) == OK
     root.operate("DELETE", f"volumes/s3v/buckets/{link}")

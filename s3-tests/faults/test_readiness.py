@@ -3,6 +3,7 @@
 import ctypes
 import mmap
 import os
+import pathlib
 import urllib.request
 
 import pytest
@@ -11,6 +12,7 @@ from harness.admin import admin
 from harness.clients import client_of
 from harness.cluster import Cluster
 from harness.disk_set import QUICK_REPAIR, DiskServer, unmounted
+from harness.disks import mounted_disks
 from harness.iam import OK
 from harness.joining import joined
 from harness.server import is_ready
@@ -110,3 +112,35 @@ def test_a_start_reads_the_metadata_into_the_page_cache(make_server):
 
     server.start()
     wait_until("the rows in memory", lambda: cached_bytes(state) >= 4000 * 2900)
+
+
+def test_metadata_on_a_hard_disk_returns_to_the_page_cache(tmp_path):
+    with mounted_disks(tmp_path / "disks", 1, 200, "2G") as [disk]:
+        device = disk.stat().st_dev
+        flag = pathlib.Path(
+            f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/queue/rotational"
+        )
+        before, server = flag.read_text(), DiskServer(tmp_path / "server", [disk])
+        try:
+            flag.write_text("1")
+            s3 = client_of(server.start())
+            s3.create_bucket(Bucket="box")
+            for number in range(1000):
+                s3.put_object(Bucket="box", Key=f"{number:01000}", Metadata={"text": "x" * 1900})
+            admin(server, "workers", "pause", "inspection")
+            server.stop()
+            server.start()
+
+            state, rows_bytes = disk / "om" / "state.redb", 1000 * 2900
+            wait_until("the first read", lambda: cached_bytes(state) >= rows_bytes)
+
+            def is_evicted():
+                with open(state, "rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                return cached_bytes(state) < rows_bytes // 2
+
+            wait_until("the eviction", is_evicted)
+            wait_until("the second read", lambda: cached_bytes(state) >= rows_bytes, 120, 1)
+        finally:
+            server.end()
+            flag.write_text(before)

@@ -50,6 +50,8 @@ SNAPSHOT_OPERATIONS = {
     "FinishClone": ("snapshot:Clone", "source action=finish-clone name=a bucket=clone"),
     "DeleteSnapshot": ("snapshot:Delete", "source action=delete name=a"),
 }
+# The actions whose operations need `snapshot:Read` too.
+READING_ACTIONS = {"s3:ListBucketVersions", "snapshot:Link", "snapshot:Rollback", "snapshot:Clone"}
 
 
 @pytest.fixture(scope="module")
@@ -232,19 +234,16 @@ def test_each_operation_on_snapshots_needs_its_own_action(root, limited, strange
     for name, (action, request) in SNAPSHOT_OPERATIONS.items():
         bucket, *pairs = request.split()
         query, before = dict(pair.split("=") for pair in pairs), state()
-        # The right to list versions would be enough to list snapshots too.
-        others = {
-            "Effect": "Allow",
-            "NotAction": [action, "s3:ListBucketVersions"],
-            "Resource": "*",
-        }
-        root.set_policy(user, others)
-        for who, caller in {**limited, **strangers, "a user with all others": user}.items():
+        actions = [action, "snapshot:Read"] if action in READING_ACTIONS else [action]
+        for who, caller in {**limited, **strangers}.items():
             assert Snapshots(caller, bucket).outcome(**query) == DENIED, (who, name)
+        for missing in actions:
+            root.set_policy(user, {"Effect": "Allow", "NotAction": missing, "Resource": "*"})
+            assert Snapshots(user, bucket).outcome(**query) == DENIED, (missing, name)
         assert state() == before, name
 
         of_s3 = allow(["s3:*Object*", "s3:ListBucket", "s3:CreateBucket"])
-        root.set_policy(user, of_s3, allow(action, s3_arn("source")))
+        root.set_policy(user, of_s3, allow(actions, s3_arn("source")))
         assert Snapshots(user, bucket).outcome(**query) == OK, name
 
 

@@ -15,6 +15,7 @@ import pytest
 
 from harness import server as servers
 from harness.clients import body_of, fresh_name, keys_of, pattern, refusal
+from harness.proxy import proxy
 from harness.waiting import wait_until
 
 PART = 16 << 20
@@ -367,18 +368,21 @@ def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
 @pytest.mark.parametrize("length", [1000, PART + 1])
 @pytest.mark.slow
 def test_a_file_that_keeps_changing_is_not_taken_for_stored(
-    s3, bucket, tmp_path, client_environment, length
+    server, s3, bucket, tmp_path, client_environment, length
 ):
     log = tmp_path / "log"
     log.write_bytes(bytes(length))
-    words = [servers.binary(), "mv", str(log), f"s3://{bucket}/log"]
-    with (
-        open(log, "ab", buffering=0) as file,
-        subprocess.Popen(words, env=client_environment, stderr=subprocess.PIPE) as process,
-    ):
-        while process.poll() is None:
+
+    def append(_, body):
+        with open(log, "ab") as file:
             file.write(b"x")
-        assert process.returncode == 1 and b"changed while it was sent" in process.stderr.read()
+        return body
+
+    with proxy(server, append) as endpoint:
+        words = [servers.binary(), "mv", str(log), f"s3://{bucket}/log"]
+        environment = client_environment | {"AWS_ENDPOINT_URL": endpoint}
+        done = subprocess.run(words, env=environment, capture_output=True, check=False)
+    assert done.returncode == 1 and b"changed while it was sent" in done.stderr, done
     assert log.exists() and "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
     assert length < PART or keys_of(s3, bucket) == []
 

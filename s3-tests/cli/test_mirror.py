@@ -2,8 +2,6 @@
 
 import contextlib
 import datetime
-import http.client
-import http.server
 import json
 import os
 import re
@@ -19,6 +17,7 @@ from botocore.exceptions import ClientError
 from harness import server as servers
 from harness.clients import body_of, client_of, fresh_name, keys_of, pattern, set_versioning
 from harness.iam import DENIED, OK, Caller, allow, document, s3_arn
+from harness.proxy import proxy
 from harness.waiting import wait_until
 
 # Objects in the interrupted run. The full measure is 20,000.
@@ -621,36 +620,6 @@ def test_an_interrupted_run_leaves_nothing_behind(mirror, command, old, source, 
             mirror("--source-endpoint", endpoint, f"s3://{bucket}")
     assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Suspended"
-
-
-@contextlib.contextmanager
-def proxy(server, tamper):
-    """Passes reads on to a server. `tamper` gets the path and the body, and returns another body,
-    or None for an error. Like nginx, it hides the name of the server.
-    """
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            with contextlib.closing(http.client.HTTPConnection(*server.address)) as connection:
-                connection.request(self.command, self.path, headers=dict(self.headers))
-                response = connection.getresponse()
-                body = tamper(self.path, response.read())
-            self.send_response_only(403 if body is None else response.status)
-            for name, value in response.getheaders():
-                if name.lower() not in ("content-length", "transfer-encoding", "server"):
-                    self.send_header(name, value)
-            self.send_header("Content-Length", len(body or b""))
-            self.end_headers()
-            self.wfile.write(body or b"")
-
-        do_HEAD = do_GET
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as listener:
-        threading.Thread(target=listener.serve_forever, args=(0.01,)).start()
-        try:
-            yield f"http://127.0.0.1:{listener.server_port}"
-        finally:
-            listener.shutdown()
 
 
 def test_delete_removes_nothing_when_in_doubt(mirror, old, source, s3):

@@ -1,0 +1,38 @@
+"""An HTTP proxy with which a test sees or changes each response."""
+
+import contextlib
+import http.client
+import http.server
+import threading
+
+
+@contextlib.contextmanager
+def proxy(server, tamper):
+    """Forwards requests to a server, and yields its own URL. `tamper` gets the path and the body of
+    each response, and returns another body, or None for an error. Like nginx, the proxy hides the
+    name of the server.
+    """
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            sent = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
+            with contextlib.closing(http.client.HTTPConnection(*server.address)) as connection:
+                connection.request(self.command, self.path, sent, dict(self.headers))
+                response = connection.getresponse()
+                body = tamper(self.path, response.read())
+            self.send_response_only(403 if body is None else response.status)
+            for name, value in response.getheaders():
+                if name.lower() not in ("content-length", "transfer-encoding", "server"):
+                    self.send_header(name, value)
+            self.send_header("Content-Length", len(body or b""))
+            self.end_headers()
+            self.wfile.write(body or b"")
+
+        do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as listener:
+        threading.Thread(target=listener.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"http://127.0.0.1:{listener.server_port}"
+        finally:
+            listener.shutdown()

@@ -137,7 +137,11 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
             server.data / name, random.Random(f"{name} {case}")
         )
 
-        failed = count_failed(server, bodies) if server.try_start() else None
+        try:
+            failed = count_failed(server, bodies) if server.try_start() else None
+        except AssertionError as error:
+            # The damaged page differs between runs, and later stages delete these directories.
+            raise AssertionError(f"{what}: {error}\n{server.log()[-8000:]}") from error
         # The process may be about to end.
         wait_until("the server to be ready or to end", server._ready_or_dead)
         if server.is_alive():

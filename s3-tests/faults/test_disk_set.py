@@ -700,7 +700,9 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
         # Each object needs one of the small disks.
         usable = sum(shutil.disk_usage(disk).free - (32 << 20) for disk in small)
 
-        with pytest.raises(botocore.exceptions.ClientError, match="ServiceUnavailable") as refusal:
+        # SlowDown means that erasure coding is making room.
+        rejections = "ServiceUnavailable|SlowDown"
+        with pytest.raises(botocore.exceptions.ClientError, match=rejections) as refusal:
             for key in map(str, range(2 * usable // len(body))):
                 s3.put_object(Bucket="box", Key=key, Body=body)
                 keys.append(key)
@@ -712,6 +714,8 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
             key = str(len(keys))
             if (answer := outcome(s3.put_object, Bucket="box", Key=key, Body=body)) == OK:
                 keys.append(key)
+                return False
+            if answer == (503, "SlowDown"):
                 return False
             assert answer == (503, "ServiceUnavailable")
             return any("metadata is full" in it["what"] for it in problems(server))

@@ -86,7 +86,7 @@ def wait_until_freed(server):
 
     wait_until("the old caches to be freed", lambda: "freed the caches" in server.log(), DEADLINE_S)
     # OM and SCM have three voters each, and a voter has two threads.
-    assert count_raft_threads() == 12
+    wait_until("the old threads to end", lambda: count_raft_threads() == 12)
 
 
 def test_a_disk_that_was_away_returns_without_a_restart(make_disk_server):

@@ -265,6 +265,7 @@ def test_lost_disks_are_rebuilt_and_fail_no_upload(make_disk_server):
     read_without(server, [server.disks[2:4]], bodies | writers.bodies)
 
 
+@pytest.mark.slow
 def test_a_shard_catches_up_with_deletions_that_its_disk_missed(make_disk_server):
     server = make_disk_server(6).start()
     bodies = put(server, [2 * MIB] * 6)

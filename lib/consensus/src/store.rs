@@ -26,6 +26,8 @@
 //!
 //! Not here: when a batch becomes durable (see `state`), what the rows mean (the state machine).
 
+mod gaps;
+
 use std::cell::OnceCell;
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
@@ -35,7 +37,7 @@ use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::StoreError;
-use crate::state::{AppliedProgress, StateDb, StateHealth};
+use crate::state::{AppliedProgress, CONSENSUS, StateDb, StateHealth};
 
 /// Bytes in front of each stored value: the row's CRC32C.
 const CRC_SIZE: usize = 4;
@@ -136,6 +138,16 @@ pub trait Rows {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError>;
 
+    /// Checks that no corrupt row may belong on the other side of `bound`. A scan does not see a row
+    /// whose key was corrupted to one outside its range, so a listing checks both ends of the range.
+    /// Only a [`ReadView`] of a state with corrupt rows has anything to check.
+    ///
+    /// # Errors
+    /// If there is such a row or the file fails.
+    fn check_bound(&self, _table: Table, _bound: &[u8]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Returns whether the row exists.
     ///
     /// # Errors
@@ -194,6 +206,8 @@ pub struct WriteBatch<'t> {
     scratch: Vec<u8>,
     undo: Vec<UndoRecord>,
     undo_hash: u128,
+    /// The records of the gaps of the rows that the current entry has discarded.
+    undo_gaps: Vec<Row>,
     /// `None` for a store in memory or a new file.
     health: Option<&'t StateHealth>,
 }
@@ -222,6 +236,7 @@ impl<'t> WriteBatch<'t> {
             scratch: Vec::new(),
             undo: Vec::new(),
             undo_hash: state_hash,
+            undo_gaps: Vec::new(),
             health: None,
         }
     }
@@ -298,6 +313,7 @@ impl<'t> WriteBatch<'t> {
 
         let stored =
             self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
+        self.undo_gaps.extend(gaps::forget(self.txn, table, &row_key)?);
         self.undo.push(UndoRecord { table, row_key, stored });
         self.written += 1;
         self.state_hash = self.hash_of_readable_rows()?;
@@ -320,6 +336,7 @@ impl<'t> WriteBatch<'t> {
     /// Starts an entry. The writes from here on can be rolled back together.
     pub fn begin_entry(&mut self) {
         self.undo.clear();
+        self.undo_gaps.clear();
         self.undo_hash = self.state_hash;
     }
 
@@ -336,6 +353,9 @@ impl<'t> WriteBatch<'t> {
     pub fn rollback_entry(&mut self) -> Result<(), StoreError> {
         while let Some(undo) = self.undo.pop() {
             self.restore(undo)?;
+        }
+        for record in self.undo_gaps.drain(..) {
+            gaps::restore(self.txn, record)?;
         }
         self.state_hash = self.undo_hash;
         Ok(())
@@ -373,7 +393,7 @@ impl<'t> WriteBatch<'t> {
                 return Err(error);
             }
             self.state_hash = self.state_hash.wrapping_sub(xxh3_128(scratch));
-        } else if let Err(error) = self.check_missing(table, &row_key) {
+        } else if let Err(error) = self.check_new(table, &row_key) {
             self.restore(UndoRecord { table, row_key, stored })?;
             return Err(error);
         }
@@ -383,24 +403,31 @@ impl<'t> WriteBatch<'t> {
         Ok(())
     }
 
-    /// Fails if a row that was not found exists under a damaged key.
+    /// Fails if a new row already exists under a corrupt key. Otherwise records the gap that the
+    /// row may split.
+    fn check_new(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
+        if !self.health.is_some_and(StateHealth::has_damaged_rows) {
+            return Ok(());
+        }
+        self.check_missing(table, row_key)?;
+        gaps::record(self.txn, self.open_at(table)?, table, row_key)
+    }
+
+    /// Fails if a row that was not found exists under a corrupt key.
     ///
-    /// A reader fails next to any damaged row. Here that would refuse every new row after it
-    /// forever, in tables whose keys ascend. So a neighbour counts only if its value fits its
-    /// checksum under the key that was looked for.
+    /// A reader fails next to any corrupt row. Here that would refuse every new row
+    /// after it forever, in tables whose keys ascend. So a corrupt row counts only if its value
+    /// fits its checksum under the key that was looked for.
     fn check_missing(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
         if !self.health.is_some_and(StateHealth::has_damaged_rows) {
             return Ok(());
         }
-        for row in neighbours(self.open_at(table)?, row_key)? {
-            let (found, stored) = row?;
-            if unseal_row(table.name, row_key, stored.value()).is_some() {
-                let error = table.corrupt(found.value());
-                report(self.health, &error);
-                return Err(error);
-            }
-        }
-        Ok(())
+        let mut corrupt = gaps::adjacent(self.open_at(table)?, table, row_key)?;
+        corrupt.extend(gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, row_key)?);
+        let Some(corrupt_key) = gaps::written_as(corrupt, table, row_key) else { return Ok(()) };
+        let error = table.corrupt(&corrupt_key);
+        report(self.health, &error);
+        Err(error)
     }
 
     fn restore(&mut self, undo: UndoRecord) -> Result<(), StoreError> {
@@ -540,10 +567,25 @@ impl Rows for ReadView {
         let Some(opened) = self.open_at(table)? else { return Ok(None) };
         let found =
             get_row(opened, table, row_key).inspect_err(|error| report(self.health(), error))?;
-        if found.is_none() && self.health().is_some_and(StateHealth::has_damaged_rows) {
-            check_neighbours(opened, table, row_key)?;
+        if found.is_some() || !self.health().is_some_and(StateHealth::has_damaged_rows) {
+            return Ok(found);
         }
-        Ok(found)
+
+        if let Some((corrupt_key, _)) = gaps::adjacent(opened, table, row_key)?.first() {
+            return Err(table.corrupt(corrupt_key));
+        }
+        // A recorded gap may include all future keys, so here the checksum must prove the key.
+        let recorded = gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, row_key)?;
+        gaps::written_as(recorded, table, row_key).map_or(Ok(None), |key| Err(table.corrupt(&key)))
+    }
+
+    fn check_bound(&self, table: Table, bound: &[u8]) -> Result<(), StoreError> {
+        if !self.health().is_some_and(StateHealth::has_damaged_rows) {
+            return Ok(());
+        }
+        self.get(table, bound)?;
+        let recorded = gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, bound)?;
+        recorded.first().map_or(Ok(()), |(corrupt_key, _)| Err(table.corrupt(corrupt_key)))
     }
 
     fn scan(
@@ -698,30 +740,6 @@ fn get_row(
         Some(guard) => Ok(Some(checked(table, row_key, guard.value())?.to_vec())),
         None => Ok(None),
     }
-}
-
-/// Checks the rows beside a key that was not found, because a damaged one may be the row that was
-/// looked for.
-fn check_neighbours(
-    opened: &OpenReadTable,
-    table: Table,
-    row_key: &[u8],
-) -> Result<(), StoreError> {
-    for row in neighbours(opened, row_key)? {
-        let (found, stored) = row?;
-        checked(table, found.value(), stored.value())?;
-    }
-    Ok(())
-}
-
-/// Returns the rows before and after a key.
-fn neighbours<'o>(
-    opened: &'o impl ReadableTable<&'static [u8], &'static [u8]>,
-    row_key: &[u8],
-) -> Result<impl Iterator<Item = StoredRow<'o>>, StoreError> {
-    let before = opened.range::<&[u8]>(..row_key)?.next_back();
-    let after = opened.range::<&[u8]>((Bound::Excluded(row_key), Bound::Unbounded))?.next();
-    Ok(before.into_iter().chain(after))
 }
 
 /// Returns `[from, to)` as redb's bounds, or `None` if it is empty. redb must not get a reversed

@@ -73,6 +73,7 @@ pub(crate) fn list_keys(
         [&base, start_name(prefix, delimiter, request.after.as_bytes()).as_slice()].concat();
 
     loop {
+        rows.check_bound(KEY, &from)?;
         let step = scan_page(rows, KEY, &from, &end, &mut |row_key, value| {
             if page.items.len() == max {
                 return Ok(Some(ScanEnd::Truncated));
@@ -94,7 +95,7 @@ pub(crate) fn list_keys(
                 page.is_truncated = true;
                 return Ok(page);
             }
-            ScanEnd::Done => return Ok(page),
+            ScanEnd::Done => return rows.check_bound(KEY, &end).map(|()| page),
         }
     }
 }

@@ -37,7 +37,11 @@ fn next_present(
     from: &[u8],
 ) -> Result<Option<KeyName>, StoreError> {
     let [from, prefix] = [from, prefix].map(|name| key_row_key(bucket, name));
-    let Some(row_key) = rows.first_row_key(KEY, &from, &end_of(&prefix))? else { return Ok(None) };
+    let end = end_of(&prefix);
+    rows.check_bound(KEY, &from)?;
+    let Some(row_key) = rows.first_row_key(KEY, &from, &end)? else {
+        return rows.check_bound(KEY, &end).map(|()| None);
+    };
     let key = KeyName::from_bytes(&row_key[size_of::<BucketId>()..]);
     key.map(Some).map_err(|_| corrupt(KEY, &row_key))
 }

@@ -49,6 +49,13 @@ impl<R: Rows> VersionCursor<'_, R> {
 
     fn fill(&mut self) -> Result<(), StoreError> {
         let Self { rows, table, base, from, end, read, step, .. } = self;
+        // `version` may be so sparse that one corrupt row would fail the listings of all buckets.
+        let check_bound = |bound: &[u8]| match *table {
+            KEY => rows.check_bound(KEY, bound),
+            _ => Ok(()),
+        };
+        check_bound(from)?;
+
         let mut fault = None;
         let mut count = 0;
         rows.scan(*table, &from.clone(), Some(end), &mut |row_key, value| {
@@ -67,6 +74,9 @@ impl<R: Rows> VersionCursor<'_, R> {
             }
         })?;
 
+        if count < *step {
+            check_bound(end)?;
+        }
         self.is_finished = count < self.step;
         self.step = (2 * self.step).min(ROWS_MAX);
         fault.map_or(Ok(()), Err)

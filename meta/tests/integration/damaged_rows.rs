@@ -35,6 +35,11 @@ fn state_file(dir: &Path) -> Option<PathBuf> {
 
 /// Flips a bit in the n-th row of a table.
 fn corrupt_row(dir: &TempDir, table: &str, at: usize) {
+    change_row(dir, table, at, |_, stored| *stored.last_mut().unwrap() ^= 1);
+}
+
+/// Changes the key or the stored value of the n-th row of a table, but not its checksum.
+fn change_row(dir: &TempDir, table: &str, at: usize, change: fn(&mut [u8], &mut [u8])) {
     let state = state_file(dir.path()).unwrap();
     let db = redb::Database::open(state).unwrap();
     let mut txn = db.begin_write().unwrap();
@@ -43,11 +48,12 @@ fn corrupt_row(dir: &TempDir, table: &str, at: usize) {
     {
         let definition = redb::TableDefinition::<&[u8], &[u8]>::new(table);
         let mut opened = txn.open_table(definition).unwrap();
-        let (row_key, mut stored) = {
+        let (mut row_key, mut stored) = {
             let (row_key, stored) = opened.iter().unwrap().nth(at).unwrap().unwrap();
             (row_key.value().to_vec(), stored.value().to_vec())
         };
-        *stored.last_mut().unwrap() ^= 1;
+        opened.remove(row_key.as_slice()).unwrap();
+        change(&mut row_key, &mut stored);
         opened.insert(row_key.as_slice(), stored.as_slice()).unwrap();
     }
 
@@ -227,6 +233,35 @@ async fn listed(fixture: &OmFixture, bucket: &BucketRef) -> Result<usize, CallEr
         max: 10,
     };
     fixture.call(list).await.map(|page| page.items.len())
+}
+
+#[tokio::test]
+async fn a_listing_does_not_omit_a_key_that_was_corrupted_out_of_its_bucket() {
+    let dir = TempDir::new().unwrap();
+    let scm = Arc::new(FakeScm::default());
+    let mut fixture = OmFixture::open_with(without_reclaim(&dir), scm.clone()).await;
+    let bucket = fixture.create_bucket("first").await;
+    let other = fixture.create_bucket("second").await;
+    let loan = fixture.loan(4).await;
+    fixture.put(&bucket, "a", vec![entry(&loan, 0, 10)]).await;
+    fixture.put(&bucket, "b", vec![entry(&loan, 1, 10)]).await;
+    fixture.put(&other, "c", vec![entry(&loan, 2, 10)]).await;
+    fixture.put(&other, "d", vec![entry(&loan, 3, 10)]).await;
+    fixture.om.shutdown().await;
+
+    change_row(&dir, "key", 3, |row_key, _| row_key[0] ^= 0x40);
+    let fixture = OmFixture::open_with(config(&dir), scm).await;
+    assert_eq!(damaged_rows(&fixture).await.count, 1);
+
+    assert!(matches!(
+        listed(&fixture, &other).await,
+        Err(CallError::Rejected(Rejection::DamagedRow))
+    ));
+    assert_eq!(listed(&fixture, &bucket).await.unwrap(), 2);
+
+    delete_damaged(&fixture, &other, "d").await.unwrap();
+    assert_eq!(listed(&fixture, &other).await.unwrap(), 1);
+    fixture.om.shutdown().await;
 }
 
 #[tokio::test]

@@ -12,8 +12,8 @@
 //! would end the process again and again.
 //!
 //! The damage may be in a row's key. Then a lookup of the right key finds nothing, although the row
-//! is there. So once there are damaged rows, a lookup that finds nothing also checks the
-//! neighbouring rows (see `store`).
+//! is there. So once there are damaged rows, a lookup that finds nothing also checks
+//! whether a corrupt row may have had that key (see `store`).
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

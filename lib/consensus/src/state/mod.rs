@@ -11,10 +11,11 @@
 //!                      "progress" -> [applied index, applied term, [hash high, hash low], voters,
 //!                                     learners, outgoing voters, next learners, auto leave,
 //!                                     installed, [member], [former raft id], position]
+//!                      "gap..."   -> the keys that a corrupt row may have had (see `store`)
 //!  every other table   the state machine's
 //! ```
 //!
-//! Both rows are MessagePack arrays behind a row checksum like any other; `docs/formats/state.md`
+//! These rows are MessagePack arrays behind a row checksum like any other; `docs/formats/state.md`
 //! has the bytes.
 //!
 //! Invariants:
@@ -75,9 +76,9 @@ pub(crate) const STATE_RUNS: &str = "state.runs";
 const HEADER_BYTES: u64 = 4096;
 
 /// The table of this module. No table of a state machine may have this name.
-const CONSENSUS: TableDefinition<'static, &'static [u8], &'static [u8]> =
+pub(crate) const CONSENSUS: TableDefinition<'static, &'static [u8], &'static [u8]> =
     TableDefinition::new("consensus");
-const CONSENSUS_NAME: &str = "consensus";
+pub(crate) const CONSENSUS_NAME: &str = "consensus";
 const IDENTITY: &[u8] = b"identity";
 const PROGRESS: &[u8] = b"progress";
 
@@ -1061,8 +1062,9 @@ mod tests {
         });
     }
 
-    #[test]
-    fn a_write_does_not_miss_a_row_whose_key_is_damaged() {
+    /// Returns a disk with the rows `apple`, `banana` and `cherry`, on which the key `banana` has
+    /// become `corrupt_key`.
+    fn disk_with_corrupt_key(corrupt_key: &[u8; 6]) -> SimulatedDisk {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
         for (index, row_key) in ["apple", "banana", "cherry"].into_iter().enumerate() {
@@ -1075,9 +1077,62 @@ mod tests {
 
         let keys = b"applebananacherry";
         for at in (0..image.len() - keys.len()).filter(|at| image[*at..].starts_with(keys)) {
-            disk.damage(STATE, at as u64 + 5, b"bbnana");
+            disk.damage(STATE, at as u64 + 5, corrupt_key);
         }
+        disk
+    }
 
+    #[test]
+    fn new_rows_do_not_hide_a_row_whose_key_is_corrupt() {
+        let cases: [(_, [&[u8]; 2]); 2] =
+            [(b"bzzzzz", [b"berry", b"bean"]), (b"azzzzz", [b"babaco", b"bacuri"])];
+        for (corrupt_key, new_keys) in cases {
+            let disk = disk_with_corrupt_key(corrupt_key);
+            let is_corrupt = |error: StoreError| match error {
+                StoreError::Corrupt { row_key, .. } => row_key == corrupt_key,
+                _ => false,
+            };
+            let write = |change: &dyn Fn(&mut WriteBatch<'_>)| {
+                let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
+                let txn = state.begin().unwrap();
+                let health = state.database().health();
+                change(&mut WriteBatch::new(&txn, TABLES, progress.state_hash).with_health(health));
+                txn.commit().unwrap();
+                state.checkpoint().unwrap();
+            };
+            let read = |check: &dyn Fn(&ReadView)| {
+                let (state, _) = StateFile::open(&config(&disk, TABLES)).unwrap();
+                check(&state.view().unwrap());
+            };
+
+            // Each new row lies between `banana` and the corrupt key. Each step restarts the state.
+            for new_key in new_keys {
+                write(&|batch| batch.put(FRUIT, new_key, b"value").unwrap());
+            }
+            read(&|view| {
+                assert!(view.get(FRUIT, b"banana").is_err_and(is_corrupt));
+                assert!(view.check_bound(FRUIT, b"ban").is_err_and(is_corrupt));
+                assert!(view.contains(FRUIT, new_keys[0]).unwrap());
+                for outside in [b"acai".as_slice(), b"durian"] {
+                    view.check_bound(FRUIT, outside).unwrap();
+                }
+            });
+            write(&|batch| {
+                assert!(batch.put(FRUIT, b"banana", b"new").is_err_and(is_corrupt));
+                batch.begin_entry();
+                assert!(batch.discard(FRUIT, b"banana").unwrap());
+                batch.rollback_entry().unwrap();
+            });
+            read(&|view| assert!(view.get(FRUIT, b"banana").is_err_and(is_corrupt)));
+
+            write(&|batch| assert!(batch.discard(FRUIT, b"banana").unwrap()));
+            read(&|view| assert_eq!(view.get(FRUIT, b"banana").unwrap(), None));
+        }
+    }
+
+    #[test]
+    fn a_write_does_not_miss_a_row_whose_key_is_damaged() {
+        let disk = disk_with_corrupt_key(b"bbnana");
         let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
         let txn = state.begin().unwrap();
         let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash)

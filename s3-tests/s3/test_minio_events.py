@@ -274,7 +274,8 @@ def test_the_stream_of_all_buckets_follows_new_ones(either):
 
 @pytest.mark.cluster
 def test_a_stream_needs_the_rights_of_a_watch_or_minios_action(server):
-    root = Caller(server)
+    # The first account may have another test's public bucket, to which every user may listen.
+    root = Caller(server).new_account()
     bucket, versioned = root.new_bucket(), root.new_bucket()
     set_versioning(root.s3, versioned, "Enabled")
     mine = {"StringLike": {"s3:prefix": "mine/*"}}
@@ -301,7 +302,7 @@ def test_a_stream_needs_the_rights_of_a_watch_or_minios_action(server):
         with Stream(user, name, prefix=prefix) as stream:
             assert stream.status == status, (statements, name, prefix)
 
-    with Stream(root.new_account(), bucket) as stream:
+    with Stream(Caller(server).new_account(), bucket) as stream:
         assert stream.status == 403
     anonymous = Raw(server.address).send("GET", f"/{bucket}?events={CHANGES[0]}", [("Host", "h")])
     assert anonymous.status == 403

@@ -169,6 +169,9 @@ fn kept(value: &HeaderValue) -> String {
 /// Returns a stored system header, byte for byte as it was sent. Returns None if the text is not a
 /// valid header value.
 pub(crate) fn stored_header_value(text: &str) -> Option<HeaderValue> {
+    if text.is_ascii() {
+        return HeaderValue::from_str(text).ok();
+    }
     HeaderValue::from_bytes(&bytes_of_text(text)?).ok()
 }
 

@@ -216,10 +216,7 @@ impl SignatureV4 {
         SignatureV4 {
             scheme,
             access_key: credential.access_key.to_owned(),
-            scope: format!(
-                "{}/{}/{}/{TERMINATOR}",
-                credential.day, credential.region, credential.service
-            ),
+            scope: [credential.day, credential.region, credential.service, TERMINATOR].join("/"),
             region_len: credential.region.len(),
             service: credential.service,
             timestamp,

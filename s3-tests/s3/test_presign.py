@@ -210,7 +210,7 @@ def test_the_checksum_in_the_url_of_a_part_is_compared(s3, raw, bucket, options)
 
     of_data, of_nothing = "rfPzYw", "AAAAAA"
     assert send(of_data, b"evil").code == "BadDigest"
-    assert send(of_data, b"", ("x-amz-checksum-crc32", "AAAAAA==")).code == "InvalidRequest"
+    assert send(of_data, b"", ("x-amz-checksum-crc32", "AAAAAA==")).code == "InvalidArgument"
     assert send("nonsense", b"data").code == "InvalidRequest"
     assert "Parts" not in s3.list_parts(Bucket=bucket, Key="k", UploadId=upload)
     assert send(of_data, b"data").header("x-amz-checksum-crc32") == "rfPzYw=="

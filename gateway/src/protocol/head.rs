@@ -12,8 +12,9 @@
 //! [`RequestContext::headers`]: crate::access::request::RequestContext::headers
 
 use http::header::{
-    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
-    HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, RANGE,
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
+    CONTENT_TYPE, EXPIRES, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
+    RANGE,
 };
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -58,7 +59,7 @@ const SIGNATURE_PARAMETERS: [&str; 8] = [
 ];
 
 /// Parameters that are not headers on AWS. The JavaScript SDK adds the checksum of an empty body to
-/// every upload URL. Only UploadPart looks at them.
+/// every upload URL. Only UploadPart looks at them, unless the URL lists them as signed headers.
 const IGNORED_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-amz-sdk-"];
 
 /// Headers that browsers send on their own, so a page cannot always send the value in the URL. The
@@ -132,8 +133,10 @@ pub(crate) fn with_query_headers(
             ));
         };
 
-        let is_ignored =
-            |name: &str| IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_ignored = |name: &str| {
+            IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+                && !is_signed_header(name, headers, query)
+        };
         if SIGNATURE_PARAMETERS.contains(&name.as_str()) || is_ignored(name.as_str()) {
             continue;
         }
@@ -151,6 +154,13 @@ pub(crate) fn with_query_headers(
         }
     }
     Ok(merged)
+}
+
+/// Returns whether a presigned URL or the `Authorization` header lists a header as signed.
+fn is_signed_header(name: &str, headers: &HeaderMap, query: &Query) -> bool {
+    let authorization = || headers.get(AUTHORIZATION)?.to_str().ok();
+    let list = query.get("X-Amz-SignedHeaders").or_else(authorization).unwrap_or("");
+    list.split([';', '=', ',', ' ']).any(|listed| listed == name)
 }
 
 fn stands_for_header(lower: &str, method: &Method, query: &Query) -> bool {

@@ -56,7 +56,10 @@ pub(crate) fn canonical_request(
     for name in signed_headers.split(';') {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
-        write_values(&parts.headers, name, &mut out);
+        match hoisted_value(parts, name) {
+            Some(value) => write_folded(&value, &mut out),
+            None => write_values(&parts.headers, name, &mut out),
+        }
         out.push(b'\n');
     }
     out.push(b'\n');
@@ -65,6 +68,18 @@ pub(crate) fn canonical_request(
     out.push(b'\n');
     out.extend_from_slice(payload.as_bytes());
     out
+}
+
+/// Returns the value of an `x-amz-*` header that is only in the query. The JavaScript SDK 2 moves
+/// such headers into a presigned URL and still lists them as signed. The gateway applies them like
+/// headers, and the signature covers the query, so omitting the header changes nothing.
+pub(crate) fn hoisted_value(parts: &Parts, name: &str) -> Option<Vec<u8>> {
+    let query = parts.uri.query()?;
+    if !name.starts_with("x-amz-") || parts.headers.contains_key(name) {
+        return None;
+    }
+    let (_, value) = uri::pairs(query).find(|(other, _)| uri::is_ignoring_case(other, name))?;
+    Some(uri::decoded_value(value).collect())
 }
 
 fn write_text(raw: &str, part: UriPart, form: UriForm, out: &mut Vec<u8>) {
@@ -117,16 +132,17 @@ pub(crate) fn write_values(headers: &HeaderMap, name: &str, out: &mut Vec<u8>) {
         if position > 0 {
             out.push(b',');
         }
-        let words = value
-            .as_bytes()
-            .split(|byte| matches!(byte, b' ' | b'\t'))
-            .filter(|word| !word.is_empty());
-        for (position, word) in words.enumerate() {
-            if position > 0 {
-                out.push(b' ');
-            }
-            out.extend_from_slice(word);
+        write_folded(value.as_bytes(), out);
+    }
+}
+
+fn write_folded(value: &[u8], out: &mut Vec<u8>) {
+    let words = value.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
+    for (position, word) in words.enumerate() {
+        if position > 0 {
+            out.push(b' ');
         }
+        out.extend_from_slice(word);
     }
 }
 

@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING};
 use http::request::Parts;
 
-use crate::canonical::{UriForm, canonical_request};
+use crate::canonical::{UriForm, canonical_request, hoisted_value};
 use crate::chunk::ChunkSigner;
 use crate::date;
 use crate::error::{AuthError, SignatureMismatch, clip};
@@ -594,7 +594,10 @@ fn query_payload(
 ) -> Result<PayloadMode, AuthError> {
     let header = parse::payload_header(&parts.headers)?;
     if signed_headers.split(';').any(|name| name == X_AMZ_CONTENT_SHA256) {
-        return Ok(header.unwrap_or(PayloadMode::Unsigned));
+        return match hoisted_value(parts, X_AMZ_CONTENT_SHA256) {
+            Some(value) => PayloadMode::parse(&String::from_utf8_lossy(&value)),
+            None => Ok(header.unwrap_or(PayloadMode::Unsigned)),
+        };
     }
 
     let payload = parameter.map(PayloadMode::parse).transpose()?.unwrap_or(PayloadMode::Unsigned);

@@ -320,8 +320,11 @@ fn tags(
     Some(tags)
 }
 
+/// Returns the value that the gateway applies, which may be in the query under any spelling.
 fn header(head: &Parts, name: &str) -> Option<String> {
-    head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+    let sent = head.headers.get(name).map(|value| value.as_bytes().to_vec());
+    let value = sent.or_else(|| crate::canonical::hoisted_value(head, name))?;
+    Some(String::from_utf8_lossy(&value).into_owned())
 }
 
 pub(super) fn parameter(query: &str, name: &str) -> Option<String> {

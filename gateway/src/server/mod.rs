@@ -14,6 +14,7 @@
 //! Not here: what a request does (see `service`), the minimum speed of bodies (see
 //! `request_body`).
 
+mod header_case;
 mod in_process;
 mod rate_limits;
 mod timeouts;
@@ -54,6 +55,7 @@ use crate::log_delivery;
 use crate::logs::access_log::AccessLogCheck;
 use crate::metrics;
 use crate::protocol::response::on_body_end;
+use crate::server::header_case::HeaderCase;
 use crate::server::in_process::InProcessDial;
 use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
 use crate::service;
@@ -77,8 +79,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the last access logs of buckets may take at shutdown.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The response to a connection above the limit.
-const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\ncontent-type: application/xml\r\n\
-                          retry-after: 1\r\nconnection: close\r\ncontent-length: 118\r\n\r\n\
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\nContent-Type: application/xml\r\n\
+                          Retry-After: 1\r\nConnection: close\r\nContent-Length: 118\r\n\r\n\
                           <Error><Code>SlowDown</Code><Message>Please reduce your request rate: \
                           too many connections are open.</Message></Error>";
 
@@ -190,6 +192,7 @@ async fn serve(
     let charged = Budget::new(connections_max - connections_max / UNCHARGED_PART);
     let pending = PendingConnections::new(connections_max / UNAUTHENTICATED_PART);
     let service = service::new(gateway.clone());
+    let header_case = Arc::new(HeaderCase::of_aws().await?);
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
 
@@ -238,6 +241,7 @@ async fn serve(
         let connection = Box::pin(serve_connection(
             gateway.clone(),
             service.clone(),
+            header_case.clone(),
             stream,
             tls.clone(),
             shutdown.clone(),
@@ -284,6 +288,7 @@ async fn evicted(pending_slot: Option<PendingSlot>) {
 async fn serve_connection(
     gateway: Arc<Gateway>,
     service: impl HttpService,
+    header_case: Arc<HeaderCase>,
     stream: Connection,
     tls: Option<Arc<Tls>>,
     shutdown: CancellationToken,
@@ -316,10 +321,13 @@ async fn serve_connection(
         phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
         request.extensions_mut().insert(info.clone());
 
-        let phase = phase.clone();
+        let (phase, header_case) = (phase.clone(), header_case.clone());
         let set_idle = move |_| phase.store(IDLE, Ordering::Release);
         let response = service.handle(request.map(Body::new));
-        response.map_ok(|response| response.map(|body| on_body_end(body, set_idle)))
+        response.map_ok(move |mut response| {
+            header_case.apply(response.extensions_mut());
+            response.map(|body| on_body_end(body, set_idle))
+        })
     });
 
     let mut connection = pin!(builder.serve_connection(io, service));
@@ -344,6 +352,6 @@ mod tests {
     fn refusal_says_its_length() {
         let text = std::str::from_utf8(TOO_MANY).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
+        assert!(head.contains(&format!("Content-Length: {}", body.len())), "{}", body.len());
     }
 }

@@ -247,8 +247,8 @@ async fn the_router_adds_no_headers_to_empty_responses() {
     ] {
         let response = raw_response(address, call).await;
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
-        assert_eq!(response.contains("\ncontent-length: 0"), has_length, "{response}");
-        assert!(!response.contains("\nallow:") && !response.contains("chunked"), "{response}");
+        assert_eq!(response.contains("\nContent-Length: 0"), has_length, "{response}");
+        assert!(!response.contains("\nAllow:") && !response.contains("chunked"), "{response}");
     }
 
     shutdown.cancel();

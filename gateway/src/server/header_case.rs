@@ -1,0 +1,79 @@
+//! Spells the names of response headers as AWS does.
+//!
+//! HTTP header names are case-insensitive, and hyper writes them in lower case. But some clients
+//! compare them exactly: samtools 1.16 looks for `ETag`, and the Java SDK 1.7 reports a length of 0
+//! unless it finds `Content-Length`. hyper's title case would give `Etag` and `X-Amz-Meta-A`.
+//!
+//! hyper writes any spelling that a response carries in a private extension, which only its parser
+//! creates. So it parses one request with these names at startup, and each response gets a clone of
+//! that request's extensions. Other names, such as `x-amz-*`, stay in lower case.
+
+use std::convert::Infallible;
+use std::io;
+
+use axum::body::Body;
+use http::{Extensions, Request, Response};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+
+/// A request with all standard headers that a response can have. `Content-Length` must precede
+/// `Transfer-Encoding`, or the parser skips it.
+const SPELLINGS: &str = "GET / HTTP/1.1\r\n\
+    Accept-Ranges:\r\n\
+    Access-Control-Allow-Credentials:\r\n\
+    Access-Control-Allow-Headers:\r\n\
+    Access-Control-Allow-Methods:\r\n\
+    Access-Control-Allow-Origin:\r\n\
+    Access-Control-Expose-Headers:\r\n\
+    Access-Control-Max-Age:\r\n\
+    Allow:\r\n\
+    Cache-Control:\r\n\
+    Connection: close\r\n\
+    Content-Disposition:\r\n\
+    Content-Encoding:\r\n\
+    Content-Language:\r\n\
+    Content-Length: 0\r\n\
+    Content-Range:\r\n\
+    Content-Type:\r\n\
+    Date:\r\n\
+    ETag:\r\n\
+    Expires:\r\n\
+    Last-Modified:\r\n\
+    Location:\r\n\
+    Retry-After:\r\n\
+    Server:\r\n\
+    Transfer-Encoding: chunked\r\n\
+    Vary:\r\n\
+    \r\n\
+    0\r\n\r\n";
+
+/// The spellings of header names, in the form that hyper reads.
+pub(super) struct HeaderCase(Extensions);
+
+impl HeaderCase {
+    pub(super) async fn of_aws() -> io::Result<Self> {
+        let parsed = Mutex::new(None);
+        let keep_extensions = service_fn(|request: Request<hyper::body::Incoming>| {
+            *parsed.lock() = Some(request.into_parts().0.extensions);
+            std::future::ready(Ok::<_, Infallible>(Response::new(Body::empty())))
+        });
+
+        let connection = TokioIo::new(tokio::io::join(SPELLINGS.as_bytes(), tokio::io::sink()));
+        let mut builder = http1::Builder::new();
+        builder.preserve_header_case(true).half_close(true);
+        builder.serve_connection(connection, keep_extensions).await.map_err(io::Error::other)?;
+
+        let extensions = parsed.into_inner().ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(Self(extensions))
+    }
+
+    /// Makes hyper write a response with these spellings.
+    pub(super) fn apply(&self, response: &mut Extensions) {
+        let own = std::mem::replace(response, self.0.clone());
+        if !own.is_empty() {
+            response.extend(own);
+        }
+    }
+}

@@ -406,7 +406,9 @@ fn expected_size(headers: &HeaderMap) -> Result<Option<u64>, S3Error> {
 }
 
 fn read_parts(body: &[u8]) -> Result<XmlElement, S3Error> {
-    xml::read(body, "CompleteMultipartUpload", PARTS_MAX as usize * ELEMENTS_PER_ENTRY_MAX)
+    // Some clients use the name that the element's type has in AWS's API model.
+    let elements_max = PARTS_MAX as usize * ELEMENTS_PER_ENTRY_MAX;
+    xml::read_with_alias(body, "CompleteMultipartUpload", "CompletedMultipartUpload", elements_max)
 }
 
 /// Returns the parts that the body lists. They must be in ascending order without duplicates.
@@ -444,7 +446,8 @@ fn completed_part(element: &XmlElement) -> Result<CompletedPart, S3Error> {
         }
     }
 
-    Ok(CompletedPart { part, etag: Etag::parse(etag), checksum })
+    // Some clients add quotes to an ETag that already has them.
+    Ok(CompletedPart { part, etag: Etag::parse(etag.trim().trim_matches('"')), checksum })
 }
 
 /// AbortMultipartUpload: ends an upload and frees its parts.

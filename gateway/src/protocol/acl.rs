@@ -259,7 +259,7 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<UnresolvedAcl>, S
         }
     }
 
-    let Some(canned) = headers.get(CANNED_HEADER) else {
+    let Some(canned) = headers.get(CANNED_HEADER).filter(|value| !value.is_empty()) else {
         return Ok(has_grants.then_some(UnresolvedAcl::Grants(grants)));
     };
     let text = canned.to_str().unwrap_or("").trim();

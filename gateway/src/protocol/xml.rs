@@ -111,6 +111,16 @@ pub(crate) fn children<'a, const N: usize>(
 
 /// Parses a body of at most `elements_max` elements whose root element is called `root`.
 pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<XmlElement, S3Error> {
+    read_with_alias(body, root, root, elements_max)
+}
+
+/// Like [`read`], but the root element may also be called `alias`.
+pub(crate) fn read_with_alias(
+    body: &[u8],
+    root: &str,
+    alias: &str,
+    elements_max: usize,
+) -> Result<XmlElement, S3Error> {
     let text =
         std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
@@ -121,7 +131,7 @@ pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<XmlEl
         ))
     })?;
 
-    if element.name == root {
+    if element.name == root || element.name == alias {
         Ok(element)
     } else {
         Err(S3Error::malformed_xml(format!("the root element must be {root}")))

@@ -2,16 +2,20 @@
 
 import concurrent.futures
 import datetime
+import email.utils
+import time
 import urllib.parse
 
 import pytest
 
 from harness.clients import body_of, keys_of, pattern, put, refusal, set_versioning
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
+from harness.raw import Raw
 from harness.replicas import contents, listing, replicate
 from harness.running import run
 from harness.snapshots import bodies_of, set_quota
 from harness.targets import Stream, key_of
+from harness.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -28,9 +32,9 @@ def rename(s3, bucket, old="a", new="b", **more):
 
 
 def described(s3, bucket, key, **more):
-    """Returns all that HeadObject tells, except for the time."""
+    """Returns all that HeadObject tells."""
     head = s3.head_object(Bucket=bucket, Key=key, ChecksumMode="ENABLED", **more)
-    return head | {"LastModified": None, "ResponseMetadata": None}
+    return head | {"ResponseMetadata": None}
 
 
 @pytest.mark.parametrize("size", [0, 10, 1_200_000])
@@ -46,6 +50,47 @@ def test_an_object_keeps_all_but_its_name(s3, bucket, size):
     assert described(s3, bucket, new) == before
     assert s3.get_object_tagging(Bucket=bucket, Key=new)["TagSet"] == [{"Key": "t", "Value": "1"}]
     assert rename(s3, bucket, old, new) == MISSING
+
+
+def put_old(server, bucket, key, body):
+    """Writes an object whose modification time is `PAST`."""
+    header = ("x-amz-ferrozone-last-modified", PAST.isoformat())
+    assert Raw(server.address).request("PUT", f"/{bucket}/{key}", [header], body).status == 200
+
+
+@pytest.mark.parametrize("versioning", [None, "Enabled", "Suspended"])
+def test_the_time_stays_but_lifecycle_rules_count_from_the_rename(server, s3, bucket, versioning):
+    if versioning:
+        set_versioning(s3, bucket, versioning)
+    put_old(server, bucket, "a", b"old")
+    put(s3, bucket, "trash/b", b"replaced")
+    rule = {"Status": "Enabled", "Prefix": "trash/", "Expiration": {"Days": 30}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    earliest = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=29)
+
+    assert rename(s3, bucket, "a", "trash/b") == OK
+    head = s3.head_object(Bucket=bucket, Key="trash/b")
+    assert head["LastModified"] == PAST
+    assert email.utils.parsedate_to_datetime(head["Expiration"].split('"')[1]) > earliest
+
+    # It keeps its place among the versions when a newer one comes and goes.
+    if versioning == "Enabled":
+        newer = put(s3, bucket, "trash/b", b"newer")["VersionId"]
+        s3.delete_object(Bucket=bucket, Key="trash/b", VersionId=newer)
+    assert bodies_of(s3, bucket) == {"trash/b": b"old"}
+
+
+def test_restore_goes_back_to_before_a_rename(run, server, s3, versioned):
+    put_old(server, versioned, "a", b"a")
+    put_old(server, versioned, "c", b"c")
+    put(s3, versioned, "b", b"b")
+    # Versions have their time in whole seconds.
+    then = datetime.datetime.now(datetime.UTC)
+    wait_until("a second", lambda: time.time() > then.timestamp() + 1)
+    assert rename(s3, versioned) == rename(s3, versioned, "c", "d") == OK
+
+    run("restore", f"s3://{versioned}/", "--at", then.isoformat())
+    assert bodies_of(s3, versioned) == {"a": b"a", "b": b"b", "c": b"c"}
 
 
 def test_the_aws_cli(client_environment, s3, bucket):
@@ -99,12 +144,12 @@ def test_bad_requests_change_nothing(raw, s3, locked):
 def test_conditions(s3, bucket, side, key, name):
     etags = {it: put(s3, bucket, it, it.encode())["ETag"] for it in "ab"}
     own, (other,) = etags.pop(key), etags.values()
-    time = s3.head_object(Bucket=bucket, Key=key)["LastModified"]
+    modified = s3.head_object(Bucket=bucket, Key=key)["LastModified"]
     fails, holds = {
         "IfMatch": (other, own),
         "IfNoneMatch": (own, other),
-        "IfModifiedSince": (time, PAST),
-        "IfUnmodifiedSince": (PAST, time),
+        "IfModifiedSince": (modified, PAST),
+        "IfUnmodifiedSince": (PAST, modified),
     }[name]
 
     assert rename(s3, bucket, **{side + name: fails}) == FAILED
@@ -317,3 +362,18 @@ def test_it_is_replicated(make_server, server, s3):
     target.wait_until_idle()
     assert bodies_of(s3, bucket) == {"b": b"kept"}
     assert contents(s3, bucket) == contents(first.s3, bucket)
+
+
+@pytest.mark.one_directory
+def test_an_old_object_replaces_a_newer_one_at_the_other_site_too(make_server, server, s3):
+    first = Caller(make_server().start())
+    bucket = first.new_bucket()
+    target = replicate(first.server, bucket, server, bucket)
+    put_old(first.server, bucket, "a", b"old")
+    put(first.s3, bucket, "b", b"newer")
+    target.wait_until_idle()
+
+    assert rename(first.s3, bucket) == OK
+    target.wait_until_idle()
+    assert body_of(s3, bucket, "b") == b"old"
+    assert s3.head_object(Bucket=bucket, Key="b")["LastModified"] == PAST

@@ -163,6 +163,7 @@ fn key_blocks() -> KeyBlocks {
         checksum: None,
         version: None,
         arrived_ms: None,
+        renamed_ms: None,
     };
 
     let info = KeyInfo {

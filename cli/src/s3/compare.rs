@@ -241,6 +241,7 @@ mod tests {
                         size_bytes: 0,
                         etag: String::new(),
                         last_modified: String::new(),
+                        renamed: None,
                     };
                     let content = FileOrObject::Object(S3Address::new("b", name), object);
                     Ok(ListingEntry::Item(SyncItem { name: name.to_owned(), content }))

@@ -24,7 +24,7 @@ use futures_util::stream::{self, Peekable, StreamExt};
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
 use jiff::{Timestamp, Zoned};
-use mirror::listing::time_of;
+use mirror::listing::current_since;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
 use tokio::sync::OnceCell;
 
@@ -162,9 +162,9 @@ impl RestorePoint {
             Self::Undelete => Ok(!version.is_delete_marker),
             Self::At(time) | Self::ArrivedBy(time) => {
                 let arrived =
-                    version.arrived.as_ref().filter(|_| matches!(self, Self::ArrivedBy(_)));
+                    version.arrived.as_deref().filter(|_| matches!(self, Self::ArrivedBy(_)));
                 let modified: Timestamp =
-                    arrived.unwrap_or(&version.last_modified).parse().with_context(|| {
+                    arrived.unwrap_or(version.current_since()).parse().with_context(|| {
                         format!(
                             "read the time of version {} of {}",
                             version.version_id,
@@ -199,7 +199,7 @@ enum RestoreAction {
 
 /// Returns the time of a version in whole seconds, which is all that most listings tell.
 fn second_of(version: &VersionEntry) -> Option<i64> {
-    time_of(version).map(Timestamp::as_second)
+    current_since(version).map(Timestamp::as_second)
 }
 
 impl RestoreCandidate {
@@ -213,7 +213,7 @@ impl RestoreCandidate {
     fn add(&mut self, version: VersionEntry, point: RestorePoint) -> anyhow::Result<()> {
         // Replicas can arrive out of their order, so a late one gives way to a later time.
         let is_better = self.chosen.as_ref().is_none_or(|chosen| {
-            point.is_before_arrival(chosen) && time_of(&version) > time_of(chosen)
+            point.is_before_arrival(chosen) && current_since(&version) > current_since(chosen)
         });
         if is_better && point.accepts(&version)? {
             self.chosen = Some(version);
@@ -355,7 +355,7 @@ impl KeyRestorer<'_> {
                 if !self.is_dry_run {
                     s3.restore_version(bucket, &version, if_unchanged(&latest)?).await?;
                 }
-                Ok(KeyOutcome::Restored(format!("as of {}", version.last_modified)))
+                Ok(KeyOutcome::Restored(format!("as of {}", version.current_since())))
             }
             RestoreAction::Delete => {
                 if !self.is_dry_run {

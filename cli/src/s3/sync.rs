@@ -435,6 +435,7 @@ mod tests {
             size_bytes: 1,
             etag: etag.to_owned(),
             last_modified: format!("2026-01-01T00:00:{second:02}.000Z"),
+            renamed: None,
         };
         assert_eq!(is_same_by_listing(&object("a", 2), &object("a", 1)), Some(true));
         assert_eq!(is_same_by_listing(&object("a", 1), &object("b", 2)), Some(false));

@@ -165,15 +165,18 @@ fn last_name(page: &KeyPage) -> &str {
 /// Writes the time of an entry. MinIO's has milliseconds. Without them, `mc mirror` takes a file
 /// for newer than the copy that it made in the same second.
 pub(super) fn write_time(xml: &mut XmlWriter, context: &RequestContext, modified_ms: UnixMs) {
-    let time = match context.gateway.config.minio {
-        Some(_) => response::iso_date_ms(modified_ms),
-        None => response::iso_date(modified_ms),
-    };
-    xml.text("LastModified", &time);
+    xml.text("LastModified", &time_text(context, modified_ms));
+}
+
+fn time_text(context: &RequestContext, time_ms: UnixMs) -> String {
+    match context.gateway.config.minio {
+        Some(_) => response::iso_date_ms(time_ms),
+        None => response::iso_date(time_ms),
+    }
 }
 
 /// Writes the elements of an entry that stand between its time and its owner.
-pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
+pub(super) fn write_head(xml: &mut XmlWriter, context: &RequestContext, head: &KeyHead) {
     xml.open("ETag");
     xml.raw("&quot;");
     xml.escaped(&head.etag.to_string());
@@ -184,6 +187,10 @@ pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
         xml.text("ChecksumType", kind.name());
     }
     xml.number("Size", head.size);
+    // Our own element, by which `restore --at`, `mirror` and replication date a renamed object.
+    if let Some(renamed_ms) = head.renamed_ms {
+        xml.text("FerrozoneRenamed", &time_text(context, renamed_ms));
+    }
 }
 
 fn write_contents(
@@ -199,7 +206,7 @@ fn write_contents(
         xml.open("Contents");
         xml.text("Key", &encoding.show(key.as_str()));
         write_time(xml, context, head.modified_ms);
-        write_head(xml, head);
+        write_head(xml, context, head);
         if let Some(owners) = owners {
             xml.owner("Owner", owners.of(&head.owner));
         }

@@ -76,7 +76,7 @@ pub(crate) async fn list_object_versions(
                 xml.text("VersionId", &id(head.name()));
                 xml.boolean("IsLatest", *is_latest);
                 write_time(&mut xml, context, head.modified_ms);
-                write_object(&mut xml, head, &owners);
+                write_object(&mut xml, context, head, &owners);
                 write_arrival(&mut xml, head.arrived_ms);
                 metadata::write(&mut xml, &details, position);
                 xml.close("Version");
@@ -113,8 +113,13 @@ fn write_arrival(xml: &mut XmlWriter, arrived_ms: Option<wire::clock::UnixMs>) {
     }
 }
 
-fn write_object(xml: &mut XmlWriter, head: &KeyHead, owners: &ObjectOwners) {
-    write_head(xml, head);
+fn write_object(
+    xml: &mut XmlWriter,
+    context: &RequestContext,
+    head: &KeyHead,
+    owners: &ObjectOwners,
+) {
+    write_head(xml, context, head);
     xml.owner("Owner", owners.of(&head.owner));
     xml.text("StorageClass", head.storage_class.name());
 }

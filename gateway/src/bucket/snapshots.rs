@@ -70,7 +70,8 @@ pub(crate) async fn diff(context: &Arc<RequestContext>, _: BodySource) -> Handle
     let page = context.with_bucket(read).await?;
 
     let object = |head: KeyHead| {
-        let (etag, modified) = (head.etag.to_string(), iso_date_ms(head.modified_ms));
+        let etag = head.etag.to_string();
+        let modified = iso_date_ms(head.renamed_ms.unwrap_or(head.modified_ms));
         json!({"size_bytes": head.size, "etag": etag, "modified": modified})
     };
     let changes = page.keys.into_iter().map(|KeyDifference { key, old, new }| {

@@ -120,7 +120,10 @@ pub(crate) async fn commit_object(
         blocks.committed();
         let checksum = response_checksum(checksums, algorithm);
         let (tags, modified_ms) = (&new.settings.tags, committed.modified_ms);
-        let since_ms = if context.arguments.is_replica { context.received_ms } else { modified_ms };
+        let since_ms = match context.arguments.is_replica {
+            true => context.received_ms,
+            false => context.arguments.renamed_ms().unwrap_or(modified_ms),
+        };
         let expiration = of_object(&context.gateway, &bucket, key, size, tags, since_ms).await;
         let encryption = new.attributes.encryption.clone();
         Ok(CommittedObject { etag, modified_ms, version_id, checksum, expiration, encryption })

@@ -38,6 +38,9 @@ use crate::protocol::{headers, lock, tags};
 /// It begins with `x-amz-`, so a signature must cover it and nobody can add it to a presigned URL.
 pub(crate) const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 
+/// Our own header that accompanies [`LAST_MODIFIED`] if the version was renamed in the other store.
+const RENAMED: &str = "x-amz-ferrozone-renamed";
+
 /// Our own query parameter, which names a snapshot of the bucket.
 pub(crate) const SNAPSHOT_NAME: &str = "snapshotName";
 
@@ -73,7 +76,7 @@ pub(crate) enum Argument {
     /// `x-amz-metadata-directive` and `x-amz-tagging-directive`, with `x-amz-tagging` if the tags
     /// are replaced.
     Directives,
-    /// [`LAST_MODIFIED`].
+    /// [`LAST_MODIFIED`] and [`RENAMED`].
     Modified,
     /// [`REPLICA_HEADER`].
     Replica,
@@ -106,6 +109,7 @@ pub(crate) struct Arguments {
     pub(crate) replaces_metadata: Option<bool>,
     pub(crate) replaces_tags: bool,
     pub(crate) modified_ms: Option<UnixMs>,
+    renamed_ms: Option<UnixMs>,
     pub(crate) is_replica: bool,
     pub(crate) snapshot: Option<SnapshotName>,
     /// Derived from `acl` for the authorizer.
@@ -193,7 +197,10 @@ impl Arguments {
             }
             Argument::Replica => self.is_replica = headers.contains_key(REPLICA_HEADER),
             Argument::Modified => {
-                self.modified_ms = text(headers, LAST_MODIFIED).map(modified_ms).transpose()?;
+                self.modified_ms = time_header(headers, LAST_MODIFIED)?;
+                if self.modified_ms.is_some() {
+                    self.renamed_ms = time_header(headers, RENAMED)?;
+                }
             }
         }
         Ok(())
@@ -201,11 +208,12 @@ impl Arguments {
 
     /// Returns the time that a new version had in another store.
     pub(crate) fn given_time(&self) -> Option<GivenTime> {
-        let given_ms = self.modified_ms?;
-        Some(match self.is_replica {
-            true => GivenTime::Replica((given_ms,)),
-            false => GivenTime::Moved(given_ms),
-        })
+        Some(GivenTime::new(self.modified_ms?, self.renamed_ms, self.is_replica))
+    }
+
+    /// Returns when the new version was renamed in another store.
+    pub(crate) fn renamed_ms(&self) -> Option<UnixMs> {
+        self.renamed_ms
     }
 
     /// Returns the arguments of a listing as the authorizer takes them.
@@ -274,11 +282,14 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or(""))
 }
 
-fn modified_ms(given: &str) -> Result<UnixMs, S3Error> {
-    auth::parse_iso_time(given).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(|| {
-        let message = "The modification time must be in ISO 8601 format, and not before 1970.";
-        S3Error::invalid_argument(message, LAST_MODIFIED, given)
-    })
+fn time_header(headers: &HeaderMap, name: &str) -> Result<Option<UnixMs>, S3Error> {
+    let parse = |given| {
+        auth::parse_iso_time(given).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(|| {
+            let message = "The modification time must be in ISO 8601 format, and not before 1970.";
+            S3Error::invalid_argument(message, name, given)
+        })
+    };
+    text(headers, name).map(parse).transpose()
 }
 
 /// Reads a directive of a copy, and returns whether it is `REPLACE`.

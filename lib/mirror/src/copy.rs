@@ -55,6 +55,8 @@ const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 /// The header by which Ferrozone lets a copy keep its time. Other servers ignore it.
 const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
+/// Accompanies [`LAST_MODIFIED`] with the time of the version's rename.
+const RENAMED: &str = "x-amz-ferrozone-renamed";
 
 /// Headers of an object that its copy gets too, besides the metadata.
 const COPIED_HEADERS: [HeaderName; 7] = [
@@ -177,6 +179,9 @@ impl VersionCopier<'_> {
             && copies_time
         {
             condition.insert(LAST_MODIFIED, HeaderValue::from_str(&time.to_string())?);
+            if let Some(renamed) = &version.renamed {
+                condition.insert(RENAMED, HeaderValue::from_str(renamed)?);
+            }
         }
         match current {
             Some(etag) => condition.insert(IF_MATCH, HeaderValue::from_str(etag)?),

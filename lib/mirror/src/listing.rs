@@ -20,6 +20,11 @@ pub fn time_of(version: &VersionEntry) -> Option<Timestamp> {
     version.last_modified.parse().ok()
 }
 
+/// Returns when a version became the current one of its key, by a write or by a rename.
+pub fn current_since(version: &VersionEntry) -> Option<Timestamp> {
+    version.current_since().parse().ok()
+}
+
 /// Returns the id of a version. Without versions, an object has the id `null`.
 pub fn id_of(version: &VersionEntry) -> &str {
     if version.version_id.is_empty() { "null" } else { &version.version_id }
@@ -52,6 +57,7 @@ impl ListingPages<'_> {
             key: object.key,
             is_latest: true,
             last_modified: object.last_modified,
+            renamed: object.renamed,
             size_bytes: object.size_bytes,
             etag: object.etag,
             ..VersionEntry::default()

@@ -28,7 +28,7 @@ use crate::bandwidth::{Bandwidth, Transfer};
 use crate::copy::{
     CopyMark, ENCRYPTION, KMS_KEY, NeedsCustomerKey, REPLICA_OF, STORAGE_CLASS, VersionCopier,
 };
-use crate::listing::{id_of, time_of};
+use crate::listing::{current_since, id_of};
 use crate::lock::VersionLock;
 use crate::plan::{Deletions, Mode, Origin, PlannedObject, Step, pair, plan};
 use crate::remote::RemoteBucket;
@@ -372,7 +372,7 @@ impl KeyReplication<'_> {
         let noncurrent_copies = copies.iter().rev().skip(1).flatten().count();
         for at in older {
             // A version that no rule can have removed yet was lost in another way.
-            let replaced = time_of(&source.entries[at + 1]);
+            let replaced = current_since(&source.entries[at + 1]);
             let replaced_ms = replaced.and_then(|time| u64::try_from(time.as_millisecond()).ok());
             let is_due = |rule: &NoncurrentExpiration| {
                 replaced_ms.is_some_and(|since_ms| Day::REAL.later(since_ms, rule.days) <= now_ms)
@@ -550,7 +550,7 @@ async fn list_versions(
 
 /// Returns the origin of a version that is no replica.
 fn own_origin(entry: &VersionEntry) -> Origin {
-    let rank = time_of(entry).map_or(0, |time| time.as_millisecond());
+    let rank = current_since(entry).map_or(0, |time| time.as_millisecond());
     // Many writes have the id `null`.
     let id = match id_of(entry) {
         "null" => format!("null-{}-{}", rank / 1000, entry.etag.trim_matches('"')),

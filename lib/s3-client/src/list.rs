@@ -35,6 +35,8 @@ pub struct ObjectEntry {
     pub etag: String,
     /// When it was last written, in the server's format.
     pub last_modified: String,
+    /// When a rename gave it this key, if Ferrozone says so. A rename keeps `last_modified`.
+    pub renamed: Option<String>,
 }
 
 /// One page of a listing.
@@ -119,6 +121,7 @@ fn page(document: xml::ListBucketResult) -> Result<ListPage, Error> {
             size_bytes: entry.size,
             etag: entry.etag,
             last_modified: entry.last_modified,
+            renamed: entry.ferrozone_renamed,
         });
     }
     for group in document.common_prefixes {

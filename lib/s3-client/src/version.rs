@@ -46,6 +46,8 @@ pub struct VersionEntry {
     /// When it arrived, if Ferrozone says so. It does for replicas and delete markers that have
     /// their times from another store.
     pub arrived: Option<String>,
+    /// When a rename gave it this key, if Ferrozone says so. A rename keeps `last_modified`.
+    pub renamed: Option<String>,
 }
 
 /// A listing of versions whose pages are fetched one by one.
@@ -221,6 +223,11 @@ impl S3Client {
 }
 
 impl VersionEntry {
+    /// Returns when it became the current version of its key, in the server's format.
+    pub fn current_since(&self) -> &str {
+        self.renamed.as_deref().unwrap_or(&self.last_modified)
+    }
+
     /// Returns the query that names the version.
     pub(crate) fn query(&self) -> Vec<(&str, &str)> {
         let named =
@@ -307,6 +314,7 @@ fn entry(version: xml::Version, is_delete_marker: bool) -> VersionEntry {
         size_bytes: version.size,
         etag: version.etag,
         arrived: version.ferrozone_arrived,
+        renamed: version.ferrozone_renamed,
         storage_class: version.storage_class,
     }
 }

@@ -40,6 +40,7 @@ pub(crate) struct Contents {
     pub(crate) etag: String,
     #[serde(default)]
     pub(crate) last_modified: String,
+    pub(crate) ferrozone_renamed: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -83,6 +84,7 @@ pub(crate) struct Version {
     #[serde(default)]
     pub(crate) storage_class: String,
     pub(crate) ferrozone_arrived: Option<String>,
+    pub(crate) ferrozone_renamed: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -75,6 +75,7 @@ impl Apply for CopyKey {
                     storage_class: self.storage_class,
                     version: None,
                     arrived_ms: None,
+                    renamed_ms: None,
                     ..source.head
                 },
                 rest: KeyRest {
@@ -145,7 +146,13 @@ pub(super) fn as_stored(txn: &Txn, bucket: &Bucket, source: KeyRow) -> Result<Ke
 
     let state = KeyState { settings, ..KeyState::default() };
     Ok(KeyRow {
-        head: KeyHead { modified_ms: txn.modified_ms, version: None, arrived_ms: None, ..head },
+        head: KeyHead {
+            modified_ms: txn.modified_ms,
+            version: None,
+            arrived_ms: None,
+            renamed_ms: txn.renamed_ms,
+            ..head
+        },
         rest: KeyRest { version: txn.key_version(bucket), state, ..rest },
     })
 }

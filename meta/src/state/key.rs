@@ -178,6 +178,7 @@ impl Apply for CommitKey {
                     checksum: self.checksum,
                     version: None,
                     arrived_ms: None,
+                    renamed_ms: txn.renamed_ms,
                 },
                 rest: KeyRest {
                     version,

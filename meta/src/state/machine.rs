@@ -46,6 +46,7 @@ impl StateMachine for OmState {
             level: entry.level,
             now_ms,
             modified_ms: now_ms,
+            renamed_ms: None,
             given_time: None,
             retention_ms: now_ms.max(stamp.floors.retention_ms),
             order_ms: self.clock.order_ms,

@@ -344,7 +344,9 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) now_ms: UnixMs,
     /// The modification time of the versions that it adds. See [`Self::backdate`].
     pub(crate) modified_ms: UnixMs,
-    /// Where that time is from, if it is not the command's own.
+    /// When those versions were renamed in the store that they come from.
+    pub(crate) renamed_ms: Option<UnixMs>,
+    /// Where these times are from, if they are not the command's own.
     pub(crate) given_time: Option<GivenTime>,
     /// The time from which a default retention counts. It is later than `now_ms` while the clock is
     /// behind.
@@ -429,23 +431,30 @@ impl Txn<'_, '_> {
         given: Option<GivenTime>,
         attributes: Option<&KeyAttributes>,
     ) -> Result<(), Rejection> {
-        let given_ms = match given {
-            Some(GivenTime::Replica(_)) if attributes.is_some_and(|it| !it.is_replica()) => {
-                let message = "only a replica can be given the time of its original";
-                return Err(Rejection::Invalid(message.to_owned()));
-            }
-            Some(GivenTime::Replica((given_ms,))) if bucket.is_versioning_enabled() => given_ms,
-            Some(GivenTime::Moved(given_ms)) => given_ms,
-            // A version without an id cannot record its arrival.
-            Some(GivenTime::Replica(_)) | None => return Ok(()),
-        };
-        (self.modified_ms, self.given_time) = (given_ms.min(self.now_ms), given);
+        let Some(given) = given else { return Ok(()) };
+        if given.is_replica() && attributes.is_some_and(|it| !it.is_replica()) {
+            let message = "only a replica can be given the time of its original";
+            return Err(Rejection::Invalid(message.to_owned()));
+        }
+        if given.is_replica() && !bucket.is_versioning_enabled() {
+            return Ok(());
+        }
+
+        let (modified_ms, renamed_ms) = given.times();
+        self.modified_ms = modified_ms.min(self.now_ms);
+        self.renamed_ms = renamed_ms.map(|renamed_ms| renamed_ms.min(self.now_ms));
+        self.given_time = Some(given);
         Ok(())
     }
 
     /// Returns the version that this command gives a key. It sorts above all earlier ones.
     pub(crate) fn key_version(&self, bucket: &Bucket) -> VersionId {
-        let needs_order = bucket.versioning.is_some() && self.order_ms > self.modified_ms;
+        self.key_version_at(bucket, self.modified_ms)
+    }
+
+    /// Like [`Self::key_version`], for a version with this modification time.
+    pub(crate) fn key_version_at(&self, bucket: &Bucket, modified_ms: UnixMs) -> VersionId {
+        let needs_order = bucket.versioning.is_some() && self.order_ms > modified_ms;
         VersionId { order_ms: needs_order.then_some(self.order_ms), ..self.version() }
     }
 }

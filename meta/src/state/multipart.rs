@@ -316,6 +316,7 @@ impl Apply for CompleteUpload {
                         checksum: upload.checksum,
                         version: None,
                         arrived_ms: None,
+                        renamed_ms: txn.renamed_ms,
                     },
                     rest: KeyRest {
                         version,

@@ -1,6 +1,7 @@
 //! A rename is a copy and a deletion in one command, so no reader sees both names or neither.
 
 use wire::om::{KeyCommitted, Rejection, RenameKey, WriteCondition, WriteContext};
+use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::UsageRow;
@@ -30,11 +31,19 @@ impl Apply for RenameKey {
             return Ok(KeyCommitted { version, modified_ms });
         }
 
+        let modified_ms = source.head.modified_ms;
         let mut row = copy::as_stored(txn, &bucket, source)?;
+        if txn.level >= FeatureLevel::V0_5 {
+            // As on AWS, the object keeps its time. Lifecycle rules count from the rename.
+            row.head.modified_ms = modified_ms;
+            row.head.renamed_ms = Some(txn.now_ms);
+            row.rest.version = txn.key_version_at(&bucket, modified_ms);
+        }
         row.head.owner = self.owner;
         row.rest.state.settings.acl = self.acl;
         row.rest.state.renamed_by = receipt;
-        let committed = KeyCommitted { version: row.rest.version, modified_ms: txn.modified_ms };
+        let committed =
+            KeyCommitted { version: row.rest.version, modified_ms: row.head.modified_ms };
 
         // Quotas judge only the sum of both changes.
         txn.ignores_quotas = true;

@@ -38,7 +38,8 @@ impl Apply for RestoreKey {
             return Err(Rejection::Invalid(message).into());
         } else if let Some(row) = &mut wanted {
             (row.head.owner, row.rest.state.settings.acl) = (bucket.owner.clone(), None);
-            txn.backdate(&bucket, Some(GivenTime::Moved(row.head.modified_ms)), None)?;
+            let time = GivenTime::new(row.head.modified_ms, row.head.renamed_ms, false);
+            txn.backdate(&bucket, Some(time), None)?;
         }
 
         let present = version::current(txn, bucket.id, key)?;

@@ -364,12 +364,12 @@ fn add_version(
     }
 
     // Lifecycle rules count from the arrival of a replica, whatever time its sender has given it.
-    let arrived_ms = matches!(txn.given_time, Some(GivenTime::Replica(_))).then_some(txn.now_ms);
+    let arrived_ms = txn.given_time.is_some_and(GivenTime::is_replica).then_some(txn.now_ms);
     if let Some(mut old) = old
         && (versioning.is_enabled || !wire::planted::suspended_drops_version())
     {
         // A backdated version must not make the old one noncurrent before that was written.
-        let replaced_ms = arrived_ms.unwrap_or(txn.modified_ms);
+        let replaced_ms = arrived_ms.or(txn.renamed_ms).unwrap_or(txn.modified_ms);
         let since_ms = replaced_ms.max(old.head.aged_from_ms()).min(txn.now_ms);
         old.rest.state.noncurrent_ms = Some(since_ms);
         delta.add(&noncurrent_usage(&old, 1));

@@ -32,7 +32,8 @@ pub(in crate::s3) fn all<'a>(
     snapshot: &'a str,
 ) -> SavedKeys<'a> {
     let objects = selector.objects(client.s3, Some(snapshot));
-    let saved = move |ObjectEntry { key, size_bytes, etag, last_modified: modified, .. }| {
+    let saved = move |ObjectEntry { key, size_bytes, etag, last_modified, renamed }| {
+        let modified = renamed.unwrap_or(last_modified);
         SavedKey { key, snapshot, object: ComparedObject { size_bytes, etag, modified } }
     };
     objects.map_ok(saved).boxed_local()

@@ -17,13 +17,13 @@ use crate::names::KeyName;
 use crate::storage_class::StorageClass;
 
 /// What a listing shows of a key. It can be decoded without the rest of the key's row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct KeyHead {
     /// The size in bytes.
     pub size: u64,
     /// The ETag.
     pub etag: Etag,
-    /// The time of the last change.
+    /// When its content was written. A rename keeps this time.
     pub modified_ms: UnixMs,
     /// Who owns it.
     pub owner: UserId,
@@ -31,14 +31,43 @@ pub struct KeyHead {
     pub storage_class: StorageClass,
     /// The algorithm and kind of the checksum that the client sent or asked for.
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// The version, if it has an id. None if its id is `null`, and then not encoded, as in earlier
-    /// versions of the program.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The version, if it has an id. None if its id is `null`.
+    #[serde(default)]
     pub version: Option<VersionId>,
-    /// When it arrived, if it is a replica that has the time of its original. Only a version with
-    /// an id has one, because fields are encoded by their positions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// When it arrived, if it is a replica that has the time of its original.
+    #[serde(default)]
     pub arrived_ms: Option<UnixMs>,
+    /// When a rename gave it this key, if one did.
+    #[serde(default)]
+    pub renamed_ms: Option<UnixMs>,
+}
+
+/// Fields are encoded by position, so only the empty ones at the end can be omitted.
+impl Serialize for KeyHead {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeStruct;
+
+        let is_set = [self.version.is_some(), self.arrived_ms.is_some(), self.renamed_ms.is_some()];
+        let optional = is_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1);
+
+        let mut fields = serializer.serialize_struct("KeyHead", 6 + optional)?;
+        fields.serialize_field("size", &self.size)?;
+        fields.serialize_field("etag", &self.etag)?;
+        fields.serialize_field("modified_ms", &self.modified_ms)?;
+        fields.serialize_field("owner", &self.owner)?;
+        fields.serialize_field("storage_class", &self.storage_class)?;
+        fields.serialize_field("checksum", &self.checksum)?;
+        if optional >= 1 {
+            fields.serialize_field("version", &self.version)?;
+        }
+        if optional >= 2 {
+            fields.serialize_field("arrived_ms", &self.arrived_ms)?;
+        }
+        if optional >= 3 {
+            fields.serialize_field("renamed_ms", &self.renamed_ms)?;
+        }
+        fields.end()
+    }
 }
 
 /// The modification time that a new version had in another store. A later time than the command's
@@ -51,12 +80,40 @@ pub enum GivenTime {
     /// The version is a replica. Lifecycle rules count from its arrival, because its sender is not
     /// trusted. The tuple tells the two encodings apart.
     Replica((UnixMs,)),
+    /// The version was renamed in the other store: its modification time, the time of the rename,
+    /// and whether it is a replica. It is a tuple because serde does not read an untagged struct
+    /// variant from an array.
+    Renamed(UnixMs, UnixMs, bool),
+}
+
+impl GivenTime {
+    /// Returns the times of a replica or of a moved version.
+    pub fn new(modified_ms: UnixMs, renamed_ms: Option<UnixMs>, is_replica: bool) -> Self {
+        match renamed_ms {
+            Some(renamed_ms) => Self::Renamed(modified_ms, renamed_ms, is_replica),
+            None if is_replica => Self::Replica((modified_ms,)),
+            None => Self::Moved(modified_ms),
+        }
+    }
+
+    /// Returns whether the version is a replica.
+    pub fn is_replica(self) -> bool {
+        matches!(self, Self::Replica(_) | Self::Renamed(_, _, true))
+    }
+
+    /// Returns its modification time, and the time of its rename if there was one.
+    pub fn times(self) -> (UnixMs, Option<UnixMs>) {
+        match self {
+            Self::Moved(modified_ms) | Self::Replica((modified_ms,)) => (modified_ms, None),
+            Self::Renamed(modified_ms, renamed_ms, _) => (modified_ms, Some(renamed_ms)),
+        }
+    }
 }
 
 impl KeyHead {
     /// Returns the time from which lifecycle rules count.
     pub fn aged_from_ms(&self) -> UnixMs {
-        self.arrived_ms.unwrap_or(self.modified_ms)
+        self.arrived_ms.or(self.renamed_ms).unwrap_or(self.modified_ms)
     }
 
     /// Returns the name of this version.

@@ -485,6 +485,31 @@ fn of_replicas(core: &TestState) -> Vec<Command> {
     vec![commit.into(), delete.into(), command::NoteLifecycle { progress }.into()]
 }
 
+#[test]
+fn the_time_of_a_rename_is_read_back() {
+    for (renamed_ms, is_replica) in [(None, false), (None, true), (Some(7), false), (Some(7), true)]
+    {
+        let time = wire::om::GivenTime::new(5, renamed_ms, is_replica);
+        assert_eq!(message_pack::decode(&message_pack::encode(&time)).ok(), Some(time));
+    }
+
+    // The two fields before it are empty, and must keep their positions.
+    let head = wire::om::KeyHead {
+        size: 1,
+        etag: wire::checksum::Etag::whole([0; 16]),
+        modified_ms: 5,
+        owner: wire::om::UserId("owner".to_owned()),
+        storage_class: Default::default(),
+        checksum: None,
+        version: None,
+        arrived_ms: None,
+        renamed_ms: Some(7),
+    };
+    let bytes = message_pack::encode(&head);
+    assert!(bytes.ends_with(&[0xc0, 0xc0, 7]));
+    assert_eq!(message_pack::decode(&bytes).ok(), Some(head));
+}
+
 fn lease() -> Command {
     let mut other = TestState::new();
     other.add_lease(4, 7, 1000);

@@ -454,6 +454,7 @@ impl ModelHarness {
             checksum: None,
             version: None,
             arrived_ms: None,
+            renamed_ms: None,
         };
         let object = self.model.settings_of_new(given).map(|settings| (head, blocks, settings));
         self.expect(&key, committed, object);
@@ -525,6 +526,7 @@ impl ModelHarness {
             checksum: None,
             version: None,
             arrived_ms: None,
+            renamed_ms: None,
         };
         let committed = KeyCommitted { version: done.version, modified_ms: self.model.now_ms };
         let settings = self.model.settings_of_new(KeySettings::default());

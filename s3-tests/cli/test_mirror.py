@@ -18,6 +18,7 @@ from harness import server as servers
 from harness.clients import body_of, client_of, fresh_name, keys_of, pattern, set_versioning
 from harness.iam import DENIED, OK, Caller, allow, document, s3_arn
 from harness.proxy import proxy
+from harness.raw import Raw
 from harness.waiting import wait_until
 
 # Objects in the interrupted run. The full measure is 20,000.
@@ -869,3 +870,29 @@ def test_unreadable_versioning_is_not_taken_for_none(mirror, old, source, s3):
 
 def test_the_help_says_whose_buckets_are_meant(run):
     assert b"only the caller's own buckets" in run("mirror", "--help")
+
+
+def test_lifecycle_rules_of_a_copy_count_from_the_rename(old, source, mirror, s3):
+    bucket, past = fresh_name(), "2001-01-01T00:00:00Z"
+    source.create_bucket(Bucket=bucket)
+    Raw(old.address).request("PUT", f"/{bucket}/a", [("x-amz-ferrozone-last-modified", past)], b"x")
+    source.rename_object(Bucket=bucket, Key="trash/a", RenameSource="a")
+    rules = {"Rules": [{"Status": "Enabled", "Prefix": "trash/", "Expiration": {"Days": 30}}]}
+    source.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules)
+
+    mirror(f"s3://{bucket}")
+    original, copy = (it.head_object(Bucket=bucket, Key="trash/a") for it in (source, s3))
+    assert copy["LastModified"] == datetime.datetime.fromisoformat(past)
+    assert copy["Expiration"].split('"')[1] == original["Expiration"].split('"')[1]
+
+
+def test_a_block_of_customer_keys_is_copied_and_kept(source, mirror, run, s3):
+    bucket, block = fresh_name(), {"EncryptionType": ["SSE-C"]}
+    source.create_bucket(Bucket=bucket)
+    rules = {"Rules": [{"BlockedEncryptionTypes": block}]}
+    source.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rules)
+
+    mirror(f"s3://{bucket}")
+    run("bucket", "encryption", f"s3://{bucket}", "--sse-s3")
+    [rule] = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]["Rules"]
+    assert rule["BlockedEncryptionTypes"] == block

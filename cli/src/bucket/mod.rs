@@ -373,8 +373,15 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
                 Some(key) => Some(json!({"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": key})),
                 None => sse_s3.then(|| json!({"SSEAlgorithm": "AES256"})),
             };
-            let rule = |default| json!({"Rule": {"ApplyServerSideEncryptionByDefault": default}});
-            ("encryption", document, default.map(rule))
+            let mut rules = None;
+            if let Some(default) = default {
+                // The rule may also block SSE-C, which must stay.
+                let mut current =
+                    BucketSetting::new(s3, &document.bucket, "encryption").read().await?;
+                current["Rule"]["ApplyServerSideEncryptionByDefault"] = default;
+                rules = Some(current);
+            }
+            ("encryption", document, rules)
         }
         BucketCommand::ObjectLock { document, governance_days, compliance_days } => {
             let mode = if compliance_days.is_some() { "COMPLIANCE" } else { "GOVERNANCE" };

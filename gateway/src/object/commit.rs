@@ -23,7 +23,7 @@ use crate::access::acl::NewObjectAccess;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::store::StoredBody;
-use crate::object::encryption::check_default;
+use crate::object::encryption::{check_default, check_not_blocked};
 use crate::object::expiration::of_object;
 use crate::protocol::acl::NewAcl;
 use crate::protocol::checksum::response_checksum;
@@ -80,6 +80,7 @@ pub(crate) async fn commit_object(
         let (context_ref, body_ref, new) = (&context, &body, &new);
         let work = |bucket: AuthorizedBucket| async move {
             check_default(&bucket, new.attributes.encryption.is_some())?;
+            check_not_blocked(context_ref, &bucket, new.attributes.encryption.as_ref()).await?;
             let NewObjectAccess { owner, acl } =
                 context_ref.new_object_access(&bucket, new.acl.as_ref())?;
             let settings = KeySettings { acl, ..new.settings.clone() };

@@ -471,6 +471,8 @@ async fn share(
             let source_ref = &source_bucket.reference;
             let to = |bucket: AuthorizedBucket| async move {
                 encryption::check_default(&bucket, is_settled)?;
+                let new_encryption = attributes.as_ref().and_then(|it| it.encryption.as_ref());
+                encryption::check_not_blocked(context_ref, &bucket, new_encryption).await?;
                 let access = context_ref.new_object_access(&bucket, acl.as_ref())?;
                 let make = |write| CopyKey {
                     context: write,

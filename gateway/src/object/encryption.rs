@@ -9,15 +9,14 @@ use wire::status::Status;
 
 use crate::access::authentication::Caller;
 use crate::access::documents::ENCRYPTION;
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::encryption::{open_data_key, seal_data_key};
 use crate::protocol::encryption::{
-    CustomerKey, CustomerKeyRole, RequestedEncryption, customer_key, is_named, lacks_key_md5,
-    refuse_method,
+    BucketEncryption, CustomerKey, CustomerKeyRole, RequestedEncryption, customer_key, is_named,
+    lacks_key_md5, refuse_method,
 };
 use crate::protocol::error::S3Error;
-use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 /// Returns how a new object is to be encrypted: as the request says, or else as its bucket does.
 pub(crate) async fn for_new_object(
@@ -27,6 +26,7 @@ pub(crate) async fn for_new_object(
     if let Some(requested) = context.arguments.encryption.clone() {
         if let RequestedEncryption::Customer(_) = requested {
             check_connection(context)?;
+            check_customer_keys_allowed(context).await?;
         }
         return Ok(Some(requested));
     }
@@ -40,8 +40,52 @@ pub(crate) async fn for_new_object(
     let Some(document) = context.with_bucket::<_, CallError, _>(read).await? else {
         return Ok(None);
     };
-    let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX)?;
-    RequestedEncryption::of_document(&root).map(Some)
+    Ok(Some(BucketEncryption::parse(&document)?.default))
+}
+
+/// Rejects an upload with SSE-C before its body is read, if the bucket blocks that.
+async fn check_customer_keys_allowed(context: &RequestContext) -> Result<(), S3Error> {
+    let check = || {
+        let refuse = |bucket| async move { refuse_customer_keys(context, &bucket).await };
+        Box::pin(context.with_early_permission(refuse))
+    };
+    if check().await.is_ok() {
+        return Ok(());
+    }
+    // The block may have been lifted since the configuration was cached.
+    context.fresh_bucket().await?;
+    check().await
+}
+
+/// Rejects a new object whose encryption the bucket blocks. Call this with the configuration that
+/// the commit relies on, because the block may have been set during the upload.
+pub(crate) async fn check_not_blocked(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    encryption: Option<&Encryption>,
+) -> Result<(), AttemptError> {
+    match encryption {
+        Some(Encryption { holder: DataKeyHolder::Customer, .. }) => {
+            Box::pin(refuse_customer_keys(context, bucket)).await
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn refuse_customer_keys(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+) -> Result<(), AttemptError> {
+    let Some(document) = context.gateway.document(&bucket.info, &ENCRYPTION).await? else {
+        return Ok(());
+    };
+    if BucketEncryption::parse(&document)?.blocks_customer_keys != Some(true) {
+        return Ok(());
+    }
+    let why = "This bucket has blocked upload requests that specify Server Side Encryption with \
+               Customer provided keys (SSE-C). Please specify a different server-side encryption \
+               type.";
+    Err(S3Error { message: why.to_owned(), ..S3Error::access_denied(why) }.into())
 }
 
 /// Refuses to add a plain object to a bucket that got a default encryption after the bytes were
@@ -219,6 +263,9 @@ pub(crate) async fn open_upload(
         refuse_method(context.headers())?;
     }
     let known = open_upload_by_customer(context, encryption)?;
+    if known.is_some() {
+        check_customer_keys_allowed(context).await?;
+    }
     open(context, encryption, known).await
 }
 

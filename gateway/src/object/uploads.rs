@@ -210,11 +210,13 @@ pub(crate) async fn complete_multipart_upload(
     };
 
     let task_context = context.clone();
-    let shown = key.clone();
+    let (shown, task_encryption) = (key.clone(), encryption.clone());
     let (bucket, completed) = detached(async move {
         let command = |bucket: AuthorizedBucket| {
             let (task_context, key, parts, expected) = (&task_context, &key, &parts, &expected);
+            let encryption = task_encryption.as_ref();
             async move {
+                encryption::check_not_blocked(task_context, &bucket, encryption).await?;
                 // Public ACLs may have been blocked since the upload began.
                 bucket.rules.check_public_acl(has_public_acl)?;
                 let make = |context| CompleteUpload {

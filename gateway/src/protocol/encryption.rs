@@ -10,7 +10,7 @@ use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Encryption};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::response::set;
-use crate::protocol::xml::{XmlElement, XmlWriter};
+use crate::protocol::xml::{self, XmlElement, XmlWriter};
 
 const ALGORITHM: &str = "AES256";
 const KMS: &str = "aws:kms";
@@ -191,46 +191,9 @@ impl RequestedEncryption {
         Self::Named { key: key.to_owned(), has_bucket_key }
     }
 
-    /// Reads a bucket's default. AWS allows only one rule.
-    pub(crate) fn of_document(root: &XmlElement) -> Result<Self, S3Error> {
-        let [rule] = &root.children[..] else { return Err(root.needs("one Rule")) };
-        let known = ["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"];
-        if rule.children.iter().any(|child| child.name == "BlockedEncryptionTypes") {
-            return Err(S3Error::not_implemented("BlockedEncryptionTypes"));
-        }
-        if rule.name != "Rule"
-            || !rule.children.iter().all(|child| known.contains(&child.name.as_str()))
-        {
-            return Err(root.needs(
-                "a Rule with only ApplyServerSideEncryptionByDefault and BucketKeyEnabled",
-            ));
-        }
-
-        let has_bucket_key = match rule.child_text("BucketKeyEnabled").map(str::trim) {
-            None | Some("false") => false,
-            Some("true") => true,
-            Some(_) => {
-                return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false"));
-            }
-        };
-
-        let Some(default) = rule.child("ApplyServerSideEncryptionByDefault") else {
-            return Ok(Self::Cluster);
-        };
-        let is_alone = |parent: &XmlElement, known: &[&str]| {
-            let count =
-                |name: &str| parent.children.iter().filter(|child| child.name == name).count();
-            parent
-                .children
-                .iter()
-                .all(|child| known.contains(&child.name.as_str()) && count(&child.name) == 1)
-        };
-        if !is_alone(rule, &known) || !is_alone(default, &["SSEAlgorithm", "KMSMasterKeyID"]) {
-            return Err(rule.needs(
-                "each element only once, and only SSEAlgorithm and KMSMasterKeyID in its default",
-            ));
-        }
-
+    /// Reads an `ApplyServerSideEncryptionByDefault` element.
+    fn of_default(default: &XmlElement, has_bucket_key: bool) -> Result<Self, S3Error> {
+        xml::children(default, ["SSEAlgorithm", "KMSMasterKeyID"])?;
         let key = default.child_text("KMSMasterKeyID").map(str::trim).filter(|key| !key.is_empty());
         match (default.child_text("SSEAlgorithm").map(str::trim), key) {
             (Some(KMS), key) => Ok(Self::named(key, has_bucket_key)),
@@ -244,25 +207,90 @@ impl RequestedEncryption {
             _ => Err(S3Error::malformed_xml("SSEAlgorithm must be AES256 or aws:kms")),
         }
     }
+}
 
-    /// Writes the content of the document that [`Self::of_document`] reads.
+/// A bucket's encryption configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BucketEncryption {
+    /// How objects are encrypted whose request says nothing. Never by a customer's key.
+    pub(crate) default: RequestedEncryption,
+    /// `BucketKeyEnabled`. It has no effect without SSE-KMS, but Terraform expects it back.
+    has_bucket_key: bool,
+    /// Whether uploads with SSE-C are rejected. `None` if the configuration does not say, which
+    /// allows them.
+    pub(crate) blocks_customer_keys: Option<bool>,
+}
+
+impl BucketEncryption {
+    /// The root element of its document.
+    pub(crate) const ROOT: &str = "ServerSideEncryptionConfiguration";
+
+    /// Parses a stored document.
+    pub(crate) fn parse(document: &[u8]) -> Result<Self, S3Error> {
+        Self::read(&xml::read(document, Self::ROOT, xml::ELEMENTS_MAX)?)
+    }
+
+    /// Reads a document. AWS allows only one rule.
+    pub(crate) fn read(root: &XmlElement) -> Result<Self, S3Error> {
+        let [Some(rule)] = xml::children(root, ["Rule"])? else {
+            return Err(root.needs("one Rule"));
+        };
+        let [default, _, blocked] = xml::children(
+            rule,
+            ["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled", "BlockedEncryptionTypes"],
+        )?;
+
+        let has_bucket_key = match rule.child_text("BucketKeyEnabled").map(str::trim) {
+            None | Some("false") => false,
+            Some("true") => true,
+            Some(_) => {
+                return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false"));
+            }
+        };
+
+        let default = match default {
+            Some(default) => RequestedEncryption::of_default(default, has_bucket_key)?,
+            None => RequestedEncryption::Cluster,
+        };
+        let blocks_customer_keys = blocked.map(blocks_customer_keys).transpose()?.flatten();
+        Ok(Self { default, has_bucket_key, blocks_customer_keys })
+    }
+
+    /// Writes the content of the document that [`Self::read`] reads.
     pub(crate) fn write(&self, out: &mut XmlWriter) {
         out.open("Rule");
         out.open("ApplyServerSideEncryptionByDefault");
-        let mut is_enabled = false;
-        match self {
-            Self::Named { key, has_bucket_key } => {
+        match &self.default {
+            RequestedEncryption::Named { key, .. } => {
                 out.text("SSEAlgorithm", KMS);
                 if key != CLUSTER_ENCRYPTION_KEY {
                     out.text("KMSMasterKeyID", key);
                 }
-                is_enabled = *has_bucket_key;
             }
-            Self::Cluster | Self::Customer(_) => out.text("SSEAlgorithm", ALGORITHM),
+            RequestedEncryption::Cluster | RequestedEncryption::Customer(_) => {
+                out.text("SSEAlgorithm", ALGORITHM);
+            }
         }
         out.close("ApplyServerSideEncryptionByDefault");
-        out.boolean("BucketKeyEnabled", is_enabled);
+        out.boolean("BucketKeyEnabled", self.has_bucket_key);
+
+        if let Some(is_blocked) = self.blocks_customer_keys {
+            out.open("BlockedEncryptionTypes");
+            out.text("EncryptionType", if is_blocked { "SSE-C" } else { "NONE" });
+            out.close("BlockedEncryptionTypes");
+        }
         out.close("Rule");
+    }
+}
+
+/// Reads a `BlockedEncryptionTypes` element. Returns `None` if it is empty.
+fn blocks_customer_keys(blocked: &XmlElement) -> Result<Option<bool>, S3Error> {
+    blocked.allow_only(&["EncryptionType"])?;
+    let all_are = |name| blocked.children.iter().all(|kind| kind.text.trim() == name);
+    match (all_are("SSE-C"), all_are("NONE")) {
+        (true, true) => Ok(None),
+        (false, false) => Err(blocked.needs("either the EncryptionType SSE-C or NONE")),
+        (is_blocked, _) => Ok(Some(is_blocked)),
     }
 }
 
@@ -306,7 +334,6 @@ pub(crate) fn show(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::xml;
 
     const KEY: &str = "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs=";
     const MD5: &str = "DWygnHRtgiJ77HCm+1rvHw==";
@@ -371,8 +398,7 @@ mod tests {
         let root = "ServerSideEncryptionConfiguration";
         let parse = |rules: &str| {
             let document = format!("<{root}>{rules}</{root}>");
-            RequestedEncryption::of_document(&xml::read(document.as_bytes(), root, 100).unwrap())
-                .map_err(|error| error.code)
+            BucketEncryption::parse(document.as_bytes()).map_err(|error| error.code)
         };
         let rule = |content: &str| {
             format!(
@@ -382,11 +408,17 @@ mod tests {
             )
         };
 
+        let blocking = |types: &str| {
+            format!("<Rule><BlockedEncryptionTypes>{types}</BlockedEncryptionTypes></Rule>")
+        };
+
         for good in [
             rule("<SSEAlgorithm>AES256</SSEAlgorithm>"),
             rule("<SSEAlgorithm>aws:kms</SSEAlgorithm>"),
             rule("<SSEAlgorithm>aws:kms</SSEAlgorithm><KMSMasterKeyID>k</KMSMasterKeyID>"),
             "<Rule><BucketKeyEnabled>true</BucketKeyEnabled></Rule>".to_owned(),
+            blocking("<EncryptionType>SSE-C</EncryptionType>"),
+            blocking("<EncryptionType>NONE</EncryptionType>"),
         ] {
             let requested = parse(&good).unwrap();
             let mut written = XmlWriter::new();
@@ -408,6 +440,7 @@ mod tests {
                 "MalformedXML",
             ),
             (rule(&format!("{aes}<KMSMasterKeyID>k</KMSMasterKeyID>")), "InvalidArgument"),
+            (blocking("<EncryptionType>SSE-KMS</EncryptionType>"), "MalformedXML"),
             ("<Rule><Unknown/></Rule>".to_owned(), "MalformedXML"),
         ] {
             assert_eq!(parse(&bad), Err(code), "{bad}");

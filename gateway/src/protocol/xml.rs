@@ -83,6 +83,13 @@ impl XmlElement {
         ))
     }
 
+    /// Rejects all children except those with these names. An element that S3 adds later could ask
+    /// for a protection, so it must not be ignored.
+    pub(crate) fn allow_only(&self, names: &[&str]) -> Result<(), S3Error> {
+        let unknown = self.children.iter().find(|child| !names.contains(&child.name.as_str()));
+        unknown.map_or(Ok(()), |child| Err(child.unexpected()))
+    }
+
     /// Returns all children with this name.
     pub(crate) fn children_named(&self, name: &'static str) -> impl Iterator<Item = &XmlElement> {
         self.children.iter().filter(move |child| child.name == name)

@@ -41,10 +41,13 @@ impl RemoteBucket<'_> {
             .with_context(|| format!("?{name} at {} is not XML", self.client.endpoint()))
     }
 
-    /// Returns a document with the method and the key's name of the default encryption. Other
-    /// elements are left out, because not every server accepts them.
+    /// Returns a document with the method and the key's name of the default encryption, and the
+    /// block of SSE-C if there is one. Other elements are left out, because not every server
+    /// accepts them.
     pub async fn default_encryption(&self) -> anyhow::Result<Option<String>> {
         const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
+        const BLOCK: &str = "<BlockedEncryptionTypes><EncryptionType>SSE-C</EncryptionType>\
+                             </BlockedEncryptionTypes>";
         let root = self.xml(None, "encryption").await?;
         let Some(default) = root.find(&["Rule", DEFAULT]) else { return Ok(None) };
 
@@ -55,7 +58,9 @@ impl RemoteBucket<'_> {
             )
         };
         let fields: String = default.children.iter().map(field).collect();
-        let rule = format!("<Rule><{DEFAULT}>{fields}</{DEFAULT}></Rule>");
+        let blocked = root.find(&["Rule", "BlockedEncryptionTypes", "EncryptionType"]);
+        let block = if blocked.is_some_and(|kind| kind.text == "SSE-C") { BLOCK } else { "" };
+        let rule = format!("<Rule><{DEFAULT}>{fields}</{DEFAULT}>{block}</Rule>");
         Ok(Some(format!(
             "<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>"
         )))

@@ -289,6 +289,7 @@ export function Encryption({ place, bucket }: Props) {
   const cipher = rule ? field(rule, "SSEAlgorithm") : "";
   const key = rule ? field(rule, "KMSMasterKeyID") : "";
   const bucketKey = rule ? field(rule, "BucketKeyEnabled") : "";
+  const blocked = rule ? field(rule, "EncryptionType") : "";
   const save = async (fields: FormData) => {
     const cipher = text(fields, "cipher");
     const rule = {
@@ -297,6 +298,7 @@ export function Encryption({ place, bucket }: Props) {
         KMSMasterKeyID: text(fields, "key") || undefined,
       },
       BucketKeyEnabled: bucketKey || undefined,
+      BlockedEncryptionTypes: blocked ? { EncryptionType: blocked } : undefined,
     };
     await write(
       bucket,
@@ -325,7 +327,9 @@ export function Encryption({ place, bucket }: Props) {
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setChosen(undefined)}>
         <Field
           name="New objects are stored"
-          about="Objects that are there stay as they are. Whoever may read an object reads it as before."
+          about={`Objects that are there stay as they are. Whoever may read an object reads it as before.${
+            blocked === "SSE-C" ? " Turning encryption off also unblocks uploads with SSE-C." : ""
+          }`}
         >
           <select
             name="cipher"

@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use crate::access::documents::ENCRYPTION as NAME;
 use crate::bucket::config::XmlConfigKind;
-use crate::protocol::encryption::RequestedEncryption;
+use crate::protocol::encryption::BucketEncryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::xml::{XmlElement, XmlWriter};
 
@@ -17,12 +17,12 @@ pub(crate) static ENCRYPTION: XmlConfigKind = XmlConfigKind {
         "ServerSideEncryptionConfigurationNotFoundError",
         "The server side encryption configuration was not found",
     ),
-    root: "ServerSideEncryptionConfiguration",
+    root: BucketEncryption::ROOT,
     write,
     written: StatusCode::OK,
 };
 
 fn write(root: &XmlElement, out: &mut XmlWriter) -> Result<bool, S3Error> {
-    RequestedEncryption::of_document(root)?.write(out);
+    BucketEncryption::read(root)?.write(out);
     Ok(true)
 }

@@ -16,7 +16,7 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config::{self, XmlConfigKind};
 use crate::protocol::acl::UnresolvedAcl;
-use crate::protocol::encryption::RequestedEncryption;
+use crate::protocol::encryption::{BucketEncryption, RequestedEncryption};
 use crate::protocol::error::S3Error;
 use crate::protocol::logging::{self, LoggingConfig, invalid_target, no_target};
 use crate::protocol::response::{self, HandlerResult};
@@ -111,11 +111,8 @@ pub(crate) async fn open_target(
         ));
     }
 
-    let encryption = encryption.and_then(|document| {
-        let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX).ok()?;
-        RequestedEncryption::of_document(&root).ok()
-    });
-    if let Some(RequestedEncryption::Named { .. }) = encryption {
+    let encryption = encryption.and_then(|document| BucketEncryption::parse(&document).ok());
+    if let Some(RequestedEncryption::Named { .. }) = encryption.map(|it| it.default) {
         let message =
             "The target bucket for logging must not have a default encryption with aws:kms";
         return Err(invalid_target(name, message));

@@ -5,8 +5,8 @@
 //! bucket or object. All of S3's sub-resources are listed here, so that one that is not implemented
 //! answers 501 with its operation's name. In a write, an unknown parameter without a value counts
 //! as a sub-resource and answers 501 too. Otherwise `PUT /bucket?new-feature` would be taken for
-//! CreateBucket. Other unknown parameters, such as `x-id=PutObject` or the cache buster in
-//! `GET /bucket/key?1700000000`, are ignored, as in S3.
+//! CreateBucket. The same applies to `GET /bucket?new-feature`. Other unknown parameters, such as
+//! `x-id=PutObject` or the cache buster in `GET /bucket/key?1700000000`, are ignored, as in S3.
 //!
 //! To add an operation, write its handler and one row. Name its own query parameters in
 //! [`Route::reads`].
@@ -77,6 +77,8 @@ enum RouteCondition {
     Always,
     /// The request has this header.
     Header(&'static str),
+    /// The request has this parameter, with or without a value.
+    Flag(&'static str),
     /// The request has this parameter with a value.
     Parameter(&'static str),
     /// The request has this parameter with this value.
@@ -88,6 +90,7 @@ impl RouteCondition {
         match self {
             Self::Always => true,
             Self::Header(name) => headers.contains_key(name),
+            Self::Flag(name) => query.has(name),
             Self::Parameter(name) => query.iter().any(|it| it.name == name && !it.value.is_empty()),
             Self::Value(name, value) => query.get(name) == Some(value),
         }
@@ -156,7 +159,9 @@ impl Route {
             _ => &[],
         };
         let selects = |route: &Route| match route.when {
-            RouteCondition::Parameter(other) | RouteCondition::Value(other, _) => {
+            RouteCondition::Flag(other)
+            | RouteCondition::Parameter(other)
+            | RouteCondition::Value(other, _) => {
                 other == name && (route.scope, route.subresource) == (self.scope, self.subresource)
             }
             RouteCondition::Always | RouteCondition::Header(_) => false,
@@ -304,7 +309,7 @@ macro_rules! routes {
     };
 }
 
-/// All operations of S3 that botocore 1.44 defines, and a few more that AWS documents.
+/// All operations of S3 that botocore 1.45 defines, and a few more that AWS documents.
 const ROUTES: &[Route] = routes! {
     Service "" {
         GET when Parameter "max-directory-buckets" => ListDirectoryBuckets [] not_built;
@@ -389,6 +394,10 @@ const ROUTES: &[Route] = routes! {
         GET => GetBucketCors [GetBucketCORS] config::get(&CORS);
         PUT => PutBucketCors [PutBucketCORS] config::put(&CORS);
         DELETE => DeleteBucketCors [PutBucketCORS] config::delete(&CORS);
+    }
+    Bucket "default-storage-class" {
+        GET => GetBucketDefaultStorageClass [] not_built;
+        PUT => PutBucketDefaultStorageClass [] not_built;
     }
     Bucket "delete" {
         POST => DeleteObjects
@@ -631,6 +640,7 @@ const ROUTES: &[Route] = routes! {
         GET => GetObjectTorrent [GetObjectTorrent] not_built;
     }
     Object "uploadId" {
+        GET when Flag "part" => GetPart [] not_built;
         GET => ListParts [ListMultipartUploadParts] {Upload} list_parts::list_parts;
         PUT when Header "x-amz-copy-source" => UploadPartCopy
             [(source GetObject) PutObject]
@@ -758,7 +768,8 @@ fn subresource(method: &Method, scope: RouteScope, query: &Query) -> Result<&'st
         let name = parameter.name.as_str();
         let mut known = ROUTES.iter().filter(|route| route.subresource == name).peekable();
         if known.peek().is_none() {
-            if !method.is_safe() && is_unknown_subresource(name, &parameter.value) {
+            let is_strict = !method.is_safe() || may_be_new_read(method, scope, query, name);
+            if is_strict && is_unknown_subresource(name, &parameter.value) {
                 return Err(S3Error::not_implemented(&format!("the sub-resource {name:?}")));
             }
             continue;
@@ -780,6 +791,19 @@ fn subresource(method: &Method, scope: RouteScope, query: &Query) -> Result<&'st
         found = route.subresource;
     }
     Ok(found)
+}
+
+/// Returns whether an unknown parameter could name a bucket setting that S3 has added. Ignoring it
+/// would return a listing in place of that setting.
+fn may_be_new_read(method: &Method, scope: RouteScope, query: &Query, name: &str) -> bool {
+    let selects_operation = |other: &str| {
+        ["list-type", "prefix", "delimiter", "marker", "max-keys", "events"].contains(&other)
+            || ROUTES.iter().any(|route| route.subresource == other)
+    };
+    method == Method::GET
+        && scope == RouteScope::Bucket
+        && name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && !query.iter().any(|other| selects_operation(&other.name))
 }
 
 fn is_unknown_subresource(name: &str, value: &str) -> bool {
@@ -862,6 +886,7 @@ impl Route {
         };
         let condition = match self.when {
             RouteCondition::Always | RouteCondition::Header(_) => String::new(),
+            RouteCondition::Flag(name) => name.to_owned(),
             RouteCondition::Parameter(name) => format!("{name}=1"),
             RouteCondition::Value(name, value) => format!("{name}={value}"),
         };
@@ -986,6 +1011,9 @@ mod tests {
             ("DELETE", Object, "versionId=null", "DeleteObject"),
             ("PUT", Object, "uploadId=u&partNumber=1", "UploadPart"),
             ("GET", Object, "uploadId=u", "ListParts"),
+            ("GET", Object, "part&uploadId=u&partNumber=1", "GetPart"),
+            ("GET", Object, "part&new-feature", "GetObject"),
+            ("GET", Bucket, "1700000000", "ListObjects"),
             ("POST", Object, "uploads=", "CreateMultipartUpload"),
             ("POST", Object, "select&select-type=2", "SelectObjectContent"),
             ("GET", Object, "annotation", "ListObjectAnnotations"),
@@ -999,6 +1027,7 @@ mod tests {
         use RouteScope::{Bucket, Object, Service};
         for (method, scope, query, code) in [
             ("PUT", Bucket, "new-feature", "NotImplemented"),
+            ("GET", Bucket, "new-feature&id=1", "NotImplemented"),
             ("DELETE", Bucket, "new-feature=", "NotImplemented"),
             ("DELETE", Object, "policy", "NotImplemented"),
             ("PUT", Bucket, "uploadId=u", "NotImplemented"),

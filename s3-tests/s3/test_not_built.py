@@ -7,6 +7,7 @@ import pytest
 from harness.checksums import md5
 from harness.clients import keys_of, refusal
 
+NOT_IMPLEMENTED = (501, "NotImplemented")
 UNSET = {
     "policy": "NoSuchBucketPolicy",
     "cors": "NoSuchCORSConfiguration",
@@ -87,6 +88,9 @@ def test_an_operation_id_is_ignored_for_routing(raw, s3, bucket, query):
     [
         ("x-amz-server-side-encryption", "aws:kms:dsse"),
         ("x-amz-server-side-encryption-context", "e30="),
+        ("x-amz-server-side-encryption-new-option", "1"),
+        ("x-amz-copy-source-server-side-encryption-new-option", "1"),
+        ("x-amz-object-lock-new-option", "1"),
         ("x-amz-storage-class", "GLACIER"),
     ],
 )
@@ -143,3 +147,30 @@ def test_a_request_to_s3_control_is_not_taken_for_one_to_a_bucket(root):
     assert root.s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"kept"
     root.s3.delete_object(Bucket=bucket, Key=key)
     root.s3.delete_bucket(Bucket=bucket)
+
+
+def test_event_holds_are_rejected(s3, locked):
+    where = dict(Bucket=locked, Key="k")
+    hold = dict(ObjectLockEventHold="ON", ObjectLockEventHoldDurationYears=7)
+    assert refusal(s3.put_object, **where, **hold) == NOT_IMPLEMENTED
+    assert keys_of(s3, locked) == []
+
+    s3.put_object(**where)
+    retention = {"Mode": "COMPLIANCE", "EventHold": "ON", "EventHoldDuration": {"Years": 7}}
+    for more in {}, {"RetainUntilDate": 2**32}:
+        assert refusal(s3.put_object_retention, **where, Retention=retention | more) == (
+            NOT_IMPLEMENTED
+        )
+
+
+def test_get_part_does_not_return_the_list_of_parts(s3, bucket):
+    where = dict(Bucket=bucket, Key="k")
+    where |= dict(UploadId=s3.create_multipart_upload(**where)["UploadId"], PartNumber=1)
+    s3.upload_part(**where, Body=b"x")
+    assert refusal(s3.get_part, **where) == NOT_IMPLEMENTED
+
+
+def test_an_unknown_setting_of_a_bucket_is_not_answered_with_a_listing(raw, bucket):
+    assert raw.request("GET", f"/{bucket}?new-setting=").status == 501
+    for query in "1700000000=", "list-type=2&new-option=", "utm_source=a":
+        assert raw.request("GET", f"/{bucket}?{query}").status == 200

@@ -150,6 +150,7 @@ pub(crate) async fn delete_objects(
     let body =
         read_reserving_response(context, body, DELETE_XML_BYTES_MAX, response_bytes_max).await?;
     let root = xml::read(&body, "Delete", DELETE_KEYS_MAX * ELEMENTS_PER_ENTRY_MAX)?;
+    root.allow_only(&["Object", "Quiet"])?;
     let quiet = match root.child_text("Quiet").map(str::trim) {
         None | Some("" | "false") => false,
         Some("true") => true,
@@ -342,6 +343,8 @@ async fn delete_permitted(
 }
 
 fn parse_entry(element: &XmlElement) -> Result<DeleteEntry, S3Error> {
+    // An unknown element could be a condition.
+    element.allow_only(&["Key", "VersionId", "ETag", "LastModifiedTime", "Size"])?;
     let key = element
         .child_text("Key")
         .filter(|key| !key.is_empty())

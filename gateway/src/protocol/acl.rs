@@ -339,6 +339,10 @@ pub(crate) fn no_such_user(name: &UserName, argument: &str) -> S3Error {
 pub(crate) fn read(body: &[u8]) -> Result<(UserId, UnresolvedAcl), S3Error> {
     let malformed = |refusal| S3Error { code: "MalformedACLError", ..refusal };
     let root = xml::read(body, ROOT, ELEMENTS_MAX).map_err(malformed)?;
+    root.allow_only(&["Owner", "AccessControlList"]).map_err(malformed)?;
+    for owner in root.children_named("Owner") {
+        owner.allow_only(&["ID", "DisplayName"]).map_err(malformed)?;
+    }
     let owner = root.child("Owner").and_then(|owner| owner.child_text("ID"));
     let owner = owner.ok_or_else(|| malformed(root.needs("an Owner with an ID")))?;
     let list = root
@@ -366,6 +370,7 @@ pub(crate) fn read_grants(
             )
         })?;
 
+        grant.allow_only(&["Grantee", "Permission"])?;
         let grantee = grant.child("Grantee").ok_or_else(|| grant.needs("Grantee"))?;
         grants.push((
             read_grantee(grantee)?.ok_or_else(|| {
@@ -379,6 +384,8 @@ pub(crate) fn read_grants(
 
 /// Returns None if the element does not have what its type needs.
 fn read_grantee(grantee: &XmlElement) -> Result<Option<UnresolvedGrantee>, S3Error> {
+    // minio-go repeats the type as an element.
+    grantee.allow_only(&["ID", "DisplayName", "EmailAddress", "URI", "Type"])?;
     let text = |name| grantee.child_text(name).map(str::trim);
     Ok(match grantee.kind.as_deref() {
         Some("CanonicalUser") => text("ID").map(|id| {

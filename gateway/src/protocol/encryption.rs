@@ -71,6 +71,18 @@ pub(crate) fn is_named(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().contains("server-side-encryption"))
 }
 
+/// Returns whether a header is about the encryption of an object or of a copy's source.
+pub(super) fn is_of_family(name: &str) -> bool {
+    name.starts_with(SSE) || name.starts_with("x-amz-copy-source-server-side-encryption")
+}
+
+/// Returns whether a header of that family is understood.
+pub(super) fn is_known_header(name: &str) -> bool {
+    let roles = [CustomerKeyRole::Target, CustomerKeyRole::Source];
+    [SSE, KMS_KEY, BUCKET_KEY, CONTEXT].contains(&name)
+        || roles.into_iter().any(|role| role.headers().contains(&name))
+}
+
 /// Returns the key that a client sent. Fails if it is incomplete.
 pub(crate) fn customer_key(
     headers: &HeaderMap,

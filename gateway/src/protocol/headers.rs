@@ -19,8 +19,8 @@ use wire::om::{
     COPY_HEADER, KeyAttributes, MIRROR_METADATA, REPLICA_METADATA, StorageClass, is_copy_mark,
 };
 
-use crate::protocol::encoded_word;
 use crate::protocol::error::S3Error;
+use crate::protocol::{encoded_word, encryption, lock};
 
 const META_PREFIX: &str = "x-amz-meta-";
 /// Maximum length in bytes of the mark of a replica that does not count as user metadata.
@@ -31,7 +31,7 @@ pub(crate) const WEBSITE_REDIRECT: HeaderName =
 
 /// Storage classes of AWS whose objects must be restored before they are read, or that belong to
 /// other services.
-const OTHER_CLASSES: [&str; 8] = [
+const OTHER_CLASSES: [&str; 9] = [
     "GLACIER",
     "DEEP_ARCHIVE",
     "OUTPOSTS",
@@ -40,6 +40,7 @@ const OTHER_CLASSES: [&str; 8] = [
     "FSX_OPENZFS",
     "FSX_ONTAP",
     "AWS_BACKUP_WARM",
+    "AWS_BACKUP_LOW_COST_WARM",
 ];
 
 /// Names or prefixes of headers that ask for features that are not implemented.
@@ -59,14 +60,17 @@ pub(crate) fn refuse_unimplemented(headers: &HeaderMap) -> Result<(), S3Error> {
             continue;
         }
         let text = value.to_str().unwrap_or("").trim();
-        match name {
-            "x-amz-storage-class" => drop(parse_storage_class(text)?),
-            _ if UNIMPLEMENTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
-                return Err(
-                    S3Error::not_implemented(&format!("the header {name}")).with("Header", name)
-                );
-            }
-            _ => {}
+        let is_unimplemented = match name {
+            "x-amz-storage-class" => parse_storage_class(text).map(|_| false)?,
+            "x-amz-bucket-namespace" => text != "global",
+            // An unknown header of these families asks for a protection that we would not give.
+            _ if name.starts_with("x-amz-object-lock-") => !lock::is_known_header(name),
+            _ if encryption::is_of_family(name) => !encryption::is_known_header(name),
+            _ => UNIMPLEMENTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)),
+        };
+        if is_unimplemented {
+            let error = S3Error::not_implemented(&format!("the header {name}"));
+            return Err(error.with("Header", name));
         }
     }
     Ok(())

@@ -17,6 +17,11 @@ const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
 const DAYS_MAX: u32 = 36_500;
 const YEARS_MAX: u32 = 100;
 
+/// Returns whether a header that starts with `x-amz-object-lock-` is implemented.
+pub(super) fn is_known_header(name: &str) -> bool {
+    [MODE, UNTIL, LEGAL_HOLD].contains(&name)
+}
+
 fn mode(text: &str) -> Option<RetentionMode> {
     match text {
         "GOVERNANCE" => Some(RetentionMode::Governance),
@@ -128,6 +133,8 @@ pub(crate) fn read_retention(
     if root.children.is_empty() {
         return Ok(None);
     }
+    refuse_event_hold(root)?;
+    root.allow_only(&["Mode", "RetainUntilDate"])?;
 
     let (Some(given), Some(until)) = (root.child_text("Mode"), root.child_text("RetainUntilDate"))
     else {
@@ -142,19 +149,35 @@ pub(crate) fn read_retention(
     Ok(Some(Retention { mode, until_ms }))
 }
 
+/// Rejects the elements of an event hold, a retention whose period starts when the hold is
+/// released.
+fn refuse_event_hold(parent: &XmlElement) -> Result<(), S3Error> {
+    let names = ["EventHold", "EventHoldDuration", "DefaultEventHold"];
+    match names.into_iter().find(|name| parent.child(name).is_some()) {
+        Some(name) => Err(S3Error::not_implemented(&format!("an event hold ({name})"))),
+        None => Ok(()),
+    }
+}
+
 /// Reads a `LegalHold` element.
 pub(crate) fn read_legal_hold(root: &XmlElement) -> Result<bool, S3Error> {
+    root.allow_only(&["Status"])?;
     root.child_text("Status").and_then(hold).ok_or_else(|| root.needs("the Status ON or OFF"))
 }
 
 /// Reads an `ObjectLockConfiguration` element.
 pub(crate) fn read_configuration(root: &XmlElement) -> Result<ObjectLock, S3Error> {
+    root.allow_only(&["ObjectLockEnabled", "Rule"])?;
     if root.child_text("ObjectLockEnabled") != Some("Enabled") {
         return Err(S3Error::malformed_xml("ObjectLockEnabled must be Enabled"));
     }
 
     let Some(rule) = root.child("Rule") else { return Ok(ObjectLock::default()) };
+    rule.allow_only(&["DefaultRetention"])?;
     let default = rule.child("DefaultRetention").ok_or_else(|| rule.needs("DefaultRetention"))?;
+    refuse_event_hold(default)?;
+    default.allow_only(&["Mode", "Days", "Years"])?;
+
     let mode = default
         .child_text("Mode")
         .and_then(mode)

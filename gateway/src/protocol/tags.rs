@@ -27,6 +27,7 @@ pub(crate) type Tag = (String, String);
 
 /// Reads the tags in a `Tagging` element.
 pub(crate) fn read(root: &XmlElement) -> Result<Vec<Tag>, S3Error> {
+    root.allow_only(&["TagSet"])?;
     let Some(set) = root.child("TagSet") else { return Ok(Vec::new()) };
     let mut seen = BTreeSet::new();
     let mut tags = Vec::with_capacity(set.children.len());
@@ -42,6 +43,7 @@ pub(crate) fn read(root: &XmlElement) -> Result<Vec<Tag>, S3Error> {
 
 /// Reads a `Tag` element.
 pub(crate) fn read_one(tag: &XmlElement) -> Result<Tag, S3Error> {
+    tag.allow_only(&["Key", "Value"])?;
     let (Some(key), Some(value)) = (tag.child_text("Key"), tag.child_text("Value")) else {
         return Err(tag.needs("Key and Value"));
     };

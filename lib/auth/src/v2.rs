@@ -69,9 +69,10 @@ const SIGNED_SUBRESOURCES: [&str; 35] = [
 ];
 
 /// Sub-resources that are newer than SigV2, so no client signs them with it.
-const UNCOVERED_SUBRESOURCES: [&str; 22] = [
+const UNCOVERED_SUBRESOURCES: [&str; 23] = [
     "attributes",
     "changes",
+    "default-storage-class",
     "encryption",
     "intelligent-tiering",
     "legal-hold",

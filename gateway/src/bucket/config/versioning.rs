@@ -77,6 +77,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 fn read_status(body: &[u8]) -> Result<bool, S3Error> {
     let root = xml::read(body, "VersioningConfiguration", ELEMENTS_MAX)?;
     minio_extensions::refuse_in_versioning(&root)?;
+    root.allow_only(&["Status", "MfaDelete", "MFADelete", "ExcludedPrefixes", "ExcludeFolders"])?;
 
     // MinIO's clients write the second name.
     match root.child_text("MfaDelete").or(root.child_text("MFADelete")) {

@@ -1,5 +1,6 @@
 //! The ports of a node and their certificates.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -117,7 +118,7 @@ pub(crate) struct Listeners {
 impl Listeners {
     pub(crate) async fn bind(config: &Config) -> anyhow::Result<Self> {
         let s3 = match config.has_role(Role::Gateway) {
-            true => Some(bind("s3.address", config.s3.address).await?),
+            true => Some(bind_for_users(config, "s3.address", config.s3.address).await?),
             false => None,
         };
         let console = bind_console(config).await?;
@@ -182,8 +183,27 @@ pub(crate) fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {
 }
 
 pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
-    Listener::bind(address)
-        .await
+    explain(Listener::bind(address).await, key, address)
+}
+
+/// Opens the port of S3 or of the console. For MinIO, "all interfaces" includes IPv6.
+async fn bind_for_users(
+    config: &Config,
+    key: &str,
+    address: SocketAddr,
+) -> anyhow::Result<Listener> {
+    match config.is_minio() {
+        true => explain(Listener::bind_dual_stack(address).await, key, address),
+        false => bind(key, address).await,
+    }
+}
+
+fn explain(
+    bound: io::Result<Listener>,
+    key: &str,
+    address: SocketAddr,
+) -> anyhow::Result<Listener> {
+    bound
         .with_context(|| format!("listen on {address} ({key}); is another server running there?"))
         .context(SetupError)
 }
@@ -196,14 +216,17 @@ async fn bind_console(config: &Config) -> anyhow::Result<Option<Listener>> {
         return Ok(None);
     }
     match config.console.address {
-        Some(address) => bind(KEY, address).await.map(Some),
+        Some(address) => bind_for_users(config, KEY, address).await.map(Some),
         None if config.is_cluster() => Ok(None),
         None => {
             let like_s3 = config.is_minio().then(|| config.s3.address.ip());
             let ip = like_s3.or(config.node.listen).unwrap_or(Ipv4Addr::LOCALHOST.into());
             let is_taken = config.admin.address.port() == CONSOLE_PORT;
             let address = SocketAddr::new(ip, if is_taken { 0 } else { CONSOLE_PORT });
-            bind_or_any(KEY, address).await.map(Some)
+            match bind_for_users(config, KEY, address).await {
+                Ok(listener) => Ok(Some(listener)),
+                Err(_) => bind_for_users(config, KEY, SocketAddr::new(ip, 0)).await.map(Some),
+            }
         }
     }
 }

@@ -3,9 +3,10 @@
 //! Not here: HTTP and TLS (`client`, `http-client`).
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::net::{TcpListener, TcpStream};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::either::Either;
 
 use crate::hardware::{ByteStream, Port};
@@ -24,7 +25,11 @@ pub fn socket_of(connection: &Connection) -> Option<&TcpStream> {
 
 /// An open port.
 #[derive(Debug)]
-pub struct Listener(Either<TcpListener, Box<dyn Port>>);
+pub struct Listener {
+    port: Either<TcpListener, Box<dyn Port>>,
+    /// Whether it was opened by [`Self::bind_dual_stack`].
+    is_dual_stack: bool,
+}
 
 impl Listener {
     /// Opens a port on the machine of the caller.
@@ -32,10 +37,26 @@ impl Listener {
     /// # Errors
     /// If the address is in use or belongs to another machine.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self(match Machine::current().hardware() {
+        let port = match Machine::current().hardware() {
             None => Either::Left(TcpListener::bind(address).await?),
             Some(hardware) => Either::Right(hardware.listen(address)?),
-        }))
+        };
+        Ok(Self { port, is_dual_stack: false })
+    }
+
+    /// Like [`Self::bind`], but `0.0.0.0` includes all IPv6 addresses if the machine has IPv6. The
+    /// listener still reports `0.0.0.0`, because `::1` can be disabled on such a machine.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub async fn bind_dual_stack(address: SocketAddr) -> io::Result<Self> {
+        if address.ip() == Ipv4Addr::UNSPECIFIED
+            && Machine::current().hardware().is_none()
+            && let Ok(socket) = dual_stack_socket(address.port())
+        {
+            return Ok(Self { port: Either::Left(socket), is_dual_stack: true });
+        }
+        Self::bind(address).await
     }
 
     /// Returns the address of the port.
@@ -43,7 +64,10 @@ impl Listener {
     /// # Errors
     /// If the system cannot tell it.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        match &self.0 {
+        match &self.port {
+            Either::Left(socket) if self.is_dual_stack => {
+                Ok((Ipv4Addr::UNSPECIFIED, socket.local_addr()?.port()).into())
+            }
             Either::Left(socket) => socket.local_addr(),
             Either::Right(port) => Ok(port.address()),
         }
@@ -51,7 +75,7 @@ impl Listener {
 
     /// Returns its socket, to set its options. A simulated port has none.
     pub fn socket(&self) -> Option<&TcpListener> {
-        match &self.0 {
+        match &self.port {
             Either::Left(socket) => Some(socket),
             Either::Right(_) => None,
         }
@@ -62,12 +86,14 @@ impl Listener {
     /// # Errors
     /// If the process has no files or memory left.
     pub async fn accept(&self) -> io::Result<(Connection, SocketAddr)> {
-        match &self.0 {
+        match &self.port {
             Either::Left(socket) => {
-                let (stream, peer) = socket.accept().await?;
+                let (stream, mut peer) = socket.accept().await?;
                 // Small responses must not wait for a delayed acknowledgement. This fails only if the
                 // connection has ended, which its first read shows.
                 let _ = stream.set_nodelay(true);
+                // An IPv6 socket reports an IPv4 peer as `::ffff:a.b.c.d`.
+                peer.set_ip(peer.ip().to_canonical());
                 Ok((Either::Left(stream), peer))
             }
             Either::Right(port) => {
@@ -80,6 +106,17 @@ impl Listener {
 
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Self {
-        Self(Either::Left(socket))
+        Self { port: Either::Left(socket), is_dual_stack: false }
     }
+}
+
+fn dual_stack_socket(port: u16) -> io::Result<TcpListener> {
+    /// As for tokio's own listeners.
+    const BACKLOG: u32 = 128;
+
+    let socket = TcpSocket::new_v6()?;
+    SockRef::from(&socket).set_only_v6(false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
 }

@@ -9,6 +9,7 @@
 //! bucket/        operations on buckets; config/ has a file for each kind of configuration
 //! object/        operations on objects and uploads
 //! identity/      the APIs of IAM and STS
+//! drop_in/       how the MinIO drop-in mode reads and answers requests differently
 //! body/          request bodies: removes the framing, computes digests, stores blocks
 //! access/        who sends a request and what they may do; the state that all requests share
 //! logs/          the logs of requests, for operators and for the owners of buckets
@@ -35,6 +36,7 @@ mod access;
 mod body;
 mod bucket;
 pub mod config;
+mod drop_in;
 mod identity;
 mod key_service;
 mod key_use;
@@ -60,6 +62,7 @@ pub use delivery::minio::EventOrigin;
 pub use delivery::{Alert, send_alert, send_test_event};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
+pub use protocol::encoded_word::decode as decode_encoded_words;
 #[doc(hidden)]
 pub use protocol::fuzz::is_valid_document;
 pub use protocol::lifecycle::read_file as read_lifecycle_file;

@@ -39,7 +39,6 @@ use crate::bucket::{
     acl, basics, list_buckets, list_objects, list_uploads, list_versions, minio, snapshots, watch,
 };
 use crate::config::GatewayConfig;
-use crate::identity;
 use crate::object::{
     copy, delete, get, list_parts, parts, post, put, rename, rollback, settings, uploads,
 };
@@ -49,6 +48,7 @@ use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::HandlerResult;
 use crate::protocol::target::RequestTarget;
+use crate::{drop_in, identity};
 
 /// The kind of resource that a request names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -724,8 +724,8 @@ pub(crate) fn find_optional(
     if config.minio.is_some() && identity::minio::call_name(target).is_some() {
         return Some(minio_admin);
     }
-    let has_origins = !config.cors_origins.is_empty();
-    (has_origins && method == Method::OPTIONS && target.bucket.is_none()).then_some(preflight)
+    let answers_options = !config.cors_origins.is_empty() || drop_in::answers_plain_options(config);
+    (answers_options && method == Method::OPTIONS && target.bucket.is_none()).then_some(preflight)
 }
 
 /// Finds the row for a request. Fails if S3 has no such operation.

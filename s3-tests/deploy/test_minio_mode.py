@@ -368,6 +368,9 @@ def test_the_exact_key_counts_where_it_restricts(minio):
     root = Caller(minio)
     bucket, narrow, wide = root.new_bucket(), root.new_user(), root.new_user()
     attach_as_mc(minio, narrow, allow("s3:*", [s3_arn(bucket), s3_arn(f"{bucket}/a/*")]))
+    # Our own client keeps the slash, so `/a/k` becomes a separate object.
+    literal = Raw(minio.address).request("PUT", f"/{bucket}//a/k", [("User-Agent", "ferrozone")])
+    assert literal.status == 200
     assert [narrow.writes(bucket, key) for key in ("a/k", "/a/k", "/")] == [OK, DENIED, DENIED]
 
     attach_as_mc(minio, wide, allow("s3:*"), deny("s3:*", s3_arn(f"{bucket}/a/*")))

@@ -41,7 +41,8 @@ class DropIn(servers.Server):
 
     def launch(self, environment=None):
         words = [self.directory / "minio", "--quiet", "server", self.data]
-        words += ["--address", "127.0.0.1:0", *self.flags]
+        address = [] if "--address" in self.flags else ["--address", "127.0.0.1:0"]
+        words += [*address, *self.flags]
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(words, stdout=out, stderr=log, env=self.environment)
         return self

@@ -125,6 +125,7 @@ impl SigningKeyCache {
             strict_region: config.strict_region,
             sigv2_presign: config.sigv2_presign,
             sigv2_header: config.sigv2_header,
+            implies_empty_payload: config.minio.is_some(),
             ..SignatureSettings::default()
         };
         Self {

@@ -38,11 +38,12 @@ use tokio::time::Instant;
 use wire::checksum::Etag;
 use wire::limits::BUCKET_CACHE_TTL;
 use wire::message_pack;
-use wire::names::{BucketName, KeyName};
+use wire::names::{BucketName, KeyName, S3_VOLUME};
 use wire::om::{
     Authority, BucketInfo, BucketRef, GetBucket, GetUpload, KeyInfo, LookupKey, ObservedVersion,
     Rejection, TAKEN_OVER, WriteCondition, account_id,
 };
+use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 
 use crate::access::authentication::{
     Caller, SignedContent, VerifiedUser, authenticate, fetch_signing_key,
@@ -145,6 +146,18 @@ impl Gateway {
             self.buckets.insert(info.clone(), response.started_at);
         }
         response.result
+    }
+
+    /// Returns the counters and the quota that OM keeps for a bucket, whoever asks.
+    pub(crate) async fn bucket_usage(
+        &self,
+        name: &BucketName,
+    ) -> Result<NamespaceBucket, CallError> {
+        let volume = BucketName::new(S3_VOLUME).expect("the name of S3's volume is valid");
+        let request = ListNamespaceBuckets { volume, after: name.just_before(), max: 1 };
+        let found = self.session.call(request).await?;
+        let found = found.into_iter().find(|bucket| bucket.name == *name);
+        Ok(found.ok_or(Rejection::NoSuchBucket)?)
     }
 }
 

@@ -8,12 +8,11 @@ use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderName, StatusCode};
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
-use wire::names::{BucketName, S3_VOLUME};
+use wire::names::BucketName;
 use wire::om::{
     Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, HAS_SNAPSHOTS, NewBucketOptions,
     Rejection, UserId,
 };
-use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 use wire::version_id::VersionIdKey;
 
 use crate::access::permission::{AttemptError, AuthorizedBucket};
@@ -340,7 +339,7 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
         return Ok(response);
     }
 
-    let usage = usage_of(context, context.bucket_name()?).await?;
+    let usage = context.gateway.bucket_usage(context.bucket_name()?).await?;
     let mut set = |name, number: u64| {
         response.headers_mut().insert(HeaderName::from_static(name), number.into());
     };
@@ -353,15 +352,6 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
         set("x-ferrozone-snapshot-bytes", usage.hidden.snapshot_bytes);
     }
     Ok(response)
-}
-
-/// Reads the counters that OM keeps for a bucket.
-async fn usage_of(context: &RequestContext, name: &BucketName) -> Result<NamespaceBucket, S3Error> {
-    let volume = BucketName::new(S3_VOLUME).expect("the name of S3's volume is valid");
-    let request = ListNamespaceBuckets { volume, after: name.just_before(), max: 1 };
-    let found = context.gateway.session.call(request).await?;
-    let found = found.into_iter().find(|bucket| bucket.name == *name);
-    Ok(found.ok_or(CallError::from(Rejection::NoSuchBucket))?)
 }
 
 /// DeleteBucket: deletes an empty bucket, together with its unfinished uploads.

@@ -27,6 +27,7 @@ use crate::access::request::{RequestContext, detached};
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, refuse_body};
 use crate::body::store;
+use crate::drop_in;
 use crate::object::commit::{CommittedObject, NewKey, commit_object, new_version_id};
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
@@ -104,7 +105,7 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: BodySource)
             Err(error) => return Err(error.into()),
         };
 
-        let mut response = build_response(&copied);
+        let mut response = build_response(context, &copied);
         let headers = response.headers_mut();
         if let Some(version_id) = &copied.version_id {
             response::set(headers, VERSION_ID, version_id);
@@ -296,7 +297,12 @@ struct CopyParameters {
 impl CopyParameters {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
         let arguments = &context.arguments;
-        let given = headers::attributes(context.headers(), arguments.redirect.as_deref(), false)?;
+        let given = headers::attributes(
+            context.headers(),
+            arguments.redirect.as_deref(),
+            false,
+            drop_in::header_text(context),
+        )?;
         let redirect = given.website_redirect.clone();
         let attributes = (arguments.replaces_metadata == Some(true)).then_some(given);
         let tags = arguments.replaces_tags.then(|| arguments.settings.tags.clone());
@@ -568,12 +574,14 @@ async fn copy_bytes(
     commit_object(context, body, new).await
 }
 
-fn build_response(copied: &CommittedObject) -> response::Response {
+fn build_response(context: &RequestContext, copied: &CommittedObject) -> response::Response {
+    let wants_checksum = context.headers().contains_key("x-amz-checksum-algorithm");
     let mut xml = XmlWriter::of("CopyObjectResult");
     xml.text("LastModified", &response::iso_date(copied.modified_ms));
     xml.text("ETag", &format!("\"{}\"", copied.etag));
     if let Some(checksum) =
         copied.checksum.as_ref().filter(|checksum| checksum.kind == ChecksumKind::FullObject)
+        && drop_in::shows_checksum(&context.gateway.config, checksum, wants_checksum)
     {
         xml.text(checksum::element(checksum.algorithm), &checksum::encode(checksum));
         xml.text("ChecksumType", checksum.kind.name());

@@ -17,6 +17,7 @@ use crate::access::documents::LOGGING;
 use crate::access::permission::{AttemptError, AuthorizedBucket, AuthorizedObject};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_reserving_response};
+use crate::drop_in;
 use crate::logs::bucket_log::DeletedKey;
 use crate::object::version::{self, VERSION_ID};
 use crate::protocol::checksum::DeclaredDigests;
@@ -156,7 +157,7 @@ pub(crate) async fn delete_objects(
         Some("true") => true,
         Some(_) => return Err(S3Error::malformed_xml("Quiet must be true or false")),
     };
-    let entries =
+    let mut entries =
         root.children_named("Object").map(parse_entry).collect::<Result<Vec<_>, S3Error>>()?;
     // A tree of many empty elements is far larger than the memory that was reserved for its text.
     drop(root);
@@ -166,10 +167,17 @@ pub(crate) async fn delete_objects(
         )));
     }
 
+    for entry in &mut entries {
+        entry.version = drop_in::version_id(&context.gateway.config, entry.version.take());
+    }
+    // The response repeats each key as it was sent, and so does not reveal which keys exist.
+    let keys = entries.iter_mut().filter_map(|entry| Some(&mut entry.target.as_mut().ok()?.0));
+    Box::pin(drop_in::keys::resolve_list(context, keys.collect())).await?;
+
     let bucket = context.fresh_bucket().await?;
     if bucket.info.settings.documents.contains(&LOGGING) {
         let logged_keys = entries.iter().map(|entry| DeletedKey {
-            key: entry.key.clone(),
+            key: entry.target.as_ref().map_or(entry.key.as_str(), |(key, _)| key.as_str()).into(),
             version_id: entry.version.clone(),
             outcome: None,
         });

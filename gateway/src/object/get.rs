@@ -30,6 +30,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::BodySource;
+use crate::drop_in;
 use crate::object::download;
 use crate::object::encryption::{self, check_reader};
 use crate::object::expiration::{EXPIRATION, of_object};
@@ -37,7 +38,9 @@ use crate::object::version::{self, IfDeleted};
 use crate::protocol::checksum;
 use crate::protocol::encryption::{CustomerKeyRole, show as show_encryption};
 use crate::protocol::error::S3Error;
-use crate::protocol::headers::{WEBSITE_REDIRECT, metadata_header, stored_header_value};
+use crate::protocol::headers::{
+    HeaderText, WEBSITE_REDIRECT, metadata_header, override_header, stored_header_value,
+};
 use crate::protocol::ids::part_number;
 use crate::protocol::lock;
 use crate::protocol::range::ByteRange;
@@ -475,7 +478,7 @@ fn describe(
         headers.insert("x-amz-mp-parts-count", HeaderValue::from(count));
     }
 
-    set_attributes(headers, info);
+    set_attributes(headers, info, drop_in::header_text(context));
     show_encryption(info.attributes.encryption.as_ref(), context.headers(), headers);
     version::set_version_id(headers, &bucket.info, info.head.name());
 
@@ -513,7 +516,7 @@ fn describe(
 }
 
 /// Sets the content headers, user metadata and storage class that were stored with the object.
-fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
+fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo, header_text: HeaderText) {
     let attributes = &info.attributes;
     let content_type = attributes.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
     set_stored_header(headers, CONTENT_TYPE, stored_header_value(content_type));
@@ -532,7 +535,7 @@ fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
 
     for (name, value) in &attributes.user_metadata {
         if let Ok(name) = HeaderName::from_bytes(format!("x-amz-meta-{name}").as_bytes()) {
-            set_stored_header(headers, name, metadata_header(value));
+            set_stored_header(headers, name, metadata_header(value, header_text));
         }
     }
 
@@ -603,8 +606,7 @@ fn override_headers(context: &RequestContext, headers: &mut HeaderMap) -> Result
             ));
         }
 
-        // AWS encodes these headers as ISO-8859-1 too.
-        let value = stored_header_value(value).ok_or_else(|| {
+        let value = override_header(value, drop_in::header_text(context)).ok_or_else(|| {
             let message = "Header value cannot be represented using ISO-8859-1.";
             S3Error::invalid_argument(message, parameter, value)
         })?;

@@ -19,6 +19,7 @@ use crate::access::authentication::{Caller, SignedContent, SignedPolicy, authent
 use crate::access::request::RequestContext;
 use crate::body::form::FormReader;
 use crate::body::request_body::BodySource;
+use crate::drop_in;
 use crate::object::commit::CommittedObject;
 use crate::object::put;
 use crate::protocol::error::S3Error;
@@ -54,10 +55,13 @@ pub(crate) async fn post_object(
         }
         Caller::Anonymous(_) | Caller::LogDelivery(_) => None,
     };
+    let key = drop_in::keys::resolve_form(context, key).await?;
     let signed = caller.identity().cloned().zip(caller.signature());
     context.update_log_fields(|log| (log.form_key, log.form_user) = (Some(key.clone()), signed));
 
-    let put = Arc::new(context.for_key(caller, key, fields.headers()?));
+    let headers = fields.headers()?;
+    let adapted = drop_in::adapt_headers(&context.gateway.config, &context.parts.method, &headers);
+    let put = Arc::new(context.for_key(caller, key, adapted.unwrap_or(headers)));
     let store = async {
         put.wait_for_rate_limit().await?;
         put.authorize_early().await?;

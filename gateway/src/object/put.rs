@@ -23,6 +23,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::body::store;
+use crate::drop_in;
 use crate::object::commit::{CommittedObject, NewKey, commit_object};
 use crate::object::encryption;
 use crate::object::expiration::EXPIRATION;
@@ -82,6 +83,7 @@ pub(crate) async fn store_object(
         context.headers(),
         context.arguments.redirect.as_deref(),
         context.arguments.is_replica,
+        drop_in::header_text(context),
     )?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
     let settings = new_object_settings(context).await?;

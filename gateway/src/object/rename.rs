@@ -31,8 +31,10 @@ pub(crate) async fn rename_object(
     body: BodySource,
 ) -> HandlerResult {
     refuse_parameters(context)?;
-    let (source, other_meaning) = CopySource::parse_renamed(context.headers(), &context.target)?;
-    let receipt = receipt_of(context, &source.key)?;
+    let (named, other_meaning) = CopySource::parse_renamed(context.headers(), &context.target)?;
+    let receipt = receipt_of(context, &named.key)?;
+    // The drop-in mode may have resolved the key to another one.
+    let source = context.arguments.copy_source.clone().unwrap_or(named);
     refuse_body(context, body).await?;
 
     let context = context.clone();

@@ -20,6 +20,7 @@ use crate::access::acl::NewObjectAccess;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_without_checksum};
+use crate::drop_in;
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::parts::get_upload;
@@ -55,6 +56,7 @@ pub(crate) async fn create_multipart_upload(
         context.headers(),
         context.arguments.redirect.as_deref(),
         context.arguments.is_replica,
+        drop_in::header_text(context),
     )?;
     let settings = new_object_settings(context).await?;
     let acl = context.acl_of_headers().await?;
@@ -189,6 +191,7 @@ pub(crate) async fn complete_multipart_upload(
     let parts = completed_parts(&body)?;
 
     let upload = context.arguments.upload;
+    let mut wants_checksum = expected.is_some() || parts.iter().any(|it| it.checksum.is_some());
     let (encryption, has_public_acl) = match get_upload(context, upload).await {
         Ok(upload) => {
             // A copy proves its parts by the checksum of the whole object.
@@ -202,6 +205,7 @@ pub(crate) async fn complete_multipart_upload(
             {
                 expected.kind = of_upload;
             }
+            wants_checksum |= upload.checksum.is_some();
             (upload.encryption, upload.has_public_acl)
         }
         // The upload may be complete already. OM knows whether this request repeats an earlier one.
@@ -245,7 +249,9 @@ pub(crate) async fn complete_multipart_upload(
     xml.text("Bucket", context.bucket_text());
     xml.echo("Key", shown.as_str());
     xml.text("ETag", &format!("\"{}\"", completed.etag));
-    if let Some(checksum) = &completed.checksum {
+    if let Some(checksum) = &completed.checksum
+        && drop_in::shows_checksum(&context.gateway.config, checksum, wants_checksum)
+    {
         let text = checksum::printed(checksum, completed.etag.parts);
         xml.text(checksum::element(checksum.algorithm), &text);
         xml.text("ChecksumType", checksum.kind.name());

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 
 /// Decodes the encoded words in a value. Blanks between two of them are dropped. A word stays
 /// unchanged if it is malformed or its character set is not UTF-8, ISO-8859-1 or ASCII.
-pub(crate) fn decode(text: &str) -> Cow<'_, str> {
+pub fn decode(text: &str) -> Cow<'_, str> {
     if !text.contains("=?") {
         return text.into();
     }

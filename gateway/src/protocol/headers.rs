@@ -51,6 +51,15 @@ const UNIMPLEMENTED_PREFIXES: [&str; 4] = [
     "x-amz-if-match-size",
 ];
 
+/// How text that is not ASCII appears in user metadata and in overridden response headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeaderText {
+    /// As on AWS: metadata in RFC 2047 encoded words, and overrides in ISO-8859-1.
+    Encoded,
+    /// As the client sent it.
+    Bytes,
+}
+
 /// Refuses headers that ask for features that are not implemented. Runs for every operation, before
 /// its handler.
 pub(crate) fn refuse_unimplemented(headers: &HeaderMap) -> Result<(), S3Error> {
@@ -102,6 +111,7 @@ pub(crate) fn attributes(
     headers: &HeaderMap,
     redirect: Option<&[u8]>,
     is_replica: bool,
+    header_text: HeaderText,
 ) -> Result<KeyAttributes, S3Error> {
     let text = |name: HeaderName| Some(joined(headers, &name)).filter(|text| !text.is_empty());
 
@@ -109,7 +119,10 @@ pub(crate) fn attributes(
     let mut bytes = 0;
     for name in headers.keys() {
         let Some(short) = name.as_str().strip_prefix(META_PREFIX) else { continue };
-        let value = decode_metadata(joined(headers, name));
+        let value = match header_text {
+            HeaderText::Encoded => decode_metadata(joined(headers, name)),
+            HeaderText::Bytes => joined(headers, name),
+        };
         match short {
             REPLICA_METADATA if !is_replica => continue,
             // An object with the largest metadata must still fit as a replica.
@@ -188,9 +201,24 @@ fn decode_metadata(value: String) -> String {
     text_of_bytes(encoded_word::decode(&String::from_utf8_lossy(&bytes)).as_bytes())
 }
 
-/// Returns the header for stored user metadata, which is ASCII. Former versions stored bytes that
-/// are not UTF-8. These are taken for ISO-8859-1.
-pub(crate) fn metadata_header(text: &str) -> Option<HeaderValue> {
+/// Returns the header for stored user metadata. Bytes that a header cannot have are always encoded.
+pub(crate) fn metadata_header(text: &str, header_text: HeaderText) -> Option<HeaderValue> {
+    match header_text {
+        HeaderText::Encoded => encoded_metadata(text),
+        HeaderText::Bytes => stored_header_value(text).or_else(|| encoded_metadata(text)),
+    }
+}
+
+/// Returns the header for the value of a `response-*` parameter, if a header can have it.
+pub(crate) fn override_header(value: &str, header_text: HeaderText) -> Option<HeaderValue> {
+    match header_text {
+        HeaderText::Encoded => stored_header_value(value),
+        HeaderText::Bytes => HeaderValue::from_bytes(value.as_bytes()).ok(),
+    }
+}
+
+/// Returns stored user metadata in ASCII. Bytes that are not UTF-8 are taken for ISO-8859-1.
+fn encoded_metadata(text: &str) -> Option<HeaderValue> {
     let decoded = String::from_utf8(bytes_of_text(text)?);
     HeaderValue::from_str(&encoded_word::encode(decoded.as_deref().unwrap_or(text))).ok()
 }
@@ -288,31 +316,36 @@ mod tests {
             ("x-amz-meta-b", "2"),
         ]);
 
-        let attributes = attributes(&headers, None, false).unwrap();
+        let attributes = attributes(&headers, None, false, HeaderText::Encoded).unwrap();
         assert_eq!(attributes.content_type.as_deref(), Some("text/plain"));
         assert_eq!(attributes.content_encoding.as_deref(), Some("gzip, br"));
         assert_eq!(attributes.cache_control, None);
         let metadata = &attributes.user_metadata;
-        assert_eq!(metadata_header(&metadata[0].1).unwrap(), "=?UTF-8?Q?Hello_World=C3=A9?=");
+        assert_eq!(encoded_metadata(&metadata[0].1).unwrap(), "=?UTF-8?Q?Hello_World=C3=A9?=");
         assert_eq!(metadata[1], ("b".to_owned(), "1,2".to_owned()));
         let disposition = stored_header_value(&attributes.content_disposition.unwrap()).unwrap();
         assert_eq!(disposition.as_bytes(), "caf\u{e9}".as_bytes());
 
-        assert_eq!((stored_header_value("\u{100}"), metadata_header("\u{100}")), (None, None));
+        assert_eq!((stored_header_value("\u{100}"), encoded_metadata("\u{100}")), (None, None));
         assert_eq!(
-            metadata_header(&decode_metadata("\u{e9}".to_owned())).unwrap(),
+            encoded_metadata(&decode_metadata("\u{e9}".to_owned())).unwrap(),
             "=?UTF-8?B?77+9?="
         );
-        assert_eq!(metadata_header("\u{e9}").unwrap(), "=?UTF-8?B?w6k=?=");
+        assert_eq!(encoded_metadata("\u{e9}").unwrap(), "=?UTF-8?B?w6k=?=");
     }
 
     #[test]
     fn metadata_has_a_limit() {
         let at_limit = "x".repeat(USER_METADATA_BYTES_MAX - 1);
-        assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)]), None, false).is_ok());
+        assert!(
+            attributes(&map(&[("x-amz-meta-a", &at_limit)]), None, false, HeaderText::Encoded)
+                .is_ok()
+        );
         let above = at_limit + "x";
         assert_eq!(
-            attributes(&map(&[("x-amz-meta-a", &above)]), None, false).unwrap_err().code,
+            attributes(&map(&[("x-amz-meta-a", &above)]), None, false, HeaderText::Encoded)
+                .unwrap_err()
+                .code,
             "MetadataTooLarge"
         );
     }

@@ -19,6 +19,7 @@ use crate::access::authentication::{Caller, SignedContent, authenticate};
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
+use crate::drop_in;
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::payer::Payer;
 use crate::protocol::arguments::Arguments;
@@ -100,24 +101,34 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
         };
 
         // The caller pays for the connection and the head.
-        let mut state = exchange.state();
-        let payer = state.payer.insert(connection.charge(&caller, parts.uri.path())?);
-        let head_memory = charge_head(gateway, payer, parts)?;
+        let (route, merged_headers, head_memory) = {
+            let mut state = exchange.state();
+            let payer = state.payer.insert(connection.charge(&caller, parts.uri.path())?);
+            let head_memory = charge_head(gateway, payer, parts)?;
 
-        let (route, merged_headers) = found?;
+            let (route, merged_headers) = found?;
+            state.summary.operation = Some(route.operation.name);
+            state.summary.user = caller.identity().cloned();
+            (route, merged_headers, head_memory)
+        };
         let operation = &route.operation;
-        state.summary.operation = Some(operation.name);
-        state.summary.user = caller.identity().cloned();
-        drop(state);
 
+        let config = &gateway.config;
+        let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
+        let merged_headers =
+            drop_in::adapt_headers(config, &parts.method, headers).or(merged_headers);
         let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
         let mut arguments = Arguments::parse(operation.arguments, headers, &query, received_ms);
+        arguments.version_id = drop_in::version_id(config, arguments.version_id);
+        if let Some(source) = &mut arguments.copy_source {
+            source.version = drop_in::version_id(config, source.version.take());
+        }
         if operation.name == "RenameObject" {
             // Policies and logs see it as the source of a copy. Its handler refuses an invalid one.
             arguments.copy_source = CopySource::parse_renamed(headers, &target).ok().map(|it| it.0);
         }
         let head = take_head(parts);
-        let context = Arc::new(RequestContext {
+        let mut context = Arc::new(RequestContext {
             received_ms,
             id: Some(exchange.id),
             merged_headers,
@@ -125,6 +136,12 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
             arguments,
             ..RequestContext::new(gateway.clone(), connection, operation, head, target, caller)
         });
+
+        if drop_in::keys::may_change(&context) && !route.is_before_authentication {
+            let context = Arc::get_mut(&mut context).expect("it is not shared yet");
+            Box::pin(drop_in::keys::resolve_head(context)).await?;
+            exchange.state().summary.key = context.target.key.clone();
+        }
         Ok(Self { exchange, context, route, _head_memory: head_memory })
     }
 }

@@ -8,13 +8,14 @@ use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::routing::any;
-use http::{Method, StatusCode};
+use http::Method;
 
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::snapshots;
+use crate::drop_in;
 use crate::limits::payer::Payer;
 use crate::protocol::error::{DISKS_FULL, S3Error, clip};
 use crate::protocol::response::{self, HandlerResult, X_AMZ_BUCKET_REGION};
@@ -101,7 +102,8 @@ async fn health_check(
         )
         .await?
     {
-        return Ok(OperationResponse(response::empty(StatusCode::OK)));
+        let status = drop_in::servers::health_status(context).await?;
+        return Ok(OperationResponse(response::empty(status)));
     }
     operation(request, body).await
 }
@@ -124,8 +126,10 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource)
     let (name, is_drop_in) = (route.operation.name, context.gateway.config.minio.is_some());
     minio_extensions::refuse_in_head(name, context.headers(), &context.query, is_drop_in)?;
 
-    let mut outcome =
-        (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
+    let mut outcome = match (route.handler)(context, body).await {
+        Err(error) => drop_in::veeam::replace_missing(context, with_subject(error, context)).await,
+        response => response,
+    };
     if let Err(refusal) = &mut outcome
         && (refusal.code == "QuotaExceeded" || refusal.message == DISKS_FULL)
     {

@@ -22,6 +22,9 @@ pub struct SignatureSettings {
     /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs
     /// `sigv2_presign`.
     pub sigv2_header: bool,
+    /// Whether a request without a body may omit `x-amz-content-sha256`. Its signature must then
+    /// cover the digest of no bytes. MinIO accepts this, and AWS does not.
+    pub implies_empty_payload: bool,
     /// Maximum difference between the signing time and our clock, in milliseconds.
     pub max_skew_ms: u64,
 }
@@ -34,6 +37,7 @@ impl Default for SignatureSettings {
             strict_region: false,
             sigv2_presign: true,
             sigv2_header: true,
+            implies_empty_payload: false,
             max_skew_ms: MAX_SKEW_MS,
         }
     }

@@ -40,6 +40,7 @@ pub const REGION_BYTES_MAX: usize = 64;
 pub const SIGNED_HEADERS_MAX: usize = 576;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const TERMINATOR: &str = "aws4_request";
 const DATE_FORM: &str = "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"";
 
@@ -113,8 +114,13 @@ impl SignatureV4 {
     ) -> Result<Self, AuthError> {
         let [credential, signed_headers, signature] = header_components(components)?;
         let credential = Credential::parse(credential, SignatureLocation::Header, settings)?;
-        let payload =
-            parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
+        let payload = match parse::payload_header(&parts.headers)? {
+            Some(payload) => payload,
+            None if settings.implies_empty_payload && !has_body(parts) => {
+                PayloadMode::parse(EMPTY_SHA256)?
+            }
+            None => return Err(AuthError::MissingContentSha256),
+        };
 
         let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
         let is_as_signed = date::parse_iso_basic(&request_time).is_some();
@@ -453,6 +459,11 @@ impl<'a> Credential<'a> {
         );
         Err(location.credential(reason, None))
     }
+}
+
+fn has_body(parts: &Parts) -> bool {
+    parts.headers.contains_key(TRANSFER_ENCODING)
+        || parts.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
 }
 
 fn malformed_credential(location: SignatureLocation) -> AuthError {

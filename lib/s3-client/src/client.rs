@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures_util::future::join_all;
-use http::header::{CONTENT_LENGTH, HOST};
+use http::header::{CONTENT_LENGTH, HOST, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request};
 use http_body_util::BodyExt;
 use http_client::{Body, ClientTls, Dial, Endpoint, Response};
@@ -291,6 +291,7 @@ impl S3Client {
         mut headers: HeaderMap,
         payload: Payload,
     ) -> Result<Response, Error> {
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(wire::USER_AGENT));
         let length = payload.length();
         if length > 0 || matches!(*method, Method::PUT | Method::POST) {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(length));

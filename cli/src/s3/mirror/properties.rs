@@ -174,5 +174,13 @@ fn has_metadata(source: &HeaderMap, copy: &HeaderMap) -> bool {
     let names = source.keys().chain(copy.keys().filter(|name| **name != CONTENT_TYPE));
     names
         .filter(|name| is_kept(name) && !ORIGIN.contains(&name.as_str()))
-        .all(|name| source.get_all(name) == copy.get_all(name))
+        .all(|name| decoded(source, name).eq(decoded(copy, name)))
+}
+
+/// Returns the values of a header as text. MinIO returns metadata in UTF-8, and AWS in RFC 2047
+/// encoded words.
+fn decoded(headers: &HeaderMap, name: &http::HeaderName) -> impl Iterator<Item = String> {
+    headers.get_all(name).into_iter().map(|value| {
+        gateway::decode_encoded_words(&String::from_utf8_lossy(value.as_bytes())).into_owned()
+    })
 }

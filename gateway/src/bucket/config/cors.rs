@@ -18,6 +18,7 @@ use crate::access::gateway::Gateway;
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::config::XmlConfigKind;
+use crate::drop_in;
 use crate::protocol::cors::{self, CorsRequest, CorsRule};
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult};
@@ -72,6 +73,9 @@ fn cors_request(headers: &HeaderMap, method: &Method) -> Option<CorsRequest> {
 /// question has no signature.
 pub(crate) async fn preflight(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let Some(cors_request) = cors_request(context.headers(), &Method::OPTIONS) else {
+        if drop_in::answers_plain_options(&context.gateway.config) {
+            return Ok(response::empty(StatusCode::OK));
+        }
         let message = "Insufficient information. Origin request header needed.";
         return Err(S3Error::bad_request("BadRequest", message));
     };

@@ -1,0 +1,184 @@
+//! Drops the leading slashes of keys, as MinIO does.
+//!
+//! An application that writes `/a/k` to MinIO creates the object `a/k`. After its data was copied
+//! here, it would find nothing under the literal key, and its deletions would delete nothing.
+//!
+//! But a store may have both objects, if it was written outside the mode. Then dropping the slash
+//! would hide `/a/k`, and deleting it would delete `a/k`. So the slashes are dropped only if the
+//! literal key has no object, version or delete marker, and is not the key of the upload that the
+//! request continues. The key is resolved once, after the signature was verified and before
+//! authorization, so policies judge the key that is used.
+
+use client::service::CallError;
+use http::Method;
+use wire::ids::WriteId;
+use wire::names::{BucketName, KeyName};
+use wire::om::{BucketInfo, BucketRef, GetUpload, ListVersions, LookupKey, Rejection, VersionItem};
+
+use crate::access::permission::AuthorizedBucket;
+use crate::access::request::RequestContext;
+use crate::drop_in::is_own_client;
+use crate::protocol::arguments::{Argument, SNAPSHOT_NAME};
+use crate::protocol::error::S3Error;
+
+/// Maximum number of attempts if the bucket's configuration keeps changing.
+const ATTEMPTS_MAX: usize = 4;
+
+/// Returns whether [`resolve_head`] has anything to do.
+pub(crate) fn may_change(context: &RequestContext) -> bool {
+    let source = context.arguments.copy_source.as_ref().map(|source| &source.key);
+    context.target.key.iter().chain(source).any(|key| trimmed(context, key).is_some())
+}
+
+/// Resolves the key of a request and that of its source.
+pub(crate) async fn resolve_head(context: &mut RequestContext) -> Result<(), S3Error> {
+    let is_literal = means_literal_keys(context);
+    if !is_literal
+        && let Some(source) = &context.arguments.copy_source
+        && let Some(resolved) = find_trimmed(context, &source.bucket, &source.key, None).await?
+        && let Some(source) = &mut context.arguments.copy_source
+    {
+        source.key = resolved;
+    }
+
+    let (Some(bucket), Some(key)) = (&context.bucket_name, &context.target.key) else {
+        return Ok(());
+    };
+    if is_literal && !matches!(context.parts.method, Method::PUT | Method::POST) {
+        return Ok(());
+    }
+    let upload = context.operation.has(Argument::Upload).then_some(context.arguments.upload);
+    let Some(resolved) = find_trimmed(context, bucket, key, upload).await? else { return Ok(()) };
+    let literal = context.target.key.replace(resolved);
+
+    // A new object `/a/k` takes the place of `a/k` for other clients, so it needs that permission.
+    if is_literal {
+        context.authorize_early().await?;
+        context.target.key = literal;
+    }
+    Ok(())
+}
+
+/// Resolves the key of a form.
+pub(crate) async fn resolve_form(
+    context: &RequestContext,
+    key: KeyName,
+) -> Result<KeyName, S3Error> {
+    Ok(find_trimmed(context, context.bucket_name()?, &key, None).await?.unwrap_or(key))
+}
+
+/// Resolves the keys of DeleteObjects. Usually one call to OM shows that no literal key is in use.
+pub(crate) async fn resolve_list(
+    context: &RequestContext,
+    mut keys: Vec<&mut KeyName>,
+) -> Result<(), S3Error> {
+    keys.retain(|key| trimmed(context, key).is_some());
+    if keys.is_empty() || is_own_client(context) {
+        return Ok(());
+    }
+
+    let list = |bucket: AuthorizedBucket| async move {
+        Ok(first_version(context, bucket.reference, "/").await?)
+    };
+    let has_literal_keys = context.with_early_permission(list).await?.is_some();
+    for key in keys {
+        let resolved = match has_literal_keys {
+            true => find_trimmed(context, context.bucket_name()?, key, None).await?,
+            false => trimmed(context, key),
+        };
+        if let Some(resolved) = resolved {
+            *key = resolved;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a request takes its keys from a listing of ours.
+fn means_literal_keys(context: &RequestContext) -> bool {
+    is_own_client(context) || context.query.has(SNAPSHOT_NAME)
+}
+
+/// Returns the key that MinIO would use, if that is another one.
+fn trimmed(context: &RequestContext, key: &KeyName) -> Option<KeyName> {
+    context.gateway.config.minio.as_ref()?;
+    KeyName::new(key.as_str().strip_prefix('/')?.trim_start_matches('/')).ok()
+}
+
+/// Returns the key without its leading slashes, unless the literal key is in use.
+async fn find_trimmed(
+    context: &RequestContext,
+    bucket: &BucketName,
+    key: &KeyName,
+    upload: Option<WriteId>,
+) -> Result<Option<KeyName>, S3Error> {
+    let Some(trimmed) = trimmed(context, key) else { return Ok(None) };
+
+    let _turn = context.lookup_turn().await?;
+    let mut cached = context.gateway.buckets.cached(bucket);
+    for _ in 0..ATTEMPTS_MAX {
+        let info = match cached.take() {
+            Some(info) => info,
+            None => match context.fetch_bucket(bucket).await {
+                Err(error) if error.code == "NoSuchBucket" => return Ok(Some(trimmed)),
+                info => info?,
+            },
+        };
+        let look_up = |authority| is_in_use(context, &info, info.reference(authority), key, upload);
+        match context.with_authority(look_up).await? {
+            Ok(is_in_use) => return Ok((!is_in_use).then_some(trimmed)),
+            Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(S3Error::slow_down("the bucket's configuration changes too fast"))
+}
+
+/// Returns whether a key has an object, a version, a delete marker or this upload.
+async fn is_in_use(
+    context: &RequestContext,
+    info: &BucketInfo,
+    reference: BucketRef,
+    key: &KeyName,
+    upload: Option<WriteId>,
+) -> Result<bool, CallError> {
+    let (session, bucket) = (&context.gateway.session, || reference.clone());
+
+    if let Some(upload) = upload {
+        match session.call(GetUpload { bucket: bucket(), key: key.clone(), upload }).await {
+            Err(CallError::Rejected(Rejection::NoSuchUpload)) => {}
+            found => return found.map(|_| true),
+        }
+    }
+
+    let current =
+        LookupKey { bucket: bucket(), key: key.clone(), layout_from: None, version: None };
+    match session.call(current).await {
+        Ok(_) | Err(CallError::Rejected(Rejection::IsDeleteMarker(_))) => return Ok(true),
+        Err(CallError::Rejected(Rejection::NoSuchKey)) => {}
+        Err(error) => return Err(error),
+    }
+    if info.settings.versioning.is_none() || info.source.is_some() {
+        return Ok(false);
+    }
+    Ok(first_version(context, reference, key.as_str()).await?.as_ref() == Some(key))
+}
+
+/// Returns the first key with this prefix that has a version or a delete marker.
+async fn first_version(
+    context: &RequestContext,
+    bucket: BucketRef,
+    prefix: &str,
+) -> Result<Option<KeyName>, CallError> {
+    let request = ListVersions {
+        bucket,
+        prefix: prefix.to_owned(),
+        delimiter: String::new(),
+        key_after: String::new(),
+        version_after: None,
+        max: 1,
+    };
+    Ok(match context.gateway.session.call(request).await?.items.pop() {
+        Some(VersionItem::Object { key, .. } | VersionItem::Marker { key, .. }) => Some(key),
+        Some(VersionItem::Prefix(_)) | None => None,
+    })
+}

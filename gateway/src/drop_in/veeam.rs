@@ -1,0 +1,118 @@
+//! The two files of Veeam's Smart Object Storage API (SOSAPI), by which Veeam Backup learns the
+//! capacity of a repository. MinIO shows them in every bucket, but does not list them.
+//!
+//! They take the place of `NoSuchKey`, so a caller needs the permission to read their keys, and a
+//! stored object with such a key is never hidden.
+
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::{
+    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, LAST_MODIFIED,
+};
+use md5::{Digest, Md5};
+use wire::block::Replication;
+use wire::checksum::Etag;
+use wire::erasure::GetWriteCoding;
+use wire::operator::{LivenessInfo, OperationalInfo};
+use wire::scm::space_shares;
+
+use crate::access::request::RequestContext;
+use crate::config::MinioMode;
+use crate::protocol::error::S3Error;
+use crate::protocol::range::ByteRange;
+use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response, set};
+use crate::protocol::xml::XmlWriter;
+
+const FOLDER: &str = ".system-d26a9498-cb7c-4a87-a44a-8ae204f5ba6c/";
+/// The size of backup blocks that we recommend, in KiB.
+const BLOCK_KIB: u64 = 4096;
+
+/// Returns Veeam's file if a read failed with `error` because no object has its key. Otherwise
+/// returns the error.
+pub(crate) async fn replace_missing(context: &RequestContext, error: S3Error) -> HandlerResult {
+    let is_missing =
+        error.code == "NoSuchKey" && matches!(context.operation.name, "GetObject" | "HeadObject");
+    let Some(mode) = context.gateway.config.minio.as_ref().filter(|_| is_missing) else {
+        return Err(error);
+    };
+    let document = match context.key()?.as_str().strip_prefix(FOLDER) {
+        Some("system.xml") => system_info(),
+        Some("capacity.xml") => Box::pin(capacity_info(context, mode)).await?,
+        _ => return Err(error),
+    };
+    Ok(as_object(context, document))
+}
+
+fn system_info() -> Bytes {
+    let mut xml = XmlWriter::new();
+    xml.open("SystemInfo");
+    xml.text("ProtocolVersion", "\"1.0\"");
+    xml.text("ModelName", concat!("\"Ferrozone ", env!("CARGO_PKG_VERSION"), "\""));
+
+    xml.open("ProtocolCapabilities");
+    xml.boolean("CapacityInfo", true);
+    xml.boolean("UploadSessions", false);
+    xml.boolean("IAMSTS", false);
+    xml.close("ProtocolCapabilities");
+
+    xml.open("SystemRecommendations");
+    xml.number("KbBlockSize", BLOCK_KIB);
+    xml.close("SystemRecommendations");
+    xml.close("SystemInfo");
+    xml.finish()
+}
+
+/// Returns the bucket's size and how much more fits, in bytes before replication.
+async fn capacity_info(context: &RequestContext, mode: &MinioMode) -> Result<Bytes, S3Error> {
+    let _turn = context.lookup_turn().await?;
+    let gateway = &context.gateway;
+    let bucket = gateway.fetch_bucket_info(context.bucket_name()?).await?;
+    let usage = gateway.bucket_usage(&bucket.name).await?;
+    let coding = gateway.session.call(GetWriteCoding {}).await?;
+
+    let mut datanodes = mode.datanodes.list().await?;
+    datanodes.retain(|datanode| {
+        datanode.liveness == LivenessInfo::Live
+            && datanode.operational == OperationalInfo::InService
+    });
+    let disks = datanodes.iter().flat_map(|datanode| &datanode.disks);
+    let shares = space_shares(disks.filter(|disk| !disk.is_failed).collect());
+    let raw_free: u64 = shares.map(|share| share.available_bytes).sum();
+
+    let stored_as = coding.map_or(bucket.replication, |coding| Replication::Coded(coding.code));
+    let free = raw_free / stored_as.width() as u64 * stored_as.needed() as u64;
+    let below_quota = usage.quota.bytes.map(|quota| quota.saturating_sub(usage.used_bytes));
+    let available = free.min(below_quota.unwrap_or(u64::MAX));
+
+    let mut xml = XmlWriter::new();
+    xml.open("CapacityInfo");
+    xml.number("Capacity", usage.used_bytes.saturating_add(available));
+    xml.number("Available", available);
+    xml.number("Used", usage.used_bytes);
+    xml.close("CapacityInfo");
+    Ok(xml.finish())
+}
+
+/// Answers with a document as if it were an object. A range outside of it is ignored.
+fn as_object(context: &RequestContext, document: Bytes) -> Response {
+    let size = document.len() as u64;
+    let range = context.header("range").and_then(ByteRange::parse);
+    let range = range.and_then(|range| range.resolve(size).ok());
+
+    let mut response = response::empty(StatusCode::OK);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, APPLICATION_XML);
+    set(headers, ACCEPT_RANGES, "bytes");
+    set(headers, ETAG, &format!("\"{}\"", Etag::whole(Md5::digest(&document).into())));
+    set(headers, LAST_MODIFIED, &response::http_date(context.received_ms));
+
+    let mut body = document;
+    if let Some(range) = range {
+        set(headers, CONTENT_RANGE, &format!("bytes {}-{}/{size}", range.start, range.end - 1));
+        body = body.slice(range.start as usize..range.end as usize);
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    response.headers_mut().insert(CONTENT_LENGTH, body.len().into());
+    *response.body_mut() = body.into();
+    response
+}

@@ -1,5 +1,5 @@
 """Programs that come from Debian's packages: a container registry, a mounted bucket, GDAL,
-duplicity and davix.
+duplicity, davix and samtools.
 """
 
 import hashlib
@@ -204,3 +204,15 @@ def test_davix(needs, environment, server, bucket, tmp_path):
     run(environment, "davix-get", *options, f"{url}/big", str(target))
     assert target.read_bytes() == source.read_bytes()
     run(environment, "davix-rm", *options, f"{url}/big")
+
+
+def test_samtools(needs, environment, server, bucket, tmp_path):
+    """Writes alignments with a multipart upload, for which it looks for exactly `ETag`."""
+    needs("samtools", "samtools")
+    alignment = "read1\t0\tchr1\t5\t60\t4M\t*\t0\t0\tACGT\tIIII\n"
+    (tmp_path / "in.sam").write_text("@SQ\tSN:chr1\tLN:100\n" + alignment)
+    place = {"HTS_S3_HOST": server.endpoint.removeprefix("http://"), "HTS_S3_ADDRESS_STYLE": "path"}
+    environment, url = environment | place, f"s3+http://{bucket}/out.bam"
+
+    run(environment, "samtools", "view", "-b", "-o", url, str(tmp_path / "in.sam"))
+    assert run(environment, "samtools", "view", url) == alignment

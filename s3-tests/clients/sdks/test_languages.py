@@ -27,7 +27,7 @@ def javascript(installed, install):
     return folder
 
 
-@pytest.mark.parametrize("sdk", ["aws", "minio"])
+@pytest.mark.parametrize("sdk", ["aws", "aws2", "minio"])
 def test_javascript(sdk, javascript, works):
     works("node", javascript / f"{sdk}.mjs")
 
@@ -61,8 +61,9 @@ def java(installed, install, environment):
     return java
 
 
-def test_java(java):
-    java("java", "Aws", fresh_name())
+@pytest.mark.parametrize("source", ["java", "java1"])
+def test_java(java, source):
+    java(source, "Aws", fresh_name())
 
 
 def test_hadoop(java, bucket):

@@ -1,8 +1,8 @@
 //! The apply thread: turns committed entries into rows, answers their proposers, and makes the
 //! state durable.
 //!
-//! All waiting batches are merged into one redb transaction, which costs more than the rows in it.
-//! It is not durable, because the log already is. A **checkpoint** makes all transactions durable,
+//! All waiting batches are merged and written to the memtable (see `store`). Their replies do not
+//! wait for redb, because the log is durable already. A **checkpoint** makes all batches durable,
 //! on this thread, so that the raft thread never waits for it. It is due after
 //! `checkpoint_interval`, when the log wants to recycle a segment, and after a number of rows. That
 //! number is adapted so that a checkpoint takes about 20 ms, or longer if checkpoints would
@@ -19,7 +19,7 @@
 //! * An entry of the replay never fails for a damaged row, because it may have been acknowledged.
 //! * A command that failed for a damaged row is never replayed together with later ones that were
 //!   acknowledged. It might succeed then, and they might be refused.
-//! * The applied index, its term, the state hash and the rows change in one transaction.
+//! * The applied index, its term, the state hash and the rows change in one batch.
 //!
 //! Not here: durability of entries (see `driver`).
 
@@ -41,16 +41,11 @@ use crate::notes::{Note, REPLAY_BLOCKED};
 use crate::packet::StateHashMark;
 use crate::shared::{DriverInput, GroupShared, Reply};
 use crate::state::snapshot::ReceivedSnapshot;
-use crate::state::{AppliedProgress, StateFile, put_progress};
-use crate::store::WriteBatch;
+use crate::state::{AppliedProgress, StateFile};
 use crate::{history, level};
 
-/// The maximum number of entries in one transaction. It bounds the dirty pages and how long the
-/// replies wait.
-const TRANSACTION_ENTRIES_MAX: usize = 4096;
-
-/// The maximum number of command bytes in one transaction.
-const TRANSACTION_BYTES_MAX: u64 = 8 << 20;
+/// The maximum number of entries that are applied one by one before the memtable may be flushed.
+const SINGLE_ENTRIES_MAX: usize = 64;
 
 /// Bytes of log after which a checkpoint is due. They bound what a start has to replay.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
@@ -114,7 +109,7 @@ pub(crate) struct CheckpointSchedule {
     rows_due: u64,
     rows: u64,
     log_bytes: u64,
-    /// When the oldest transaction that is not durable was committed.
+    /// When the oldest batch that is not durable was committed.
     since_ns: Option<u64>,
 }
 
@@ -134,35 +129,25 @@ impl<M: StateMachine> Applier<M> {
             self.clear_installed();
         }
 
-        // Merge the waiting batches into as few transactions as the limits allow.
-        let mut stop = false;
-        let mut merged = CommittedBatch::empty();
-        let mut bytes = 0;
+        let (mut stop, mut merged) = (false, CommittedBatch::empty());
         for input in inputs.drain(..) {
             match input {
                 ApplyInput::Batch(batch) => {
-                    bytes += batch.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
-                    merged.entries.extend(batch.entries);
-                    merged.replies.extend(batch.replies);
-                    merged.changes.extend(batch.changes);
+                    let bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
+                    self.schedule.note_log(bytes);
+                    merged.append(batch);
                 }
                 ApplyInput::Install(received) => {
                     // The snapshot contains the entries before it, but their proposers may wait for
                     // an answer.
                     self.apply_batch(std::mem::replace(&mut merged, CommittedBatch::empty()));
-                    bytes = 0;
                     self.install(*received);
                 }
                 ApplyInput::Tick => {}
                 ApplyInput::Stop => stop = true,
             }
-            if merged.entries.len() >= TRANSACTION_ENTRIES_MAX || bytes >= TRANSACTION_BYTES_MAX {
-                self.apply_batch(std::mem::replace(&mut merged, CommittedBatch::empty()));
-                self.schedule.note_log(std::mem::take(&mut bytes));
-            }
         }
         self.apply_batch(merged);
-        self.schedule.note_log(bytes);
 
         let wanted = self.shared.checkpoint_wanted.swap(false, Ordering::AcqRel);
         let pins = self.shared.take_pin_requests();
@@ -181,8 +166,8 @@ impl<M: StateMachine> Applier<M> {
         ControlFlow::Continue(())
     }
 
-    /// Applies a batch in pieces, which end at the indices where all replicas note their state
-    /// hash.
+    /// Applies a batch in pieces. A piece ends when the memtable is full, and at the indices where
+    /// all replicas note their state hash.
     fn apply_batch(&mut self, batch: CommittedBatch<M::Reply>) {
         let CommittedBatch { entries, mut replies, changes } = batch;
         self.changes.extend(changes);
@@ -190,12 +175,10 @@ impl<M: StateMachine> Applier<M> {
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
             let to_mark = (self.mark_entries - first.index % self.mark_entries) % self.mark_entries;
-            let (piece, behind) = rest.split_at(rest.len().min(to_mark as usize + 1));
-            let last = piece.last().expect("a piece has an entry").index;
-            let later = replies.partition_point(|(index, _)| *index <= last);
-            let later = replies.split_off(later);
-            self.apply(piece, std::mem::replace(&mut replies, later));
+            let count = self.apply(&rest[..rest.len().min(to_mark as usize + 1)], &mut replies);
+            rest = &rest[count..];
 
+            let last = self.progress.applied_index;
             if last.is_multiple_of(self.mark_entries) {
                 let hash = self.progress.state_hash;
                 let hash = ((hash >> 64) as u64, hash as u64);
@@ -205,11 +188,19 @@ impl<M: StateMachine> Applier<M> {
                     hash,
                 });
             }
-            rest = behind;
+            if let Err(error) = self.state.flush_if_full() {
+                fatal(&self.shared.name, "cannot apply", &error);
+            }
         }
+        debug_assert!(replies.is_empty(), "every reply belongs to an entry of its batch");
     }
 
-    fn apply(&mut self, entries: &[RaftEntry], replies: VecDeque<(u64, Reply<M::Reply>)>) {
+    /// Applies the first entries and sends their replies. Returns their number.
+    fn apply(
+        &mut self,
+        entries: &[RaftEntry],
+        replies: &mut VecDeque<(u64, Reply<M::Reply>)>,
+    ) -> usize {
         let (started, level) = (wire::clock::steady_ns(), self.progress.level);
         let outcomes = match self.transact(entries) {
             Ok(outcomes) => outcomes,
@@ -224,7 +215,8 @@ impl<M: StateMachine> Applier<M> {
         };
 
         wire::failpoint::hit("consensus_batch_applied");
-        self.publish(started, entries.len());
+        let count = outcomes.len();
+        self.publish(started, count);
         if outcomes.iter().any(|outcome| matches!(outcome, Err(ProposeError::Corrupt { .. }))) {
             self.checkpoint();
         }
@@ -235,21 +227,24 @@ impl<M: StateMachine> Applier<M> {
             tracing::debug!(group, level, "raised the feature level");
         }
         send_replies(entries, outcomes, replies);
+        count
     }
 
-    /// Applies entries in one transaction. After an error none of them is in the rows.
+    /// Applies entries in one batch until that is full. After an error none of them is in the rows.
     fn transact(
         &mut self,
         entries: &[RaftEntry],
     ) -> Result<Vec<ProposalResult<M::Reply>>, StoreError> {
         let sole_voter = self.is_sole_voter();
-        let txn = self.state.begin()?;
-        let mut batch = WriteBatch::new(&txn, M::TABLES, self.progress.state_hash)
-            .with_health(self.state.database().health());
+        let mut batch = self.state.batch(self.progress.state_hash)?;
 
         let mut outcomes = Vec::with_capacity(entries.len());
         let (mut level, mut position) = (self.progress.level, self.progress.position);
         for entry in entries {
+            if batch.is_full() && !outcomes.is_empty() {
+                break;
+            }
+
             // The entry that raft logs at the start of a term is not a command, nor is a change of
             // membership or of the level, nor the id of a leader.
             if history::apply(&mut batch, M::HISTORY, &mut position, entry)?
@@ -267,7 +262,7 @@ impl<M: StateMachine> Applier<M> {
             outcomes.push(match self.machine.apply(&mut batch, command) {
                 Ok(reply) => Ok(reply),
                 Err(StoreError::Corrupt { table, row_key }) if sole_voter => {
-                    batch.rollback_entry()?;
+                    batch.rollback_entry();
                     Err(self.corrupt(entry, table, row_key))
                 }
                 Err(error) => return Err(error),
@@ -275,57 +270,28 @@ impl<M: StateMachine> Applier<M> {
         }
 
         self.machine.finish_batch(&mut batch)?;
-        let (state_hash, written) = (batch.state_hash(), batch.written());
-        drop(batch);
-        if level != self.progress.level {
-            self.state.put_level(&txn, level)?;
-        }
-        self.progress.position = position;
-        self.finish(txn, entries, state_hash, written)?;
-        self.progress.level = level;
-        Ok(outcomes)
-    }
-
-    /// Commits a transaction together with the progress that it makes.
-    fn finish(
-        &mut self,
-        txn: redb::WriteTransaction,
-        entries: &[RaftEntry],
-        state_hash: u128,
-        written: u64,
-    ) -> Result<(), StoreError> {
-        let last = entries.last().expect("a batch has an entry");
+        let (is_level_new, written) = (level != self.progress.level, batch.written());
         let before = wire::planted::applied_index_apart().then(|| self.progress.clone());
-        assert!(
-            entries[0].index == self.progress.applied_index + 1,
-            "entries are applied in order, each once"
-        );
+        let progress = &mut self.progress;
+        (progress.level, progress.position) = (level, position);
+        progress.state_hash = batch.state_hash();
+        advance(progress, &mut self.changes, &self.shared, &entries[..outcomes.len()]);
 
-        while self.changes.front().is_some_and(|(index, _)| *index <= last.index) {
-            let (index, membership) = self.changes.pop_front().expect("looked at above");
-            // A rebuild cannot pass a change of membership.
-            let is_alone = membership.is_alone(self.shared.raft_id);
-            self.shared.protection.require_snapshot(if is_alone { index } else { 0 });
-            self.progress.conf_state = membership.conf_state;
-            self.progress.members = membership.members.into_values().collect();
-            self.progress.former = membership.former;
-        }
-
-        self.progress.applied_index = last.index;
-        self.progress.applied_term = last.term;
-        self.progress.state_hash = state_hash;
         // The planted bug: the index of this batch is only written with the next batch.
-        put_progress(&txn, before.as_ref().unwrap_or(&self.progress))?;
-        txn.commit()?;
+        batch.commit(Some(before.as_ref().unwrap_or(&self.progress)));
         self.schedule.note_rows(written, wire::clock::steady_ns());
-        Ok(())
+        if is_level_new && let Err(error) = self.state.store_level(level) {
+            fatal(&self.shared.name, "cannot store the feature level", &error);
+        }
+        Ok(outcomes)
     }
 
     /// Applies each entry on its own after a batch met a corrupt row, so that only the entries that
     /// need the row fail.
     fn apply_singly(&mut self, entries: &[RaftEntry]) -> Vec<ProposalResult<M::Reply>> {
         self.reset_machine();
-        entries.iter().map(|entry| self.apply_alone(entry)).collect()
+        let entries = entries.iter().take(SINGLE_ENTRIES_MAX);
+        entries.map(|entry| self.apply_alone(entry)).collect()
     }
 
     fn apply_alone(&mut self, entry: &RaftEntry) -> ProposalResult<M::Reply> {
@@ -335,21 +301,21 @@ impl<M: StateMachine> Applier<M> {
             Err(StoreError::Corrupt { table, row_key }) => {
                 let failure = self.corrupt(entry, table, row_key);
                 self.reset_machine();
-                let state_hash = self.progress.state_hash;
                 let leader = history::leader_of(&entry.data);
                 history::advance(&mut self.progress.position, (entry.index, entry.term), leader);
-                let skipped =
-                    self.state.begin().and_then(|txn| self.finish(txn, alone, state_hash, 0));
-                if let Err(error) = skipped {
-                    fatal(&self.shared.name, "cannot note progress", &error);
+                advance(&mut self.progress, &mut self.changes, &self.shared, alone);
+                match self.state.batch(self.progress.state_hash) {
+                    Ok(batch) => batch.commit(Some(&self.progress)),
+                    Err(error) => fatal(&self.shared.name, "cannot note progress", &error),
                 }
+                self.schedule.note_rows(0, wire::clock::steady_ns());
                 Err(failure)
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
         }
     }
 
-    /// Makes the machine drop its caches, which may come from a transaction that was rolled back.
+    /// Makes the machine drop its caches, which may come from a batch that was rolled back.
     fn reset_machine(&mut self) {
         if let Err(error) = self.state.view().and_then(|view| self.machine.recovered(&view)) {
             fatal(&self.shared.name, "cannot take over the state again", &error);
@@ -493,12 +459,47 @@ impl<R> CommittedBatch<R> {
     fn empty() -> Self {
         CommittedBatch { entries: Vec::new(), replies: VecDeque::new(), changes: Vec::new() }
     }
+
+    fn append(&mut self, other: Self) {
+        if self.entries.is_empty() {
+            *self = other;
+            return;
+        }
+        self.entries.extend(other.entries);
+        self.replies.extend(other.replies);
+        self.changes.extend(other.changes);
+    }
+}
+
+/// Moves the progress past `entries`, and past the changes of membership among them.
+fn advance(
+    progress: &mut AppliedProgress,
+    changes: &mut VecDeque<(u64, Membership)>,
+    shared: &GroupShared,
+    entries: &[RaftEntry],
+) {
+    let last = entries.last().expect("a batch has an entry");
+    assert!(
+        entries[0].index == progress.applied_index + 1,
+        "entries are applied in order, each once"
+    );
+
+    while changes.front().is_some_and(|(index, _)| *index <= last.index) {
+        let (index, membership) = changes.pop_front().expect("looked at above");
+        // A rebuild cannot pass a change of membership.
+        let is_alone = membership.is_alone(shared.raft_id);
+        shared.protection.require_snapshot(if is_alone { index } else { 0 });
+        progress.conf_state = membership.conf_state;
+        progress.members = membership.members.into_values().collect();
+        progress.former = membership.former;
+    }
+    (progress.applied_index, progress.applied_term) = (last.index, last.term);
 }
 
 fn send_replies<R>(
     entries: &[RaftEntry],
     outcomes: Vec<ProposalResult<R>>,
-    mut replies: VecDeque<(u64, Reply<R>)>,
+    replies: &mut VecDeque<(u64, Reply<R>)>,
 ) {
     for (entry, outcome) in entries.iter().zip(outcomes) {
         if replies.front().is_some_and(|(index, _)| *index == entry.index)
@@ -507,7 +508,6 @@ fn send_replies<R>(
             reply.send(outcome);
         }
     }
-    debug_assert!(replies.is_empty(), "every reply belongs to an entry of its batch");
 }
 
 fn seconds(nanoseconds: u64) -> f64 {

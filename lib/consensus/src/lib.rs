@@ -105,5 +105,5 @@ pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::ReplicaConfig;
 pub use stamps::KnownStamps;
 pub use state::{ReplicaSummary, STATE, check_level, summary_of};
-pub use store::{MemoryStore, ReadView, Row, RowVisitor, Rows, Table, WriteBatch};
+pub use store::{MemoryStore, ReadView, Row, RowBytes, RowVisitor, Rows, Table, WriteBatch};
 pub use terms::{LeaderTask, LeaderTerms};

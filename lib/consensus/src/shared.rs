@@ -28,7 +28,7 @@ use crate::packet::{Packet, StateHashMark};
 use crate::protection::Protection;
 use crate::reads::ReadReply;
 use crate::state::snapshot::SnapshotSource;
-use crate::state::{PinnedCheckpoint, StateDb, view_of};
+use crate::state::{PinnedCheckpoint, StateDb};
 use crate::store::{ReadView, Rows, Table};
 use crate::term_check::TermChecks;
 
@@ -357,7 +357,7 @@ impl GroupShared {
 
     pub(crate) fn fresh_view(&self) -> Result<ReadView, ReadError> {
         match &*self.db.read() {
-            Some(db) => Ok(view_of(db, self.tables)?),
+            Some(db) => Ok(db.rows.view()?),
             None => Err(ReadError::Stopped),
         }
     }

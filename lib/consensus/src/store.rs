@@ -17,37 +17,55 @@
 //! of xxh3-128 over the same bytes of every row. It does not depend on the order of writes, so two
 //! hashes per write keep it up to date. Equal hashes on two replicas mean equal rows.
 //!
+//! # The memtable
+//!
+//! A redb transaction copies a path of pages in each table that it changes, and then the table of
+//! tables. That costs several times as much as the rows of a PUT, and a client that waits for each
+//! reply would pay it every time. So a batch writes only to a *memtable*, as in an LSM tree, and
+//! readers see the memtable on top of redb's last commit. A *flush* moves the writes of many batches
+//! to redb in one transaction and starts an empty memtable. Views keep the memtable and the commit
+//! that they began with. A crash loses the memtable, and the replay of the log restores it.
+//!
 //! Invariants:
 //! * A row is written or replaced only if what it replaces was readable. Otherwise the hash could
 //!   not be updated. [`WriteBatch::discard`] is the only way to remove a corrupt row. It computes
 //!   the hash anew.
 //! * [`WriteBatch::rollback_entry`] leaves rows and hash as they were at
 //!   [`WriteBatch::begin_entry`].
+//! * Every redb transaction includes all committed batches, and the progress after the last one.
 //!
 //! Not here: when a batch becomes durable (see `state`), what the rows mean (the state machine).
 
+mod batch;
 mod gaps;
+mod layers;
+mod memtable;
+mod view;
 
-use std::cell::OnceCell;
-use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, OnceLock};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
+use parking_lot::RwLock;
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+    WriteTransaction,
+};
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::batch::WriteBatch;
+pub use self::layers::RowBytes;
+use self::layers::{Layers, MergedRows, is_intact};
+use self::memtable::{Change, Memtable};
+pub use self::view::ReadView;
+use self::view::StoreVersion;
 use crate::error::StoreError;
-use crate::state::{AppliedProgress, CONSENSUS, StateDb, StateHealth};
+use crate::state::{AppliedProgress, StateHealth, put_progress};
 
 /// Bytes in front of each stored value: the row's CRC32C.
 const CRC_SIZE: usize = 4;
 
-type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
-type OpenTable<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
-type StoredRow<'o> =
-    Result<(AccessGuard<'o, &'static [u8]>, AccessGuard<'o, &'static [u8]>), redb::StorageError>;
-type OpenReadTable = redb::ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// A named table of byte keys and byte values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +105,7 @@ impl Table {
         self.index
     }
 
-    fn definition(&self) -> Definition {
+    pub(crate) fn definition(&self) -> Definition {
         TableDefinition::new(self.name)
     }
 
@@ -111,7 +129,15 @@ pub trait Rows {
     ///
     /// # Errors
     /// If the row is corrupt or the file fails.
-    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
+    fn value(&self, table: Table, row_key: &[u8]) -> Result<Option<RowBytes>, StoreError>;
+
+    /// Returns a copy of the value of one row.
+    ///
+    /// # Errors
+    /// If the row is corrupt or the file fails.
+    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.value(table, row_key)?.map(|value| value.to_vec()))
+    }
 
     /// Calls `visit` for the rows in `[from, to)`, ascending, until it breaks. `None` stands for
     /// the table's end.
@@ -153,7 +179,7 @@ pub trait Rows {
     /// # Errors
     /// If the row is corrupt or the file fails.
     fn contains(&self, table: Table, row_key: &[u8]) -> Result<bool, StoreError> {
-        Ok(self.get(table, row_key)?.is_some())
+        Ok(self.value(table, row_key)?.is_some())
     }
 
     /// Returns the first row at or after `from` and before `to`.
@@ -193,435 +219,198 @@ pub trait Rows {
     }
 }
 
-/// One write transaction of an apply batch. Reads see its own writes.
-pub struct WriteBatch<'t> {
-    txn: &'t redb::WriteTransaction,
-    declared: &'static [Table],
-    /// Opened at first use, because most batches touch only a few tables.
-    open: Vec<OnceCell<OpenTable<'t>>>,
-    /// The state hash with this batch's writes.
-    state_hash: u128,
-    /// The number of rows put or deleted in this batch. It decides when a checkpoint is due.
-    written: u64,
-    scratch: Vec<u8>,
-    undo: Vec<UndoRecord>,
-    undo_hash: u128,
-    /// The records of the gaps of the rows that the current entry has discarded.
-    undo_gaps: Vec<Row>,
-    /// `None` for a store in memory or a new file.
-    health: Option<&'t StateHealth>,
+/// Whether a redb transaction survives a crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Persistence {
+    /// It is synced, together with all earlier ones.
+    Durable,
+    /// It survives only if a durable one follows.
+    Volatile,
 }
 
-/// What a write of the current entry replaced.
-struct UndoRecord {
-    table: Table,
-    row_key: Vec<u8>,
-    /// The stored bytes, checksum included; `None` where there was no row.
-    stored: Option<Vec<u8>>,
+/// A redb database with its memtable. Any thread may read it, but only one may write.
+pub(crate) struct RowStore {
+    // Fields are dropped in order, so the read transaction comes before the database.
+    /// The state after the last batch. Both are `None` once the store is closed.
+    latest: RwLock<Option<StoreVersion>>,
+    db: RwLock<Option<Database>>,
+    tables: &'static [Table],
+    /// `None` for a store in memory.
+    health: Option<Arc<StateHealth>>,
 }
 
-impl<'t> WriteBatch<'t> {
+impl RowStore {
     pub(crate) fn new(
-        txn: &'t redb::WriteTransaction,
-        declared: &'static [Table],
-        state_hash: u128,
-    ) -> Self {
-        let open = declared.iter().map(|_| OnceCell::new()).collect();
-        WriteBatch {
-            txn,
-            declared,
-            open,
-            state_hash,
-            written: 0,
-            scratch: Vec::new(),
-            undo: Vec::new(),
-            undo_hash: state_hash,
-            undo_gaps: Vec::new(),
-            health: None,
+        db: Database,
+        tables: &'static [Table],
+        health: Option<Arc<StateHealth>>,
+    ) -> Result<Arc<Self>, StoreError> {
+        let latest = RwLock::new(Some(flushed_version(&db, tables)?));
+        Ok(Arc::new(Self { latest, db: RwLock::new(Some(db)), tables, health }))
+    }
+
+    /// Closes the database for all users. Batches that were not flushed are lost.
+    pub(crate) fn close(&self) {
+        let mut db = self.db.write();
+        drop(self.latest.write().take());
+        drop(db.take());
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.latest.read().is_none()
+    }
+
+    /// Returns a view of all committed batches.
+    pub(crate) fn view(self: &Arc<Self>) -> Result<ReadView, StoreError> {
+        Ok(ReadView::new(self.clone(), self.latest()?))
+    }
+
+    /// Begins a batch. `state_hash` is the hash of the current rows.
+    pub(crate) fn batch(&self, state_hash: u128) -> Result<WriteBatch<'_>, StoreError> {
+        Ok(WriteBatch::new(self, self.latest()?.layers, state_hash))
+    }
+
+    /// Begins a transaction that reads only what was flushed.
+    pub(crate) fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
+        Ok(self.db.read().as_ref().ok_or(StoreError::Closed)?.begin_read()?)
+    }
+
+    /// Flushes the memtable if it is full. No batch may be open.
+    pub(crate) fn flush_if_full(&self) -> Result<(), StoreError> {
+        let is_full = self.latest()?.layers.memtable.read().is_full();
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    /// Flushes the memtable without a sync, unless it is empty. No batch may be open.
+    pub(crate) fn flush(&self) -> Result<(), StoreError> {
+        match self.latest()?.visible {
+            0 => Ok(()),
+            _ => self.flush_with(Persistence::Volatile, |_| Ok(())),
         }
     }
 
-    /// Makes the batch look twice for rows that are not found, once the state has damaged rows.
-    pub(crate) fn with_health(self, health: &'t StateHealth) -> Self {
-        WriteBatch { health: Some(health), ..self }
-    }
+    /// Flushes the memtable, and calls `write` in the same transaction. No batch may be open.
+    pub(crate) fn flush_with(
+        &self,
+        persistence: Persistence,
+        write: impl FnOnce(&WriteTransaction) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let txn = self.begin_flush(persistence)?;
+        write(&txn)?;
+        txn.commit()?;
 
-    /// Returns whether the file has a table. Reading one would create it, which must not happen
-    /// below its feature level.
-    ///
-    /// # Errors
-    /// If the file fails.
-    pub fn has_table(&self, table: Table) -> Result<bool, StoreError> {
-        Ok(self.txn.list_tables()?.any(|found| found.name() == table.name))
-    }
-
-    /// Writes or replaces a row.
-    ///
-    /// # Errors
-    /// If the row it replaces is corrupt (nothing is changed then) or the file fails.
-    pub fn put(&mut self, table: Table, row_key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let mut scratch = std::mem::take(&mut self.scratch);
-        // The stored value is laid out behind the row bytes, so that one buffer serves hash, CRC
-        // and redb.
-        row_bytes(&mut scratch, table.name, row_key, value);
-        let row_size = scratch.len();
-        let crc = crc::crc32c(&scratch);
-        let hash = xxh3_128(&scratch);
-        scratch.extend_from_slice(&crc.to_le_bytes());
-        scratch.extend_from_slice(value);
-
-        let replaced = self
-            .opened(table)?
-            .insert(row_key, &scratch[row_size..])?
-            .map(|guard| guard.value().to_vec());
-        let outcome = self.account_replaced(table, row_key, replaced, &mut scratch);
-        self.scratch = scratch;
-        outcome?;
-        self.state_hash = self.state_hash.wrapping_add(hash);
+        // Until now, readers have seen the same rows in the old memtable.
+        let db = self.db.read();
+        let flushed = flushed_version(db.as_ref().ok_or(StoreError::Closed)?, self.tables)?;
+        let old = self.latest.write().replace(flushed);
+        drop(old);
         Ok(())
     }
 
-    /// Deletes a row. Returns whether there was one.
-    ///
-    /// # Errors
-    /// If the row is corrupt (it stays then) or the file fails.
-    pub fn delete(&mut self, table: Table, row_key: &[u8]) -> Result<bool, StoreError> {
-        let removed = self.opened(table)?.remove(row_key)?.map(|guard| guard.value().to_vec());
-        if removed.is_none() {
-            return self.check_missing(table, row_key).map(|()| false);
+    /// Begins a transaction, and writes the memtable and the progress to it.
+    fn begin_flush(&self, persistence: Persistence) -> Result<WriteTransaction, StoreError> {
+        let mut txn = self.db.read().as_ref().ok_or(StoreError::Closed)?.begin_write()?;
+        match persistence {
+            Persistence::Durable => txn.set_quick_repair(true),
+            Persistence::Volatile => {
+                txn.set_durability(Durability::None).map_err(redb::Error::from)?;
+            }
         }
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let outcome = self.account_replaced(table, row_key, removed, &mut scratch);
-        self.scratch = scratch;
-        outcome.map(|()| true)
+
+        let StoreVersion { layers, visible, progress } = self.latest()?;
+        let memtable = layers.memtable.read();
+        assert_eq!(memtable.writes().len(), visible, "no batch is open during a flush");
+        self.write_memtable(&txn, &memtable)?;
+        if let Some(progress) = progress {
+            put_progress(&txn, &progress)?;
+        }
+        Ok(txn)
     }
 
-    /// Deletes a row even if it is corrupt. Returns whether there was one.
-    ///
-    /// What a corrupt row added to the state hash is unknown, so the hash is computed anew from all
-    /// readable rows. That takes about a second per million rows, so use this only for repairs that
-    /// an operator asks for.
-    ///
-    /// # Errors
-    /// If the file fails.
-    pub fn discard(&mut self, table: Table, row_key: &[u8]) -> Result<bool, StoreError> {
-        // The key of the damaged row may differ from the one that was written.
-        let row_key = match self.delete(table, row_key) {
-            Err(StoreError::Corrupt { row_key, .. }) => row_key,
-            outcome => return outcome,
-        };
+    fn write_memtable(
+        &self,
+        txn: &WriteTransaction,
+        memtable: &Memtable,
+    ) -> Result<(), StoreError> {
+        // A search for a corrupt key may lead to another page, so these rows are removed by a scan.
+        for write in memtable.discards(usize::MAX) {
+            let table = self.tables[write.table];
+            txn.open_table(table.definition())?.retain(|row_key, stored| {
+                *row_key != *write.row_key || is_intact(table, row_key, stored)
+            })?;
+            gaps::forget(txn, table, &write.row_key)?;
+        }
 
-        let stored =
-            self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
-        self.undo_gaps.extend(gaps::forget(self.txn, table, &row_key)?);
-        self.undo.push(UndoRecord { table, row_key, stored });
-        self.written += 1;
-        self.state_hash = self.hash_of_readable_rows()?;
-        Ok(true)
-    }
+        let mut stored = Vec::new();
+        for table in self.tables {
+            // Opening a table creates it, which must not happen below its feature level.
+            let writes = memtable.latest_writes(*table);
+            if writes.len() == 0 {
+                continue;
+            }
 
-    fn hash_of_readable_rows(&self) -> Result<u128, StoreError> {
-        let mut hash = 0u128;
-        for table in self.declared {
-            for row in self.open_at(*table)?.iter()? {
-                let (row_key, stored) = row?;
-                if let Some(value) = unseal_row(table.name, row_key.value(), stored.value()) {
-                    hash = hash.wrapping_add(row_hash(table.name, row_key.value(), value));
+            let mut opened = txn.open_table(table.definition())?;
+            for write in writes {
+                let Change::Put(value) = &write.change else {
+                    opened.remove(&*write.row_key)?;
+                    continue;
+                };
+                seal_row_into(&mut stored, table.name, &write.row_key, value);
+                let is_new = opened.insert(&*write.row_key, stored.as_slice())?.is_none();
+                if is_new && self.has_damaged_rows() {
+                    gaps::record(txn, &opened, *table, &write.row_key)?;
                 }
             }
         }
-        Ok(hash)
-    }
-
-    /// Starts an entry. The writes from here on can be rolled back together.
-    pub fn begin_entry(&mut self) {
-        self.undo.clear();
-        self.undo_gaps.clear();
-        self.undo_hash = self.state_hash;
-    }
-
-    /// Returns the keys in a table that were put or deleted since [`WriteBatch::begin_entry`].
-    pub fn entry_keys(&self, table: Table) -> impl Iterator<Item = &[u8]> {
-        let written = self.undo.iter().filter(move |undo| undo.table.index == table.index);
-        written.map(|undo| undo.row_key.as_slice())
-    }
-
-    /// Rolls back every write since [`WriteBatch::begin_entry`].
-    ///
-    /// # Errors
-    /// If the file fails.
-    pub fn rollback_entry(&mut self) -> Result<(), StoreError> {
-        while let Some(undo) = self.undo.pop() {
-            self.restore(undo)?;
-        }
-        for record in self.undo_gaps.drain(..) {
-            gaps::restore(self.txn, record)?;
-        }
-        self.state_hash = self.undo_hash;
         Ok(())
     }
 
-    /// Returns the hash over all rows, with this batch's writes.
-    pub fn state_hash(&self) -> u128 {
-        self.state_hash
+    fn latest(&self) -> Result<StoreVersion, StoreError> {
+        self.latest.read().clone().ok_or(StoreError::Closed)
     }
 
-    /// Returns the number of rows put or deleted in this batch.
-    pub fn written(&self) -> u64 {
-        self.written
+    /// Makes the first `visible` writes of the memtable part of new views.
+    fn publish(&self, visible: usize, progress: Option<&AppliedProgress>) {
+        let progress = progress.cloned().map(Arc::new);
+        if let Some(latest) = &mut *self.latest.write() {
+            latest.visible = visible;
+            latest.progress = progress.or(latest.progress.take());
+        }
     }
 
-    /// Subtracts the replaced row from the hash and remembers it for a rollback. Puts it back if it
-    /// is corrupt.
-    fn account_replaced(
-        &mut self,
-        table: Table,
-        row_key: &[u8],
-        stored: Option<Vec<u8>>,
-        scratch: &mut Vec<u8>,
-    ) -> Result<(), StoreError> {
-        let row_key = row_key.to_vec();
-        if let Some(bytes) = &stored {
-            let intact = bytes.split_at_checked(CRC_SIZE).filter(|(crc, value)| {
-                row_bytes(scratch, table.name, &row_key, value);
-                crc::crc32c(scratch).to_le_bytes() == *crc
-            });
-            if intact.is_none() {
-                let error = table.corrupt(&row_key);
-                report(self.health, &error);
-                self.restore(UndoRecord { table, row_key, stored })?;
-                return Err(error);
+    /// Returns whether a row that is not found must also be looked for under corrupt keys.
+    fn has_damaged_rows(&self) -> bool {
+        self.health.as_ref().is_some_and(|health| health.has_damaged_rows())
+    }
+
+    /// Reports a row that does not fit its checksum, before the caller can go on without that row.
+    fn report(&self, error: &StoreError) {
+        if let (Some(health), StoreError::Corrupt { .. }) = (&self.health, error) {
+            health.found_damaged_rows(error);
+        }
+    }
+
+    /// Calls `visit` for each row until it breaks or a row is corrupt.
+    fn visit(&self, rows: MergedRows<'_>, visit: &mut RowVisitor<'_>) -> Result<(), StoreError> {
+        for row in rows {
+            let (row_key, value) = row.inspect_err(|error| self.report(error))?;
+            if visit(&row_key, &value).is_break() {
+                break;
             }
-            self.state_hash = self.state_hash.wrapping_sub(xxh3_128(scratch));
-        } else if let Err(error) = self.check_new(table, &row_key) {
-            self.restore(UndoRecord { table, row_key, stored })?;
-            return Err(error);
         }
-
-        self.undo.push(UndoRecord { table, row_key, stored });
-        self.written += 1;
         Ok(())
     }
-
-    /// Fails if a new row already exists under a corrupt key. Otherwise records the gap that the
-    /// row may split.
-    fn check_new(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
-        if !self.health.is_some_and(StateHealth::has_damaged_rows) {
-            return Ok(());
-        }
-        self.check_missing(table, row_key)?;
-        gaps::record(self.txn, self.open_at(table)?, table, row_key)
-    }
-
-    /// Fails if a row that was not found exists under a corrupt key.
-    ///
-    /// A reader fails next to any corrupt row. Here that would refuse every new row
-    /// after it forever, in tables whose keys ascend. So a corrupt row counts only if its value
-    /// fits its checksum under the key that was looked for.
-    fn check_missing(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
-        if !self.health.is_some_and(StateHealth::has_damaged_rows) {
-            return Ok(());
-        }
-        let mut corrupt = gaps::adjacent(self.open_at(table)?, table, row_key)?;
-        corrupt.extend(gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, row_key)?);
-        let Some(corrupt_key) = gaps::written_as(corrupt, table, row_key) else { return Ok(()) };
-        let error = table.corrupt(&corrupt_key);
-        report(self.health, &error);
-        Err(error)
-    }
-
-    fn restore(&mut self, undo: UndoRecord) -> Result<(), StoreError> {
-        let table = self.opened(undo.table)?;
-        match &undo.stored {
-            Some(bytes) => table.insert(undo.row_key.as_slice(), bytes.as_slice())?,
-            None => table.remove(undo.row_key.as_slice())?,
-        };
-        Ok(())
-    }
-
-    fn opened(&mut self, table: Table) -> Result<&mut OpenTable<'t>, StoreError> {
-        self.open_at(table)?;
-        Ok(self.open[table.index].get_mut().expect("open_at has just filled the cell"))
-    }
-
-    fn open_at(&self, table: Table) -> Result<&OpenTable<'t>, StoreError> {
-        assert_eq!(
-            self.declared.get(table.index),
-            Some(&table),
-            "table {} is not declared at its index",
-            table.name
-        );
-
-        let cell = &self.open[table.index];
-        if cell.get().is_none() {
-            let opened = self.txn.open_table(table.definition())?;
-            assert!(cell.set(opened).is_ok(), "a batch belongs to one thread");
-        }
-        Ok(cell.get().expect("filled above"))
-    }
 }
 
-impl Rows for WriteBatch<'_> {
-    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let found = get_row(self.open_at(table)?, table, row_key)
-            .inspect_err(|error| report(self.health, error))?;
-        if found.is_none() {
-            self.check_missing(table, row_key)?;
-        }
-        Ok(found)
-    }
-
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        scan_rows(self.open_at(table)?, table, from, to, visit)
-            .inspect_err(|error| report(self.health, error))
-    }
-
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        scan_rows_back(self.open_at(table)?, table, from, to, visit)
-            .inspect_err(|error| report(self.health, error))
-    }
-}
-
-/// One read transaction. It shows the rows as they were after some batch. Hold it for seconds, not
-/// for minutes, because the pages that it can see are not reused in the meantime.
-pub struct ReadView {
-    // Fields are dropped in order, so tables and transaction come before the database.
-    open: Vec<OnceLock<Option<OpenReadTable>>>,
-    txn: redb::ReadTransaction,
-    /// Keeps the database open for the view. `None` for a store in memory.
-    db: Option<Arc<StateDb>>,
-    declared: &'static [Table],
-    applied_index: OnceLock<u64>,
-}
-
-impl ReadView {
-    pub(crate) fn new(
-        txn: redb::ReadTransaction,
-        declared: &'static [Table],
-        db: Option<Arc<StateDb>>,
-    ) -> Self {
-        let open = declared.iter().map(|_| OnceLock::new()).collect();
-        ReadView { open, txn, db, declared, applied_index: OnceLock::new() }
-    }
-
-    /// Returns the last entry whose rows it shows, 0 for a store without a log. It tells a reader
-    /// which state it saw.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
-    pub fn applied_index(&self) -> Result<u64, StoreError> {
-        if let Some(applied_index) = self.applied_index.get() {
-            return Ok(*applied_index);
-        }
-        let applied_index = crate::state::applied_index_of(&self.txn)?;
-        Ok(*self.applied_index.get_or_init(|| applied_index))
-    }
-
-    /// Returns how far the log is applied to its rows.
-    pub(crate) fn progress(&self) -> Result<AppliedProgress, StoreError> {
-        crate::state::read_progress(&self.txn)
-    }
-
-    fn health(&self) -> Option<&StateHealth> {
-        self.db.as_deref().map(StateDb::health)
-    }
-
-    /// Returns the open table, or `None` if nothing was ever written to it.
-    fn open_at(&self, table: Table) -> Result<Option<&OpenReadTable>, StoreError> {
-        assert_eq!(
-            self.declared.get(table.index),
-            Some(&table),
-            "table {} is not declared at its index",
-            table.name
-        );
-
-        let cell = &self.open[table.index];
-        if let Some(opened) = cell.get() {
-            return Ok(opened.as_ref());
-        }
-
-        let opened = match self.txn.open_table(table.definition()) {
-            Ok(opened) => Some(opened),
-            Err(redb::TableError::TableDoesNotExist(_)) => None,
-            Err(error) => return Err(error.into()),
-        };
-        // Two readers may race to open it; both opened the same tree.
-        Ok(cell.get_or_init(|| opened).as_ref())
-    }
-}
-
-impl Rows for ReadView {
-    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let Some(opened) = self.open_at(table)? else { return Ok(None) };
-        let found =
-            get_row(opened, table, row_key).inspect_err(|error| report(self.health(), error))?;
-        if found.is_some() || !self.health().is_some_and(StateHealth::has_damaged_rows) {
-            return Ok(found);
-        }
-
-        if let Some((corrupt_key, _)) = gaps::adjacent(opened, table, row_key)?.first() {
-            return Err(table.corrupt(corrupt_key));
-        }
-        // A recorded gap may include all future keys, so here the checksum must prove the key.
-        let recorded = gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, row_key)?;
-        gaps::written_as(recorded, table, row_key).map_or(Ok(None), |key| Err(table.corrupt(&key)))
-    }
-
-    fn check_bound(&self, table: Table, bound: &[u8]) -> Result<(), StoreError> {
-        if !self.health().is_some_and(StateHealth::has_damaged_rows) {
-            return Ok(());
-        }
-        self.get(table, bound)?;
-        let recorded = gaps::recorded(&self.txn.open_table(CONSENSUS)?, table, bound)?;
-        recorded.first().map_or(Ok(()), |(corrupt_key, _)| Err(table.corrupt(corrupt_key)))
-    }
-
-    fn scan(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        match self.open_at(table)? {
-            Some(opened) => scan_rows(opened, table, from, to, visit)
-                .inspect_err(|error| report(self.health(), error)),
-            None => Ok(()),
-        }
-    }
-
-    fn scan_back(
-        &self,
-        table: Table,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        match self.open_at(table)? {
-            Some(opened) => scan_rows_back(opened, table, from, to, visit)
-                .inspect_err(|error| report(self.health(), error)),
-            None => Ok(()),
-        }
-    }
+/// Returns the last commit of a database, with an empty memtable.
+fn flushed_version(db: &Database, tables: &'static [Table]) -> Result<StoreVersion, StoreError> {
+    Ok(StoreVersion { layers: Layers::new(db.begin_read()?, tables), visible: 0, progress: None })
 }
 
 /// A store in memory for tests of state machines. Its rows are as in production, without raft and
 /// without a file.
 pub struct MemoryStore {
-    db: redb::Database,
-    tables: &'static [Table],
+    store: Arc<RowStore>,
     state_hash: u128,
 }
 
@@ -629,27 +418,26 @@ impl MemoryStore {
     /// Creates an empty store.
     pub fn new(tables: &'static [Table]) -> Self {
         check_tables(tables);
-        let db = redb::Database::builder()
+        let db = Database::builder()
             .create_with_backend(redb::backends::InMemoryBackend::new())
             .expect("memory takes a new database");
-        MemoryStore { db, tables, state_hash: 0 }
+        let store = RowStore::new(db, tables, None).expect("memory does not fail");
+        MemoryStore { store, state_hash: 0 }
     }
 
     /// Runs `f` in one batch and commits it.
     pub fn write<R>(&mut self, f: impl FnOnce(&mut WriteBatch<'_>) -> R) -> R {
-        let mut txn = self.db.begin_write().expect("memory does not fail");
-        txn.set_durability(redb::Durability::None).expect("no savepoint was made");
-        let mut batch = WriteBatch::new(&txn, self.tables, self.state_hash);
+        let mut batch = self.store.batch(self.state_hash).expect("it is never closed");
         let outcome = f(&mut batch);
-        self.state_hash = batch.state_hash;
-        drop(batch);
-        txn.commit().expect("memory does not fail");
+        self.state_hash = batch.state_hash();
+        batch.commit(None);
+        self.store.flush_if_full().expect("memory does not fail");
         outcome
     }
 
     /// Returns a view of the current rows.
     pub fn view(&self) -> ReadView {
-        ReadView::new(self.db.begin_read().expect("memory does not fail"), self.tables, None)
+        self.store.view().expect("it is never closed")
     }
 
     /// Returns the hash over all rows.
@@ -660,24 +448,17 @@ impl MemoryStore {
     /// Changes a row's stored bytes without fixing its checksum, as bit rot would. For tests of
     /// corrupt rows.
     pub fn corrupt_row(&mut self, table: Table, row_key: &[u8]) {
-        let txn = self.db.begin_write().expect("memory does not fail");
-        {
-            let mut opened = txn.open_table(table.definition()).expect("memory does not fail");
-            let mut stored = match opened.get(row_key).expect("memory does not fail") {
+        let flipped = self.store.flush_with(Persistence::Volatile, |txn| {
+            let mut opened = txn.open_table(table.definition())?;
+            let mut stored = match opened.get(row_key)? {
                 Some(guard) => guard.value().to_vec(),
                 None => panic!("no such row in table {}", table.name),
             };
             *stored.last_mut().expect("a stored row has a checksum") ^= 1;
-            opened.insert(row_key, stored.as_slice()).expect("memory does not fail");
-        }
-        txn.commit().expect("memory does not fail");
-    }
-}
-
-/// Reports a row that does not fit its checksum, before the caller can go on without that row.
-fn report(health: Option<&StateHealth>, error: &StoreError) {
-    if let (Some(health), StoreError::Corrupt { .. }) = (health, error) {
-        health.found_damaged_rows(error);
+            opened.insert(row_key, stored.as_slice())?;
+            Ok(())
+        });
+        flipped.expect("memory does not fail");
     }
 }
 
@@ -701,93 +482,41 @@ fn row_bytes(out: &mut Vec<u8>, table: &str, row_key: &[u8], value: &[u8]) {
 
 /// Returns what a row adds to the state hash.
 pub(crate) fn row_hash(table: &str, row_key: &[u8], value: &[u8]) -> u128 {
-    let mut scratch = Vec::new();
+    let mut scratch = Vec::with_capacity(table.len() + 5 + row_key.len() + value.len());
     row_bytes(&mut scratch, table, row_key, value);
     xxh3_128(&scratch)
 }
 
+/// Returns the checksum of a row. It covers the bytes of [`row_bytes`].
+fn row_crc(table: &str, row_key: &[u8], value: &[u8]) -> [u8; CRC_SIZE] {
+    let [a, b, c, d] = (row_key.len() as u32).to_le_bytes();
+    crc::crc32c_of_parts(&[table.as_bytes(), &[0, a, b, c, d], row_key, value]).to_le_bytes()
+}
+
 /// Returns the value as stored, with its row's checksum in front.
 pub(crate) fn seal_row(table: &str, row_key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut scratch = Vec::new();
-    row_bytes(&mut scratch, table, row_key, value);
-    let mut stored = crc::crc32c(&scratch).to_le_bytes().to_vec();
+    [&row_crc(table, row_key, value), value].concat()
+}
+
+/// Like [`seal_row`], but reuses a buffer.
+fn seal_row_into(stored: &mut Vec<u8>, table: &str, row_key: &[u8], value: &[u8]) {
+    stored.clear();
+    stored.extend_from_slice(&row_crc(table, row_key, value));
     stored.extend_from_slice(value);
-    stored
 }
 
 /// Removes the checksum from a stored value. Returns `None` if it does not fit.
 pub(crate) fn unseal_row<'v>(table: &str, row_key: &[u8], stored: &'v [u8]) -> Option<&'v [u8]> {
-    let (crc, value) = stored.split_at_checked(CRC_SIZE)?;
-    let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc32Iscsi);
-    digest.update(table.as_bytes());
-    digest.update(&[0]);
-    digest.update(&(row_key.len() as u32).to_le_bytes());
-    digest.update(row_key);
-    digest.update(value);
-    ((digest.finalize() as u32).to_le_bytes() == *crc).then_some(value)
-}
-
-fn checked<'v>(table: Table, row_key: &[u8], stored: &'v [u8]) -> Result<&'v [u8], StoreError> {
-    unseal_row(table.name, row_key, stored).ok_or_else(|| table.corrupt(row_key))
-}
-
-fn get_row(
-    opened: &impl ReadableTable<&'static [u8], &'static [u8]>,
-    table: Table,
-    row_key: &[u8],
-) -> Result<Option<Vec<u8>>, StoreError> {
-    match opened.get(row_key)? {
-        Some(guard) => Ok(Some(checked(table, row_key, guard.value())?.to_vec())),
-        None => Ok(None),
-    }
-}
-
-/// Returns `[from, to)` as redb's bounds, or `None` if it is empty. redb must not get a reversed
-/// range.
-fn bounds<'k>(from: &'k [u8], to: Option<&'k [u8]>) -> Option<Bounds<'k>> {
-    match to {
-        Some(to) if to <= from => None,
-        Some(to) => Some((Bound::Included(from), Bound::Excluded(to))),
-        None => Some((Bound::Included(from), Bound::Unbounded)),
-    }
-}
-
-fn scan_rows(
-    opened: &impl ReadableTable<&'static [u8], &'static [u8]>,
-    table: Table,
-    from: &[u8],
-    to: Option<&[u8]>,
-    visit: &mut RowVisitor<'_>,
-) -> Result<(), StoreError> {
-    let Some(range) = bounds(from, to) else { return Ok(()) };
-    for row in opened.range::<&[u8]>(range)? {
-        let (row_key, stored) = row?;
-        if visit(row_key.value(), checked(table, row_key.value(), stored.value())?).is_break() {
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn scan_rows_back(
-    opened: &impl ReadableTable<&'static [u8], &'static [u8]>,
-    table: Table,
-    from: &[u8],
-    to: Option<&[u8]>,
-    visit: &mut RowVisitor<'_>,
-) -> Result<(), StoreError> {
-    let Some(range) = bounds(from, to) else { return Ok(()) };
-    for row in opened.range::<&[u8]>(range)?.rev() {
-        let (row_key, stored) = row?;
-        if visit(row_key.value(), checked(table, row_key.value(), stored.value())?).is_break() {
-            break;
-        }
-    }
-    Ok(())
+    let (crc, value) = stored.split_first_chunk()?;
+    (row_crc(table, row_key, value) == *crc).then_some(value)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
     use super::*;
 
     const FRUIT: Table = Table::new(0, "fruit");
@@ -812,6 +541,122 @@ mod tests {
         };
         rows.scan(FRUIT, from, to, &mut visit).unwrap();
         found
+    }
+
+    fn flush(store: &MemoryStore) {
+        store.store.flush().unwrap();
+    }
+
+    type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+    /// Compares lookups, and scans of a range in both directions, with a model.
+    fn assert_rows(rows: &impl Rows, model: &Model, (from, to): (u8, u8)) {
+        for key in 0..KEYS {
+            assert_eq!(rows.get(FRUIT, &[key]).unwrap().as_ref(), model.get(&[key][..]));
+        }
+
+        let to = (to < KEYS).then_some([to]);
+        let to = to.as_ref().map(|to| &to[..]);
+        let is_inside = |(key, _): &Row| key[0] >= from && to.is_none_or(|to| key[0] < to[0]);
+        let mut expected: Vec<Row> = model.clone().into_iter().filter(is_inside).collect();
+        for scan in [Rows::scan, Rows::scan_back] {
+            let mut found = Vec::new();
+            let mut visit = |row_key: &[u8], value: &[u8]| {
+                found.push((row_key.to_vec(), value.to_vec()));
+                ControlFlow::Continue(())
+            };
+            scan(rows, FRUIT, &[from], to, &mut visit).unwrap();
+            assert_eq!(found, expected);
+            expected.reverse();
+        }
+    }
+
+    const KEYS: u8 = 12;
+
+    /// The writes of an entry (`None` deletes), and whether it is rolled back.
+    type TestEntry = (Vec<(u8, Option<u8>)>, bool);
+
+    fn batches() -> impl Strategy<Value = Vec<(Vec<TestEntry>, bool, bool)>> {
+        let writes = prop::collection::vec((0..KEYS, any::<Option<u8>>()), 0..6);
+        let entries = prop::collection::vec((writes, prop::bool::weighted(0.2)), 0..4);
+        let (is_dropped, is_flushed) = (prop::bool::weighted(0.2), prop::bool::weighted(0.3));
+        prop::collection::vec((entries, is_dropped, is_flushed), 1..12)
+    }
+
+    proptest! {
+        #[test]
+        fn every_view_keeps_its_rows_whenever_flushes_happen(
+            batches in batches(),
+            range in (0..KEYS, 0..KEYS + 4),
+        ) {
+            let (mut store, mut committed) = (MemoryStore::new(TABLES), Model::new());
+            let mut views = Vec::new();
+            for (entries, is_dropped, is_flushed) in batches {
+                let mut batch = store.store.batch(store.state_hash).unwrap();
+                let mut model = committed.clone();
+                for (writes, is_rolled_back) in entries {
+                    let before = model.clone();
+                    batch.begin_entry();
+                    for (key, value) in writes {
+                        if let Some(value) = value {
+                            batch.put(FRUIT, &[key], &[value]).unwrap();
+                            model.insert(vec![key], vec![value]);
+                        } else {
+                            let existed = model.remove(&[key][..]).is_some();
+                            assert_eq!(batch.delete(FRUIT, &[key]).unwrap(), existed);
+                        }
+                    }
+                    if is_rolled_back {
+                        batch.rollback_entry();
+                        model = before;
+                    }
+                    assert_rows(&batch, &model, range);
+                    assert_rows(&store.view(), &committed, range);
+                }
+
+                if is_dropped {
+                    drop(batch);
+                } else {
+                    (store.state_hash, committed) = (batch.state_hash(), model);
+                    batch.commit(None);
+                }
+                if is_flushed {
+                    flush(&store);
+                }
+                views.push((store.view(), committed.clone()));
+            }
+
+            for (view, model) in &views {
+                assert_rows(view, model, range);
+            }
+            let hashes = committed.iter().map(|(key, value)| row_hash(FRUIT.name, key, value));
+            assert_eq!(store.state_hash, hashes.fold(0, u128::wrapping_add));
+        }
+    }
+
+    #[test]
+    fn a_full_memtable_is_flushed() {
+        let mut store = MemoryStore::new(TABLES);
+        for number in 0..10_000_u32 {
+            store.write(|batch| batch.put(FRUIT, &number.to_be_bytes(), b"").unwrap());
+        }
+        let unflushed = store.view().version.layers.memtable.read().writes().len();
+        assert!((1..5_000).contains(&unflushed), "{unflushed}");
+        assert!(store.view().contains(FRUIT, &0_u32.to_be_bytes()).unwrap());
+    }
+
+    /// A replay flushes at other points, and must succeed where the command succeeded at first.
+    #[test]
+    fn a_scan_that_stops_before_a_corrupt_row_succeeds_before_and_after_a_flush() {
+        let mut store = filled();
+        store.corrupt_row(FRUIT, b"banana");
+        store.write(|batch| batch.put(FRUIT, b"avocado", b"green").unwrap());
+        for _ in 0..2 {
+            let view = store.view();
+            assert_eq!(view.seek(FRUIT, b"av", None).unwrap().unwrap().0, b"avocado");
+            assert!(matches!(view.seek(FRUIT, b"b", None), Err(StoreError::Corrupt { .. })));
+            flush(&store);
+        }
     }
 
     #[test]
@@ -868,7 +713,7 @@ mod tests {
             batch.put(FRUIT, b"durian", b"brown").unwrap();
             batch.delete(FRUIT, b"cherry").unwrap();
             batch.delete(FRUIT, b"apple").unwrap();
-            batch.rollback_entry().unwrap();
+            batch.rollback_entry();
         });
 
         let mut expected = filled();
@@ -911,7 +756,7 @@ mod tests {
         store.write(|batch| {
             batch.begin_entry();
             assert!(batch.discard(FRUIT, b"banana").unwrap());
-            batch.rollback_entry().unwrap();
+            batch.rollback_entry();
         });
         assert_eq!(store.state_hash(), before);
         assert!(matches!(store.view().get(FRUIT, b"banana"), Err(StoreError::Corrupt { .. })));
@@ -931,7 +776,8 @@ mod tests {
     #[test]
     fn stored_row_bytes_are_as_documented() {
         let store = filled();
-        let txn = store.db.begin_read().unwrap();
+        flush(&store);
+        let txn = store.store.begin_read().unwrap();
         let opened = txn.open_table(FRUIT.definition()).unwrap();
         let stored = opened.get(b"apple".as_slice()).unwrap().unwrap().value().to_vec();
         let crc = crc::crc32c(b"fruit\0\x05\0\0\0applegreen");

@@ -12,6 +12,23 @@ pub fn crc32c(data: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(data)
 }
 
+/// Returns the CRC-32C of the concatenation of `parts`.
+#[inline(never)]
+pub fn crc32c_of_parts(parts: &[&[u8]]) -> u32 {
+    // For a short message, a copy is much cheaper than setting up a `Digest`.
+    let (mut joined, mut length) = ([0; 512], 0);
+    for part in parts {
+        let Some(space) = joined.get_mut(length..length + part.len()) else {
+            let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+            parts.iter().for_each(|part| digest.update(part));
+            return digest.finalize() as u32;
+        };
+        space.copy_from_slice(part);
+        length += part.len();
+    }
+    crc32c(&joined[..length])
+}
+
 /// Returns the CRC-64/NVME of `data`.
 #[inline(never)]
 pub fn crc64_nvme(data: &[u8]) -> u64 {
@@ -45,5 +62,19 @@ impl Digest {
     /// Returns the CRC of the message so far. A 32-bit CRC is in the low bits.
     pub fn finalize(&self) -> u64 {
         self.0.finalize()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_have_the_crc_of_their_concatenation() {
+        let bytes: Vec<u8> = (0..2000_u32).map(|number| (number * 7) as u8).collect();
+        for length in [9, 511, 512, 513, 2000] {
+            let parts = [&bytes[..3], &[], &bytes[3..9], &bytes[9..length]];
+            assert_eq!(crc32c_of_parts(&parts), crc32c(&bytes[..length]));
+        }
     }
 }

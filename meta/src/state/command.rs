@@ -642,7 +642,7 @@ impl Command {
             Ok(reply) => Ok(reply),
             Err(StateError::Fault(error)) => Err(error),
             Err(StateError::Reject(rejection)) => {
-                txn.batch.rollback_entry()?;
+                txn.batch.rollback_entry();
                 txn.usage = Default::default();
                 txn.current = current;
                 Ok(Reply::Rejected(rejection))

@@ -81,7 +81,7 @@ pub(crate) mod tests;
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table, WriteBatch};
+use consensus::{RowBytes, Rows, StoreError, Table, WriteBatch};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wire::clock::UnixMs;
@@ -202,7 +202,7 @@ pub(crate) trait RowsExt: Rows {
         table: Table,
         row_key: &[u8],
     ) -> Result<Option<T>, StoreError> {
-        match self.get(table, row_key)? {
+        match self.value(table, row_key)? {
             Some(value) => decode(table, row_key, &value).map(Some),
             None => Ok(None),
         }
@@ -460,8 +460,8 @@ impl Txn<'_, '_> {
 }
 
 impl Rows for Txn<'_, '_> {
-    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.batch.get(table, row_key)
+    fn value(&self, table: Table, row_key: &[u8]) -> Result<Option<RowBytes>, StoreError> {
+        self.batch.value(table, row_key)
     }
 
     fn scan(

@@ -610,9 +610,6 @@ pub(crate) fn replication_status(
 /// Prepares the journals of a restored backup. Their next sequence numbers may have been used
 /// since, so each begins anew. The events that waited count as dropped.
 pub(super) fn restart_all(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-    if !batch.has_table(JOURNAL)? {
-        return Ok(());
-    }
     for (row_key, old) in batch.rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)? {
         let bucket = BucketId(row_key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));
         let next = journal::first_sequence(now_ms).max(old.next + 1);

@@ -352,13 +352,12 @@ pub(crate) fn adopt_rebuilt(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> 
     Ok(kept)
 }
 
-pub(crate) fn io_error(
+pub(crate) fn io_error<'a>(
     action: &'static str,
-    disk: &dyn DiskIo,
-    name: &str,
-) -> impl FnOnce(io::Error) -> LogError + use<> {
-    let path = PathBuf::from(disk.name()).join(name);
-    move |source| LogError::Io { action, path, source }
+    disk: &'a dyn DiskIo,
+    name: &'a str,
+) -> impl FnOnce(io::Error) -> LogError + use<'a> {
+    move |source| LogError::Io { action, path: PathBuf::from(disk.name()).join(name), source }
 }
 
 /// Number of zero bytes per sync while a spare is made. A slow disk needs a quarter of a second.

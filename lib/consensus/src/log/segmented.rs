@@ -1140,8 +1140,10 @@ impl ReadAheadBuffer {
 
     fn fill(&mut self, segment: &LogSegment, offset: u64, size: u64) -> io::Result<()> {
         let size = size.min(segment.capacity - offset) as usize;
-        self.bytes.resize(size, 0);
-        segment.file.read_into(offset, &mut self.bytes)?;
+        self.bytes = segment.file.read_at(offset, size)?;
+        if self.bytes.len() < size {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         self.epoch = segment.stamp.epoch;
         self.start = offset;
         Ok(())

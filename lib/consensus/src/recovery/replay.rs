@@ -19,14 +19,11 @@ use crate::group::open::{create_log, open_reserve, state_config};
 use crate::machine::{Entry, Restoration, StateMachine};
 use crate::replica::ReplicaDir;
 use crate::state::snapshot::{ReceiverSlot, SnapshotReceiver};
-use crate::state::{AppliedProgress, STATE, STATE_NEW, StateConfig, StateFile, put_progress};
-use crate::store::WriteBatch;
+use crate::state::{AppliedProgress, STATE, STATE_NEW, StateConfig, StateFile};
 use crate::{history, level};
 
 /// The number of rows after which a replay makes a checkpoint, so that redb reuses freed pages.
 const CHECKPOINT_ROWS: u64 = 1 << 17;
-/// The maximum number of entries in one transaction.
-const TRANSACTION_ENTRIES_MAX: usize = 1024;
 /// Bytes of a state file that are copied at once.
 const COPY_BYTES: usize = 4 << 20;
 
@@ -140,11 +137,13 @@ pub(crate) fn replay<M: StateMachine>(
         replayed.has_changed_members |=
             entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
 
-        for entries in entries.chunks(TRANSACTION_ENTRIES_MAX) {
-            rows += apply(state, machine, progress, entries).map_err(failed)?;
-            if entries.last().is_some_and(|last| last.index > progress.applied_index) {
+        while progress.applied_index < *last {
+            let rest = &entries[(progress.applied_index + 1 - wanted.start()) as usize..];
+            let batch = apply(state, machine, progress, rest).map_err(failed)?;
+            if batch.is_blocked {
                 return Ok(Replayed { is_complete: false, ..replayed });
             }
+            rows += batch.rows;
             if rows >= CHECKPOINT_ROWS {
                 state.checkpoint().map_err(failed)?;
                 rows = 0;
@@ -154,16 +153,23 @@ pub(crate) fn replay<M: StateMachine>(
     Ok(replayed)
 }
 
-/// Applies entries in one transaction, up to the first one that needs a damaged row. Returns the
-/// number of rows that it wrote.
+/// What [`apply`] has done.
+struct AppliedBatch {
+    /// The number of rows that it wrote.
+    rows: u64,
+    /// Whether the next entry needs a damaged row.
+    is_blocked: bool,
+}
+
+/// Applies entries in one batch, until that is full or an entry needs a damaged row.
 fn apply<M: StateMachine>(
     state: &StateFile,
     machine: &mut M,
     progress: &mut AppliedProgress,
     entries: &[RaftEntry],
-) -> Result<u64, StoreError> {
-    let (txn, health, level) = (state.begin()?, state.database().health(), progress.level);
-    let mut batch = WriteBatch::new(&txn, M::TABLES, progress.state_hash).with_health(health);
+) -> Result<AppliedBatch, StoreError> {
+    let (health, level) = (state.database().health(), progress.level);
+    let (mut batch, mut is_blocked) = (state.batch(progress.state_hash)?, false);
 
     for entry in entries {
         let before = progress.position;
@@ -179,10 +185,10 @@ fn apply<M: StateMachine>(
             match machine.apply(&mut batch, command) {
                 Ok(_) => {}
                 Err(StoreError::Corrupt { .. }) => {
-                    batch.rollback_entry()?;
+                    batch.rollback_entry();
                     // If all checksums fit, the machine refused the row the first time too.
                     if health.has_damaged_rows() {
-                        progress.position = before;
+                        (progress.position, is_blocked) = (before, true);
                         break;
                     }
                 }
@@ -190,16 +196,18 @@ fn apply<M: StateMachine>(
             }
         }
         (progress.applied_index, progress.applied_term) = (entry.index, entry.term);
+        if batch.is_full() {
+            break;
+        }
     }
 
     machine.finish_batch(&mut batch)?;
     progress.state_hash = batch.state_hash();
     let rows = batch.written();
-    drop(batch);
+    batch.commit(Some(progress));
     if progress.level != level {
-        state.put_level(&txn, progress.level)?;
+        state.store_level(progress.level)?;
     }
-    put_progress(&txn, progress)?;
-    txn.commit()?;
-    Ok(rows)
+    state.flush_if_full()?;
+    Ok(AppliedBatch { rows, is_blocked })
 }

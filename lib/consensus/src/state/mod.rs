@@ -1,10 +1,10 @@
 //! The state file: the state machine's rows and the index up to which they are applied, in one redb
 //! database.
 //!
-//! Each apply batch is one transaction. It holds the rows, the applied index with its term, the
-//! state hash and the membership, so that these always match. The transactions are not durable,
-//! because the log is. From time to time an empty *checkpoint* transaction makes all of them
-//! durable. A start replays the log from there.
+//! Each transaction flushes whole apply batches (see `store`). It holds their rows, the applied index
+//! with its term, the state hash and the membership, so that these always match. Most transactions
+//! are not durable, because the log is. From time to time a *checkpoint* makes all of them durable.
+//! A start replays the log from there.
 //!
 //! ```text
 //!  table "consensus"   "identity" -> [feature level, cluster id, raft id, [table names]]
@@ -35,14 +35,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use parking_lot::RwLock;
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
 use platform::read_ahead::{self, ReadAhead};
 use raft::eraftpb::ConfState;
 use redb::{
-    Database, DatabaseError, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
-    TableDefinition, WriteTransaction,
+    Database, DatabaseError, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 use wire::group::Member;
@@ -54,7 +52,9 @@ use crate::error::{OpenError, StoreError};
 use crate::log::{ReplicaIdentity, open_as_stored};
 use crate::replica::io_error;
 use crate::space::SpaceReserve;
-use crate::store::{ReadView, Table, WriteBatch, row_hash, seal_row, unseal_row};
+use crate::store::{
+    Persistence, ReadView, RowStore, Table, WriteBatch, row_hash, seal_row, unseal_row,
+};
 
 use backend::StateBackend;
 pub(crate) use checkpoint::PinnedCheckpoint;
@@ -145,7 +145,7 @@ pub(crate) struct StateFile {
 /// dropped. So views outlive the file's replacement by a snapshot, but do not keep it open once the
 /// group has stopped.
 pub(crate) struct StateDb {
-    db: RwLock<Option<Database>>,
+    pub(crate) rows: Arc<RowStore>,
     config: StateConfig,
     file: Arc<dyn BlockFile>,
     length: Arc<AtomicU64>,
@@ -158,11 +158,11 @@ pub(crate) struct StateDb {
 impl StateDb {
     /// Closes the database for all users.
     pub(crate) fn close(&self) {
-        drop(self.db.write().take());
+        self.rows.close();
     }
 
     fn is_closed(&self) -> bool {
-        self.db.read().is_none()
+        self.rows.is_closed()
     }
 
     pub(crate) fn health(&self) -> &StateHealth {
@@ -172,16 +172,6 @@ impl StateDb {
     /// The file's length in bytes, kept up to date.
     pub(crate) fn length(&self) -> &Arc<AtomicU64> {
         &self.length
-    }
-
-    fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
-        let db = self.db.read();
-        Ok(db.as_ref().ok_or(StoreError::Closed)?.begin_read()?)
-    }
-
-    fn begin_write(&self) -> Result<WriteTransaction, StoreError> {
-        let db = self.db.read();
-        Ok(db.as_ref().ok_or(StoreError::Closed)?.begin_write()?)
     }
 }
 
@@ -262,7 +252,7 @@ impl StateFile {
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
         refuse_unsupported(&*config.disk, progress.level)?;
         if progress.level != found.level {
-            let stored = state.write_durably(|txn| state.put_level(txn, progress.level));
+            let stored = state.store_level(progress.level);
             stored.map_err(|error| unusable(config, error))?;
         } else if found.tables != Table::names_at(config.tables, found.level) {
             return Err(OpenError::Tables { path: config.path(), found: found.tables });
@@ -275,31 +265,35 @@ impl StateFile {
         Ok((state, progress))
     }
 
-    /// A non-durable transaction for a batch.
-    pub(crate) fn begin(&self) -> Result<WriteTransaction, StoreError> {
-        let mut txn = self.db.begin_write()?;
-        txn.set_durability(Durability::None).map_err(redb::Error::from)?;
-        Ok(txn)
+    /// Begins a batch. `state_hash` is the hash of the current rows.
+    pub(crate) fn batch(&self, state_hash: u128) -> Result<WriteBatch<'_>, StoreError> {
+        self.db.rows.batch(state_hash)
     }
 
-    /// Stores a new feature level, in the transaction that applies its entry.
-    pub(crate) fn put_level(
-        &self,
-        txn: &WriteTransaction,
-        level: FeatureLevel,
-    ) -> Result<(), StoreError> {
-        let identity: IdentityRow = read_row(&txn.open_table(CONSENSUS)?, IDENTITY)?;
-        let tables = Table::names_at(self.tables, level);
-        put_row(txn, IDENTITY, &IdentityRow { level, tables, ..identity })
+    /// Moves the committed batches to redb if they have written enough.
+    pub(crate) fn flush_if_full(&self) -> Result<(), StoreError> {
+        self.db.rows.flush_if_full()
+    }
+
+    /// Stores a new feature level durably. Call it directly after the commit of the batch that has
+    /// raised the level, so that both reach the file together.
+    pub(crate) fn store_level(&self, level: FeatureLevel) -> Result<(), StoreError> {
+        self.write_durably(|txn| {
+            let identity: IdentityRow = read_row(&txn.open_table(CONSENSUS)?, IDENTITY)?;
+            let tables = Table::names_at(self.tables, level);
+            put_row(txn, IDENTITY, &IdentityRow { level, tables, ..identity })
+        })
     }
 
     /// Makes every committed batch durable.
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
+        // With two transactions, the durable one can already free the pages that the rows replace.
+        self.db.rows.flush()?;
         self.write_durably(|_| Ok(()))
     }
 
     pub(crate) fn view(&self) -> Result<ReadView, StoreError> {
-        view_of(&self.db, self.tables)
+        self.db.rows.view()
     }
 
     /// Gives the state to the replica of `config`, and changes rows durably without a command.
@@ -309,11 +303,13 @@ impl StateFile {
         progress: &mut AppliedProgress,
         change: impl FnOnce(&mut WriteBatch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
+        let mut batch = self.batch(progress.state_hash)?;
+        batch.ignore_corrupt_keys();
+        change(&mut batch)?;
+        progress.state_hash = batch.state_hash();
+        batch.commit(None);
+
         self.write_durably(|txn| {
-            let mut batch = WriteBatch::new(txn, self.tables, progress.state_hash);
-            change(&mut batch)?;
-            progress.state_hash = batch.state_hash();
-            drop(batch);
             put_row(txn, IDENTITY, &identity_row(config, progress.level))?;
             put_progress(txn, progress)
         })
@@ -334,20 +330,12 @@ impl StateFile {
         &self,
         write: impl FnOnce(&WriteTransaction) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut txn = self.db.begin_write()?;
-        txn.set_quick_repair(true);
-        write(&txn)?;
-        txn.commit()?;
-        Ok(())
+        self.db.rows.flush_with(Persistence::Durable, write)
     }
 
     fn get_row<T: for<'de> Deserialize<'de>>(&self, row_key: &[u8]) -> Result<T, StoreError> {
-        read_row(&self.db.begin_read()?.open_table(CONSENSUS)?, row_key)
+        read_row(&self.db.rows.begin_read()?.open_table(CONSENSUS)?, row_key)
     }
-}
-
-pub(crate) fn view_of(db: &Arc<StateDb>, tables: &'static [Table]) -> Result<ReadView, StoreError> {
-    Ok(ReadView::new(db.begin_read()?, tables, Some(Arc::clone(db))))
 }
 
 /// Returns the applied index that a read transaction sees, 0 in a store without a log.
@@ -488,7 +476,7 @@ pub(crate) fn put_progress(
 }
 
 fn get_progress(state: &StateFile) -> Result<AppliedProgress, StoreError> {
-    read_progress(&state.db.begin_read()?)
+    state.view()?.progress()
 }
 
 fn progress_of(row: ProgressRow, level: FeatureLevel) -> AppliedProgress {
@@ -624,8 +612,9 @@ fn open_database(
         .create_with_backend(backend);
     match opened {
         Ok(db) => {
-            let (db, config) = (RwLock::new(Some(db)), config.clone());
-            Ok(Arc::new(StateDb { db, config, file, length, written_bytes, health, read_ahead }))
+            let rows = RowStore::new(db, config.tables, Some(health.clone()));
+            let (rows, config) = (rows.map_err(|error| unusable(config, error))?, config.clone());
+            Ok(Arc::new(StateDb { rows, config, file, length, written_bytes, health, read_ahead }))
         }
         Err(DatabaseError::RepairAborted) => {
             Err(damaged(config, "its newest checkpoint is unreadable".to_owned()))
@@ -689,8 +678,8 @@ mod tests {
     }
 
     fn put(state: &StateFile, row_key: &str, index: u64) {
-        let txn = state.begin().unwrap();
-        let mut batch = WriteBatch::new(&txn, state.tables, 0);
+        let state_hash = state.view().unwrap().progress().unwrap().state_hash;
+        let mut batch = state.batch(state_hash).unwrap();
         batch.put(FRUIT, row_key.as_bytes(), b"value").unwrap();
         let progress = AppliedProgress {
             applied_index: index,
@@ -699,9 +688,7 @@ mod tests {
             conf_state: ConfState { voters: vec![1], ..ConfState::default() },
             ..AppliedProgress::default()
         };
-        drop(batch);
-        put_progress(&txn, &progress).unwrap();
-        txn.commit().unwrap();
+        batch.commit(Some(&progress));
     }
 
     /// Opens a copy of the file as the death of the process would leave it.
@@ -812,7 +799,7 @@ mod tests {
                     })
                     .unwrap();
             }
-            state.write_durably(|txn| state.put_level(txn, FeatureLevel(level))).unwrap();
+            state.store_level(FeatureLevel(level)).unwrap();
             drop(state);
 
             let before = disk.contents(STATE);
@@ -844,7 +831,7 @@ mod tests {
             source.unwrap().head().tables.clone()
         };
         assert_eq!(names(&state), ["fruit"]);
-        state.write_durably(|txn| state.put_level(txn, FeatureLevel::newest())).unwrap();
+        state.store_level(FeatureLevel::newest()).unwrap();
         assert_eq!(names(&state), ["fruit", "later"]);
         drop(state);
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Tables { .. })));
@@ -855,7 +842,7 @@ mod tests {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
         let later = FeatureLevel(FeatureLevel::newest().0 + 1);
-        state.write_durably(|txn| state.put_level(txn, later)).unwrap();
+        state.store_level(later).unwrap();
         drop(state);
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Format { .. })));
     }
@@ -877,8 +864,7 @@ mod tests {
         let mut progress = AppliedProgress::default();
 
         for round in 0..6_usize {
-            let txn = state.begin().unwrap();
-            let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash);
+            let mut batch = state.batch(progress.state_hash).unwrap();
             for number in (0..2000_usize).filter(|number| number % 8 <= round) {
                 let row_key = format!("{:05}", number * 31 % 2000).into_bytes();
                 if number % 11 == round {
@@ -893,9 +879,7 @@ mod tests {
 
             progress.state_hash = batch.state_hash();
             progress.applied_index += 1;
-            drop(batch);
-            put_progress(&txn, &progress).unwrap();
-            txn.commit().unwrap();
+            batch.commit(Some(&progress));
             state.checkpoint().unwrap();
             images.push(disk.contents(STATE).unwrap());
         }
@@ -1082,6 +1066,72 @@ mod tests {
         disk
     }
 
+    /// Like [`disk_with_corrupt_key`], but each row has a page of its own. So the corrupt key can be
+    /// out of order, for which a page with several rows would be rejected.
+    fn disk_with_misplaced_key(corrupt_key: &[u8; 6]) -> SimulatedDisk {
+        let disk = SimulatedDisk::new(64 << 20);
+        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let mut batch = state.batch(0).unwrap();
+        for row_key in ["apple", "banana", "cherry"] {
+            batch.put(FRUIT, row_key.as_bytes(), &[b'v'; 3000]).unwrap();
+        }
+        batch.commit(None);
+        state.checkpoint().unwrap();
+        let image = disk.contents(STATE).unwrap();
+        std::mem::forget(state);
+        disk.kill();
+
+        // In a leaf, the checksum and the value follow the key.
+        let is_row = |bytes: &[u8]| bytes.starts_with(b"banana") && bytes.ends_with(b"vvvv");
+        disk.damage(STATE, image.windows(14).position(is_row).unwrap() as u64, corrupt_key);
+        disk
+    }
+
+    #[test]
+    fn a_scan_does_not_skip_the_rows_behind_a_corrupt_key() {
+        let disk = disk_with_misplaced_key(b"zanana");
+        let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
+        let mut batch = state.batch(progress.state_hash).unwrap();
+        batch.put(FRUIT, b"fig", b"purple").unwrap();
+
+        let mut seen = Vec::new();
+        let scanned = batch.scan(FRUIT, b"", None, &mut |row_key, _| {
+            seen.push(row_key.to_vec());
+            std::ops::ControlFlow::Continue(())
+        });
+        assert!(matches!(scanned, Err(StoreError::Corrupt { .. })));
+        assert_eq!(seen, [b"apple"]);
+    }
+
+    /// Returns the keys of all rows of the first table. Checks them against the state hash.
+    fn keys_with_hash(state: &StateFile, state_hash: u128) -> Vec<String> {
+        let (mut keys, mut hash) = (Vec::new(), 0_u128);
+        let scanned = state.view().unwrap().scan(FRUIT, b"", None, &mut |row_key, value| {
+            keys.push(String::from_utf8(row_key.to_vec()).unwrap());
+            hash = hash.wrapping_add(crate::store::row_hash(FRUIT.name(), row_key, value));
+            std::ops::ControlFlow::Continue(())
+        });
+        scanned.unwrap();
+        assert_eq!(hash, state_hash);
+        keys
+    }
+
+    #[test]
+    fn discarding_a_corrupt_row_keeps_an_intact_row_with_the_same_key() {
+        let disk = disk_with_misplaced_key(b"cherry");
+        let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
+        let mut batch = state.batch(progress.state_hash).unwrap();
+        assert!(batch.discard(FRUIT, b"banana").unwrap());
+        assert!(batch.contains(FRUIT, b"cherry").unwrap());
+        let state_hash = batch.state_hash();
+        batch.commit(None);
+
+        for _ in 0..2 {
+            assert_eq!(keys_with_hash(&state, state_hash), ["apple", "cherry"]);
+            state.checkpoint().unwrap();
+        }
+    }
+
     #[test]
     fn new_rows_do_not_hide_a_row_whose_key_is_corrupt() {
         let cases: [(_, [&[u8]; 2]); 2] =
@@ -1094,10 +1144,9 @@ mod tests {
             };
             let write = |change: &dyn Fn(&mut WriteBatch<'_>)| {
                 let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
-                let txn = state.begin().unwrap();
-                let health = state.database().health();
-                change(&mut WriteBatch::new(&txn, TABLES, progress.state_hash).with_health(health));
-                txn.commit().unwrap();
+                let mut batch = state.batch(progress.state_hash).unwrap();
+                change(&mut batch);
+                batch.commit(None);
                 state.checkpoint().unwrap();
             };
             let read = |check: &dyn Fn(&ReadView)| {
@@ -1121,7 +1170,7 @@ mod tests {
                 assert!(batch.put(FRUIT, b"banana", b"new").is_err_and(is_corrupt));
                 batch.begin_entry();
                 assert!(batch.discard(FRUIT, b"banana").unwrap());
-                batch.rollback_entry().unwrap();
+                batch.rollback_entry();
             });
             read(&|view| assert!(view.get(FRUIT, b"banana").is_err_and(is_corrupt)));
 
@@ -1131,12 +1180,31 @@ mod tests {
     }
 
     #[test]
+    fn a_discarded_row_whose_key_is_out_of_order_does_not_disturb_scans() {
+        let disk = disk_with_misplaced_key(b"zanana");
+        let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
+        let mut batch = state.batch(progress.state_hash).unwrap();
+        assert!(batch.discard(FRUIT, b"banana").unwrap());
+        batch.put(FRUIT, b"date", b"value").unwrap();
+        batch.commit(None);
+
+        for _ in 0..2 {
+            let mut found = Vec::new();
+            let mut visit = |row_key: &[u8], _: &[u8]| {
+                found.push(String::from_utf8(row_key.to_vec()).unwrap());
+                ControlFlow::Continue(())
+            };
+            state.view().unwrap().scan(FRUIT, b"", None, &mut visit).unwrap();
+            assert_eq!(found, ["apple", "cherry", "date"]);
+            state.checkpoint().unwrap();
+        }
+    }
+
+    #[test]
     fn a_write_does_not_miss_a_row_whose_key_is_damaged() {
         let disk = disk_with_corrupt_key(b"bbnana");
         let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
-        let txn = state.begin().unwrap();
-        let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash)
-            .with_health(state.database().health());
+        let mut batch = state.batch(progress.state_hash).unwrap();
         let is_damaged = |error: StoreError| match error {
             StoreError::Corrupt { row_key, .. } => row_key == b"bbnana",
             _ => false,

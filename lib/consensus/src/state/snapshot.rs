@@ -42,8 +42,8 @@ use super::{
     AppliedProgress, IDENTITY, STATE, STATE_NEW, STATE_RUNS, StateConfig, StateFile, identity_row,
     open_database, put_progress, put_row,
 };
-use crate::error::{OpenError, SnapshotError, StoreError};
-use crate::store::{Table, WriteBatch};
+use crate::error::{OpenError, SnapshotError};
+use crate::store::{Persistence, Table, row_hash, seal_row};
 
 use records::RowRecord;
 pub(crate) use records::StreamChecker;
@@ -331,21 +331,36 @@ impl SnapshotReceiver {
             sorter.begin_merge()?;
         }
 
-        let txn = self.state.begin()?;
-        let mut batch = WriteBatch::new(&txn, self.state.tables, self.state_hash);
-        let mut bytes = 0;
+        let (mut records, mut bytes) = (Vec::new(), 0);
         while bytes < TRANSACTION_BYTES
             && let Some(record) = sorter.next()?
         {
-            let row = RowRecord::parse(&record)?.ok_or_else(|| damaged("a row is cut off"))?;
-            let (_, value) = row.check(&self.head.tables)?;
-            batch.begin_entry();
-            batch.put(self.state.tables[row.table], row.row_key, value)?;
             bytes += record.len();
+            records.push(record);
         }
-        self.state_hash = batch.state_hash();
-        drop(batch);
-        txn.commit().map_err(StoreError::from)?;
+        let mut rows = Vec::with_capacity(records.len());
+        for record in &records {
+            let row = RowRecord::parse(record)?.ok_or_else(|| damaged("a row is cut off"))?;
+            let (_, value) = row.check(&self.head.tables)?;
+            rows.push((self.state.tables[row.table], row.row_key, value));
+        }
+
+        // The rows are sorted and new, so the memtable would gain nothing.
+        let (state_hash, mut has_repeated_row) = (&mut self.state_hash, false);
+        self.state.db.rows.flush_with(Persistence::Volatile, |txn| {
+            for of_table in rows.chunk_by(|one, other| one.0 == other.0) {
+                let mut opened = txn.open_table(of_table[0].0.definition())?;
+                for (table, row_key, value) in of_table {
+                    let stored = seal_row(table.name(), row_key, value);
+                    has_repeated_row |= opened.insert(*row_key, stored.as_slice())?.is_some();
+                    *state_hash = state_hash.wrapping_add(row_hash(table.name(), row_key, value));
+                }
+            }
+            Ok(())
+        })?;
+        if has_repeated_row {
+            return Err(damaged("a row is repeated"));
+        }
 
         self.transactions += 1;
         if self.transactions.is_multiple_of(CHECKPOINT_TRANSACTIONS) {

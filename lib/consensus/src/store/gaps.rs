@@ -4,20 +4,23 @@
 //! keeps its position, so the original key lies between the nearest intact rows on either side.
 //! This range is the corrupt row's *gap*.
 //!
-//! A new row in a gap could separate the corrupt row from its original key. So an insert first
+//! A new row in a gap could separate the corrupt row from its original key. So a flush
 //! records the gap in the table `consensus`, in the same transaction. The record is local to this
 //! replica. It includes a copy of the row, because a search of the tree may not find a corrupt key.
 
 use std::ops::Bound;
 
-use redb::{ReadableTable, WriteTransaction};
+use redb::{AccessGuard, ReadableTable, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use wire::message_pack;
 
-use super::{Row, StoredRow, Table, seal_row, unseal_row};
+use super::{Row, Table, seal_row, unseal_row};
 use crate::error::StoreError;
 use crate::state::{CONSENSUS, CONSENSUS_NAME};
+
+type StoredRow<'o> =
+    Result<(AccessGuard<'o, &'static [u8]>, AccessGuard<'o, &'static [u8]>), redb::StorageError>;
 
 /// The keys between two intact rows, both excluded.
 #[derive(Clone, Serialize, Deserialize)]
@@ -101,21 +104,13 @@ pub(super) fn record(
     Ok(())
 }
 
-/// Removes the record of a discarded row. Returns it for [`restore`].
+/// Removes the record of a discarded row.
 pub(super) fn forget(
     txn: &WriteTransaction,
     table: Table,
     corrupt_key: &[u8],
-) -> Result<Option<Row>, StoreError> {
-    let key = record_key(table, corrupt_key);
-    let mut records = txn.open_table(CONSENSUS)?;
-    let stored = records.remove(key.as_slice())?.map(|guard| guard.value().to_vec());
-    Ok(stored.map(|stored| (key, stored)))
-}
-
-/// Reverses [`forget`].
-pub(super) fn restore(txn: &WriteTransaction, (key, stored): Row) -> Result<(), StoreError> {
-    txn.open_table(CONSENSUS)?.insert(key.as_slice(), stored.as_slice())?;
+) -> Result<(), StoreError> {
+    txn.open_table(CONSENSUS)?.remove(record_key(table, corrupt_key).as_slice())?;
     Ok(())
 }
 

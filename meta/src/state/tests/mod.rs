@@ -216,7 +216,7 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
         let outcome =
             state.apply(batch, Entry { index: 100, term: 1, level: core.level, command: &bytes });
         assert!(matches!(outcome, Err(StoreError::Corrupt { table: "block", .. })));
-        batch.rollback_entry().unwrap();
+        batch.rollback_entry();
         state.finish_batch(batch).unwrap();
     });
     assert_eq!(core.store.state_hash(), before);
@@ -243,7 +243,7 @@ pub(crate) fn bucket_ref(name: &str, id: u64) -> BucketRef {
         id: BucketId(id),
         config_version: 1,
         access_version: 0,
-        access_key: String::new(),
+        access_key: Default::default(),
         changed_by: None,
         snapshot: None,
     }

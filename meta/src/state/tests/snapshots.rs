@@ -328,9 +328,13 @@ impl CountedReads {
 }
 
 impl Rows for CountedReads {
-    fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn value(
+        &self,
+        table: Table,
+        row_key: &[u8],
+    ) -> Result<Option<consensus::RowBytes>, StoreError> {
         self.count.set(self.count.get() + 1);
-        self.view.get(table, row_key)
+        self.view.value(table, row_key)
     }
 
     fn scan(

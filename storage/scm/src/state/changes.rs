@@ -35,11 +35,14 @@ impl RowChanges {
     /// Records what an entry has written.
     pub(super) fn record(&self, batch: &WriteBatch<'_>, entry: Entry<'_>) {
         let mut log = self.0.lock();
-        if batch.entry_keys(DATANODE).next().is_some() {
+        if !batch.entry_keys(DATANODE).is_empty() {
             log.datanodes_index = entry.index;
         }
         if entry.term == log.term {
-            let ids = batch.entry_keys(CONTAINER).flat_map(|key| parse_number(CONTAINER, key));
+            let ids = batch
+                .entry_keys(CONTAINER)
+                .into_iter()
+                .flat_map(|key| parse_number(CONTAINER, &key));
             log.containers.extend(ids.map(|id| (entry.index, ContainerId(id))));
         }
     }

@@ -95,9 +95,10 @@ pub(super) fn begin(
 
     // The logged deletions may name blocks that OM's older backup still needs. Reconciliation finds
     // the others again.
-    while let Some((row_key, _)) = batch.seek(DELETION, &[], None)? {
-        batch.begin_entry();
+    let mut deleted_through = Vec::new();
+    while let Some((row_key, _)) = batch.seek(DELETION, &deleted_through, None)? {
         batch.delete(DELETION, &row_key)?;
+        deleted_through = row_key;
     }
 
     let mut from = ContainerId(0);
@@ -112,7 +113,6 @@ pub(super) fn begin(
 
         from = ContainerId(last.0 + 1);
         for (id, row) in page {
-            batch.begin_entry();
             restore_container(batch, id, row, floor, now_ms)?;
         }
     }

@@ -209,9 +209,12 @@ impl ClusterModel {
         let text = format!("{command:?}");
         let (reply, has_changed_datanode) = self.store.write(|batch| {
             let reply = apply(batch, FeatureLevel::newest(), command).unwrap();
-            let ids = batch.entry_keys(CONTAINER).flat_map(|key| parse_number(CONTAINER, key));
+            let ids = batch
+                .entry_keys(CONTAINER)
+                .into_iter()
+                .flat_map(|key| parse_number(CONTAINER, &key));
             self.changed.extend(ids.map(ContainerId));
-            (reply, batch.entry_keys(DATANODE).next().is_some())
+            (reply, !batch.entry_keys(DATANODE).is_empty())
         });
         if has_changed_datanode {
             self.read_datanodes();

@@ -12,7 +12,6 @@ use uuid::Uuid;
 use super::*;
 use crate::error::{LogError, StoreError};
 use crate::machine::Entry;
-use crate::state::put_progress;
 use crate::state::snapshot::{ReceiverSlot, SnapshotHead, SnapshotReceiver, SnapshotSource};
 use crate::store::{Rows, Table, WriteBatch};
 
@@ -51,8 +50,7 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
     let config = config(disk);
     let opened = recover::<NoopMachine>(&config).unwrap();
 
-    let txn = opened.state.begin().unwrap();
-    let mut batch = WriteBatch::new(&txn, NoopMachine::TABLES, 0);
+    let mut batch = opened.state.batch(0).unwrap();
     (0..50_u32).for_each(|row| batch.put(FRUIT, &row.to_be_bytes(), b"from the leader").unwrap());
     let progress = AppliedProgress {
         applied_index: INDEX,
@@ -61,9 +59,7 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
         conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
         ..AppliedProgress::default()
     };
-    drop(batch);
-    put_progress(&txn, &progress).unwrap();
-    txn.commit().unwrap();
+    batch.commit(Some(&progress));
     opened.state.checkpoint().unwrap();
 
     let mut source = SnapshotSource::new(opened.state.pin().unwrap(), config.cluster_id).unwrap();

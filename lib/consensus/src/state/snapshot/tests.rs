@@ -14,7 +14,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::log::ReplicaIdentity;
 use crate::space::SpaceReserve;
-use crate::state::view_of;
 use crate::store::Rows;
 
 const FRUIT: Table = Table::new(0, "fruit");
@@ -48,15 +47,13 @@ fn filled(disk: &SimulatedDisk, raft_id: u64, index: u64, rows: u32) -> StateFil
 }
 
 fn put(state: &StateFile, index: u64, state_hash: u128, rows: std::ops::Range<u32>) -> u128 {
-    let txn = state.begin().unwrap();
-    let mut batch = WriteBatch::new(&txn, TABLES, state_hash);
+    let mut batch = state.batch(state_hash).unwrap();
     for row in rows {
         batch.begin_entry();
         let table = TABLES[row as usize % 2];
         batch.put(table, &row.to_be_bytes(), format!("value {row}").as_bytes()).unwrap();
     }
     let state_hash = batch.state_hash();
-    drop(batch);
 
     let conf_state = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
     let progress = AppliedProgress {
@@ -67,8 +64,7 @@ fn put(state: &StateFile, index: u64, state_hash: u128, rows: std::ops::Range<u3
         former: vec![9],
         ..AppliedProgress::default()
     };
-    put_progress(&txn, &progress).unwrap();
-    txn.commit().unwrap();
+    batch.commit(Some(&progress));
     state_hash
 }
 
@@ -117,7 +113,7 @@ fn receive(
 fn count(state: &StateFile) -> u32 {
     let mut count = 0;
     for table in TABLES {
-        let view = view_of(state.database(), TABLES).unwrap();
+        let view = state.view().unwrap();
         view.scan(*table, b"", None, &mut |_, _| {
             count += 1;
             ControlFlow::Continue(())
@@ -290,8 +286,7 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
 /// Changes rows in one transaction. A length of `None` deletes the row.
 fn change(state: &StateFile, changes: &[(usize, u16, Option<usize>)]) {
     let mut progress = super::super::get_progress(state).unwrap();
-    let txn = state.begin().unwrap();
-    let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash);
+    let mut batch = state.batch(progress.state_hash).unwrap();
     for &(table, number, length) in changes {
         let row_key = number.to_string().repeat(usize::from(number % 40) + 1);
         let (table, row_key) = (TABLES[table], row_key.as_bytes());
@@ -301,9 +296,7 @@ fn change(state: &StateFile, changes: &[(usize, u16, Option<usize>)]) {
         }
     }
     progress.state_hash = batch.state_hash();
-    drop(batch);
-    put_progress(&txn, &progress).unwrap();
-    txn.commit().unwrap();
+    batch.commit(Some(&progress));
 }
 
 type AllRows = BTreeMap<(String, Vec<u8>), Vec<u8>>;

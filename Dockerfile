@@ -20,7 +20,7 @@ WORKDIR /source
 COPY . .
 RUN mkdir /manifests \
     && printf '#![allow(warnings)]\nfn main() {}\n' > /tmp/empty.rs \
-    && find . -name 'Cargo.*' -exec cp --parents {} /manifests ';' \
+    && find . '(' -name 'Cargo.*' -o -path ./.cargo/config.toml ')' -exec cp --parents {} /manifests ';' \
     && find . '(' -path '*/src/lib.rs' -o -path '*/src/main.rs' -o -path '*/examples/*.rs' \
         -o -name build.rs ')' -exec install -D -m 644 /tmp/empty.rs /manifests/{} ';'
 

@@ -102,8 +102,13 @@ calls=5 0
 0 10
 cfn=(4) realloc
 calls=1 0
+cfn=(5) mi_malloc
+calls=2 0
+fn=(5)
+cfn=(6) mi_malloc_generic_fallback
+calls=1 0
 """
-    assert read_profile(profile) == (70, 4)
+    assert read_profile(profile) == (70, 6)
 
 
 def measure_requests(server):

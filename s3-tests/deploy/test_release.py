@@ -77,6 +77,7 @@ def test_the_files_of_a_release(tmp_path):
     assert {"redb", "preact"} <= {it["name"] for it in sbom["components"]}
     licences = (out / "THIRD-PARTY-LICENSES").read_text()
     assert all(f"## {name} " in licences for name in ("redb", "ring", "preact", "hyparquet"))
+    assert "## mimalloc, the C library" in licences
     assert "## proptest" not in licences
 
     with tarfile.open(out / f"ferrozone-{version()}-manual.tar.gz") as archive:

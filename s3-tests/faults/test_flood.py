@@ -29,8 +29,7 @@ FLOOD_S, QUIET_S = 11, 4
 # This limit only distinguishes slower requests from those that had to wait for the
 # flood.
 RATIO_MAX = 50
-# What a server may keep of a flood: the allocator is asked for its free pages once the process has
-# grown by 64 MiB.
+# What a server may keep of a flood. A worker has the allocator return its free pages.
 KEPT_BYTES_MAX = 80 << 20
 
 

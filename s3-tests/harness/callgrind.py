@@ -19,7 +19,9 @@ import typing
 
 from harness.server import Server
 
-ALLOCATORS = {"malloc", "calloc", "realloc", "posix_memalign"}
+# The functions of glibc and mimalloc that allocate. Their calls of each other do not count.
+ALLOCATOR = re.compile(r"malloc|calloc|realloc|posix_memalign|mi_w?(m|z|re)alloc\w*")
+IN_MIMALLOC = re.compile(r"_?mi_\w+.*")
 WARM_UP_REQUESTS = 5
 # The slow window lasts about as long as the fast one, and spans several checkpoints.
 TRICKLE_REQUESTS = 30
@@ -38,8 +40,14 @@ def read_profile(text):
     the first use of its number, and a line `calls=` follows the line that names the callee.
     """
     names = dict(re.findall(r"^c?fn=\((\d+)\) (.*)", text, re.M))
-    calls = re.findall(r"^cfn=\((\d+)\).*\ncalls=(\d+)", text, re.M)
-    allocations = sum(int(count) for callee, count in calls if names[callee] in ALLOCATORS)
+    allocations, caller = 0, ""
+    for function, callee, count in re.findall(
+        r"^fn=\((\d+)\)|^cfn=\((\d+)\).*\ncalls=(\d+)", text, re.M
+    ):
+        if function:
+            caller = names[function]
+        elif ALLOCATOR.fullmatch(names[callee]) and not IN_MIMALLOC.fullmatch(caller):
+            allocations += int(count)
     return Cost(int(re.search(r"^summary: (\d+)", text, re.M)[1]), allocations)
 
 

@@ -21,6 +21,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
+use smallvec::SmallVec;
 
 use crate::scope::check_running;
 pub use crate::system::is_process_error;
@@ -88,6 +89,9 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
 
     /// Hints that exactly this range will be read soon, so that the system may fetch it at once.
     fn start_reading(&self, _range: Range<u64>) {}
+
+    /// Hints that this synced range will not be read soon, so that the system may reuse its memory.
+    fn release_cache(&self, _range: Range<u64>) {}
 
     /// Returns whether the file has no name any more, so that closing it destroys it.
     fn is_unlinked(&self) -> io::Result<bool> {
@@ -452,24 +456,17 @@ impl BlockFile for SystemFile {
     }
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
-        let total: usize = parts.iter().map(|part| part.len()).sum();
-        let mut done = 0;
-        while done < total {
-            // Skip what earlier calls have written.
-            let mut skip = done;
-            let mut slices = Vec::with_capacity(parts.len());
-            for part in parts {
-                if skip >= part.len() {
-                    skip -= part.len();
-                } else {
-                    slices.push(IoSlice::new(&part[skip..]));
-                    skip = 0;
-                }
-            }
-
-            match rustix::io::pwritev(&self.file, &slices, offset + done as u64) {
+        let mut slices: SmallVec<[_; 4]> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let (mut rest, mut position) = (&mut slices[..], offset);
+        // This skips empty parts, for which nothing would be written.
+        IoSlice::advance_slices(&mut rest, 0);
+        while !rest.is_empty() {
+            match rustix::io::pwritev(&self.file, rest, position) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => done += count,
+                Ok(count) => {
+                    IoSlice::advance_slices(&mut rest, count);
+                    position += count as u64;
+                }
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -514,6 +511,10 @@ impl BlockFile for SystemFile {
 
     fn sync_all(&self) -> io::Result<()> {
         system::sync_all(&self.file)
+    }
+
+    fn release_cache(&self, range: Range<u64>) {
+        return_on_linux!(linux::release_cache(&self.file, range));
     }
 
     fn drop_cached(&self, end: u64) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -47,6 +48,23 @@ pub(crate) fn collect(workspace: &Workspace) -> Result<String> {
     }
     ensure!(linked.is_empty(), "no licence was found for {linked:?}");
 
+    text += &of_mimalloc(workspace)?;
+
     let of_console = fs::read_to_string(workspace.path("admin/console/dist/licenses.md"))?;
     Ok(format!("{text}\n{of_console}"))
+}
+
+/// Returns the licence of the C library mimalloc. Its crate has that in a folder, where the tool
+/// does not look.
+fn of_mimalloc(workspace: &Workspace) -> Result<String> {
+    let mut metadata = workspace.cargo();
+    metadata.args(["metadata", "--locked", "--format-version", "1"]);
+    let metadata: Value = serde_json::from_str(&process::output(&mut metadata)?)?;
+
+    let mut packages = metadata["packages"].as_array().into_iter().flatten();
+    let package = packages.find(|package| package["name"] == "libmimalloc-sys");
+    let manifest = package.and_then(|package| package["manifest_path"].as_str());
+    let manifest = Path::new(manifest.context("libmimalloc-sys is not a dependency")?);
+    let license = fs::read_to_string(manifest.with_file_name("mimalloc/LICENSE"))?;
+    Ok(format!("\n## mimalloc, the C library (MIT)\n\n{}\n", license.trim()))
 }

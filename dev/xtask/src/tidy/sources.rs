@@ -25,7 +25,7 @@ const BANNED: &[(&str, &str)] = &[
 const OF_ONE_SYSTEM: [&str; 5] = ["target_os", "target_vendor", "os::linux", "\"/proc/", "\"/sys/"];
 
 /// The one file with a call that the compiler cannot check.
-const UNSAFE_FILE: &str = "lib/platform/src/memory.rs";
+const UNSAFE_FILE: &str = "lib/platform/src/system/linux.rs";
 
 /// Returns all findings about the Rust files of the workspace.
 pub(super) fn check(workspace: &Workspace) -> Result<Findings> {

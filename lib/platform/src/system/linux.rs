@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -12,7 +12,7 @@ use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
 use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, SeekFrom, fadvise, seek};
-use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::{HINT_BYTES, UnsuitableFileSystem, is_process_error};
 
@@ -58,10 +58,8 @@ pub(crate) fn read_direct(file: &File, offset: u64, length: usize) -> io::Result
 
 /// Reads a range if all of it is in memory. Never blocks.
 pub(crate) fn read_cached(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
-    let mut buffer = vec![0; length];
-    let slices = &mut [IoSliceMut::new(&mut buffer)];
-    match rustix::io::preadv2(file, slices, offset, ReadWriteFlags::NOWAIT) {
-        Ok(count) if count == length => Ok(Some(buffer)),
+    match read_without_waiting(file, offset, length) {
+        Ok(bytes) if bytes.len() == length => Ok(Some(bytes)),
         // It is only partly in memory, or the file system lacks the flag. The caller reads on a
         // blocking thread.
         Ok(_)
@@ -70,6 +68,28 @@ pub(crate) fn read_cached(file: &File, offset: u64, length: usize) -> io::Result
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Calls `preadv2` with `RWF_NOWAIT`, and returns the bytes that it has read.
+#[expect(unsafe_code, reason = "the safe wrapper needs a buffer that was filled with zeros first")]
+fn read_without_waiting(file: &File, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
+    let mut buffer = Vec::<u8>::with_capacity(length);
+    let vectors = [libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: length }];
+    // The system call takes the offset in two words. glibc has a function for it only since 2.26.
+    let (low, high) = (offset as libc::c_ulong, (offset >> 32) as libc::c_ulong);
+    let (descriptor, flags) = (libc::c_long::from(file.as_raw_fd()), libc::RWF_NOWAIT);
+
+    // SAFETY: the descriptor is open while `file` is borrowed. The kernel writes only to the
+    // `length` bytes of the buffer's capacity, and returns how many of the first it has written.
+    unsafe {
+        let (start, count, flags) = (vectors.as_ptr(), vectors.len(), libc::c_long::from(flags));
+        let result = libc::syscall(libc::SYS_preadv2, descriptor, start, count, low, high, flags);
+        let Ok(written) = usize::try_from(result) else {
+            return Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO));
+        };
+        buffer.set_len(written);
+    }
+    Ok(buffer)
 }
 
 /// Returns the first range from `offset` on that is no hole.
@@ -127,6 +147,14 @@ pub(crate) fn start_reading(file: &File, range: Range<u64>) {
 pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {
     // The advice drops only clean pages, and a range just written has none.
     let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::DontNeed);
+}
+
+/// Like [`drop_cached`], but keeps all pages outside the range, and so some inside it.
+pub(crate) fn release_cache(file: &File, range: Range<u64>) {
+    if let Some(length) = NonZeroU64::new(range.end - range.start) {
+        // It is only a hint.
+        let _ = fadvise(file, range.start, Some(length), Advice::DontNeed);
+    }
 }
 
 /// Drops the clean pages of a range from the cache. A file system that lives in memory keeps them.

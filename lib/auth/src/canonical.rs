@@ -26,6 +26,7 @@ use http::HeaderMap;
 use http::request::Parts;
 use std::ops::Range;
 
+use crate::parse::split_ascii;
 use crate::uri::{self, UriPart};
 
 /// How path and query are written.
@@ -53,7 +54,7 @@ pub(crate) fn canonical_request(
     write_query(parts.uri.query().unwrap_or(""), form, &mut out);
     out.push(b'\n');
 
-    for name in signed_headers.split(';') {
+    for name in split_ascii(signed_headers, b';') {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
         match hoisted_value(parts, name) {
@@ -137,6 +138,9 @@ pub(crate) fn write_values(headers: &HeaderMap, name: &str, out: &mut Vec<u8>) {
 }
 
 fn write_folded(value: &[u8], out: &mut Vec<u8>) {
+    if memchr::memchr2(b' ', b'\t', value).is_none() {
+        return out.extend_from_slice(value);
+    }
     let words = value.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
     for (position, word) in words.enumerate() {
         if position > 0 {

@@ -32,8 +32,8 @@ use std::fmt;
 
 use crate::error::{AuthError, clip};
 use crate::key::{SigningKey, same_signature};
-use crate::payload::PayloadMode;
-use crate::sha256::{Sha256, hmac};
+use crate::payload::{EMPTY_SHA256, PayloadMode};
+use crate::sha256::{Sha256, hex_digits};
 
 /// Maximum length of a chunk's size line, in bytes. The longest valid one has 16 + 17 + 64.
 pub const CHUNK_LINE_BYTES_MAX: usize = 128;
@@ -51,7 +51,6 @@ const EMPTY_LINES_MAX: usize = 2;
 /// Maximum number of bytes of line ends after the end. Some clients send one line end too many.
 const TAIL_BYTES_MAX: usize = 4;
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// A header that came after the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +104,7 @@ impl ChunkSigner {
         let digest = hex_digits(&digest);
         let parts = head.into_iter().chain(middle.iter().copied()).chain([&digest[..]]);
 
-        let computed = hex_digits(&hmac(self.key.as_bytes(), parts));
+        let computed = self.key.sign(parts);
         let accepted = same_signature(&computed, provided);
         if accepted {
             self.previous = computed;
@@ -526,10 +525,4 @@ fn parse_trailer(line: &[u8]) -> Result<Trailer, AuthError> {
 
 fn malformed_trailer(reason: impl Into<String>) -> AuthError {
     AuthError::MalformedTrailer { reason: reason.into() }
-}
-
-fn hex_digits(digest: &[u8; 32]) -> [u8; 64] {
-    let mut digits = [0; 64];
-    hex::encode_to_slice(digest, &mut digits).expect("64 digits hold 32 bytes");
-    digits
 }

@@ -29,6 +29,12 @@ pub fn utc_time(ms: i64) -> Option<DateTime> {
     }
 }
 
+/// Returns whether a text has the form `YYYYMMDDTHHMMSSZ`. It may still be no valid time.
+pub(crate) fn is_iso_basic(text: &str) -> bool {
+    matches!(text.as_bytes(), [day @ .., b'T', _, _, _, _, _, _, b'Z']
+        if day.len() == 8 && day.iter().all(u8::is_ascii_digit))
+}
+
 /// Parses `YYYYMMDDTHHMMSSZ` into milliseconds since the epoch.
 pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
     let bytes = text.as_bytes();

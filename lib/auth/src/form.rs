@@ -63,7 +63,7 @@ mod tests {
     fn a_signature_covers_the_policy_alone() {
         let secret = SecretKey::new("secret".to_owned());
         let key = SigningKey::derive(&secret, "20260102", "us-east-1", "s3").unwrap();
-        let signature = String::from_utf8(key.sign(POLICY.as_bytes()).to_vec()).unwrap();
+        let signature = String::from_utf8(key.sign([POLICY.as_bytes()]).to_vec()).unwrap();
         let v4 = [
             ("x-amz-algorithm", "AWS4-HMAC-SHA256"),
             ("x-amz-credential", "key/20260102/us-east-1/s3/aws4_request"),
@@ -73,7 +73,8 @@ mod tests {
         let Ok(UnverifiedSignature::V4(presented)) = parsed(&v4) else {
             panic!("{:?}", parsed(&v4))
         };
-        assert_eq!(presented.verify_policy(POLICY, &key).unwrap().access_key(), "key");
+        assert_eq!(presented.access_key(), "key");
+        presented.verify_policy(POLICY, &key).unwrap();
         assert!(presented.verify_policy("e30=", &key).is_err());
 
         let signature = STANDARD.encode(sign_v2(&secret, POLICY));

@@ -10,11 +10,13 @@ use aws_sigv4::sign::v4::generate_signing_key;
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use crate::{date, sha256};
+use crate::date;
+use crate::sha256::{HmacKey, hex_digits};
 
 /// A secret access key.
 #[derive(Clone)]
@@ -41,7 +43,7 @@ impl fmt::Debug for SecretKey {
 /// The SigV4 key for one access key, day, region and service. The secret cannot be computed from
 /// it.
 #[derive(Clone)]
-pub struct SigningKey(Zeroizing<[u8; 32]>);
+pub struct SigningKey(Arc<(Zeroizing<[u8; 32]>, HmacKey)>);
 
 impl SigningKey {
     /// Derives the key as Amazon's own signer does. Returns `None` if `day` is not of the form
@@ -50,12 +52,12 @@ impl SigningKey {
         let midnight = date::parse_iso_basic(&format!("{day}T000000Z"))?;
         let time = UNIX_EPOCH.checked_add(Duration::from_millis(u64::try_from(midnight).ok()?))?;
         let key = generate_signing_key(secret.expose(), time, region, service);
-        Some(SigningKey(Zeroizing::new(key.as_ref().try_into().ok()?)))
+        Some(SigningKey::from_bytes(key.as_ref().try_into().ok()?))
     }
 
     /// Wraps a key that was derived elsewhere.
     pub fn from_bytes(key: [u8; 32]) -> Self {
-        SigningKey(Zeroizing::new(key))
+        SigningKey(Arc::new((Zeroizing::new(key), HmacKey::new(&key))))
     }
 
     /// Returns a key to use for an unknown access key, so that refusing it takes as long as
@@ -66,15 +68,12 @@ impl SigningKey {
 
     /// Returns the key's bytes.
     pub fn as_bytes(&self) -> &[u8; 32] {
-        &self.0
+        &self.0.0
     }
 
-    /// Returns the HMAC-SHA256 of `message` with this key, in lower-case hex.
-    pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
-        let mut text = [0; 64];
-        hex::encode_to_slice(sha256::hmac(self.as_bytes(), [message]), &mut text)
-            .expect("64 digits hold 32 bytes");
-        text
+    /// Returns the HMAC-SHA256 of a message in parts, in lower-case hex.
+    pub(crate) fn sign<'a>(&self, parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 64] {
+        hex_digits(&self.0.1.sign(parts))
     }
 }
 
@@ -94,7 +93,13 @@ pub fn sign_v2(secret: &SecretKey, string_to_sign: &str) -> [u8; 20] {
 
 /// Returns whether two signatures are equal. The time depends only on their lengths.
 pub(crate) fn same_signature(computed: &[u8], provided: &[u8]) -> bool {
-    bool::from(computed.ct_eq(provided))
+    // `ct_eq` keeps the compiler from optimizing each item, so words are much faster than bytes.
+    let ((words, rest), (other_words, other_rest)) = (computed.as_chunks(), provided.as_chunks());
+    let mut is_same = words.len().ct_eq(&other_words.len()) & rest.ct_eq(other_rest);
+    for (word, other) in words.iter().zip(other_words) {
+        is_same &= u64::from_ne_bytes(*word).ct_eq(&u64::from_ne_bytes(*other));
+    }
+    is_same.into()
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ pub use question::{
     Requester, ServiceCall, WriteArguments,
 };
 pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
-pub use sha256::Sha256;
+pub use sha256::{Sha256, hex_digits};
 pub use v2::SignatureV2;
 pub use v4::{ACCESS_KEY_BYTES_MAX, REGION_BYTES_MAX, SIGNED_HEADERS_MAX, SignatureV4};
 pub use verdict::{AccessVerdict, VerdictReason};

@@ -11,7 +11,7 @@
 //! Not here: the syntax of each scheme (see `v4`, `v2`), POST forms (see `form`).
 
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, HOST, HeaderName};
+use http::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue};
 use http::request::Parts;
 use wire::clock::UnixMs;
 
@@ -23,6 +23,7 @@ use crate::v2::SignatureV2;
 use crate::v4::{PROXY_HEADERS, SignatureV4};
 
 pub(crate) const X_AMZ_CONTENT_SHA256: &str = "x-amz-content-sha256";
+const PAYLOAD_HEADER: HeaderName = HeaderName::from_static(X_AMZ_CONTENT_SHA256);
 
 /// Standard headers that must not be repeated. [`is_single`] adds others by their prefix.
 const SINGLE_HEADERS: [&str; 12] = [
@@ -44,9 +45,9 @@ const SINGLE_HEADERS: [&str; 12] = [
 const LIST_HEADERS: [&str; 2] = ["x-amz-object-attributes", "x-amz-optional-object-attributes"];
 
 /// The header and query parameter with the session token of temporary credentials.
-const TOKEN_HEADER: &str = "x-amz-security-token";
+static TOKEN_HEADER: HeaderName = HeaderName::from_static("x-amz-security-token");
 /// The same for the sessions of directory buckets, which do not exist here.
-const EXPRESS_TOKEN_HEADER: &str = "x-amz-s3session-token";
+static EXPRESS_TOKEN_HEADER: HeaderName = HeaderName::from_static("x-amz-s3session-token");
 
 /// The signature of a request, not verified yet.
 #[derive(Debug, Clone)]
@@ -67,7 +68,7 @@ pub fn parse(
 ) -> Result<UnverifiedSignature, AuthError> {
     refuse_repeated_headers(&parts.headers)?;
     let query = parts.uri.query().unwrap_or("");
-    if tokens(parts, EXPRESS_TOKEN_HEADER).next().is_some() {
+    if tokens(parts, &EXPRESS_TOKEN_HEADER).next().is_some() {
         let what = "the session token of a directory bucket".to_owned();
         return Err(AuthError::NotImplemented { what });
     }
@@ -83,7 +84,7 @@ pub fn parse(
         (None, true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (Some(value), false, false) => {
             let value = value.to_str().map_err(|_| AuthError::UnsupportedAuthorization)?;
-            authorization_header(parts, value.trim(), now_ms, settings)
+            authorization_header(parts, value.trim_ascii(), now_ms, settings)
         }
         (None, true, false) => {
             SignatureV4::from_query(parts, query, now_ms, settings).map(UnverifiedSignature::V4)
@@ -123,7 +124,7 @@ fn authorization_header(
     now_ms: i64,
     settings: &SignatureSettings,
 ) -> Result<UnverifiedSignature, AuthError> {
-    let (scheme, rest) = value.split_once(' ').unwrap_or((value, ""));
+    let (scheme, rest) = split_once_ascii(value, b' ').unwrap_or((value, ""));
     match scheme {
         // As on AWS, a request with an empty header does not count as anonymous.
         "" => Err(AuthError::AccessDenied),
@@ -154,10 +155,10 @@ fn anonymous(parts: &Parts) -> Result<UnverifiedSignature, AuthError> {
 
 /// Returns the mode in `x-amz-content-sha256`, if the header is sent.
 pub(crate) fn payload_header(headers: &HeaderMap) -> Result<Option<PayloadMode>, AuthError> {
-    let Some(value) = headers.get(X_AMZ_CONTENT_SHA256) else { return Ok(None) };
+    let Some(value) = headers.get(PAYLOAD_HEADER) else { return Ok(None) };
     let value =
         value.to_str().map_err(|_| AuthError::InvalidContentSha256 { value: String::new() })?;
-    PayloadMode::parse(value.trim()).map(Some)
+    PayloadMode::parse(value.trim_ascii()).map(Some)
 }
 
 fn refuse_repeated_headers(headers: &HeaderMap) -> Result<(), AuthError> {
@@ -188,29 +189,47 @@ fn is_single(name: &str) -> bool {
 /// Returns the session token of a request, from its header or its query. A request with two
 /// different ones is refused.
 pub fn session_token(parts: &Parts) -> Result<Option<String>, AuthError> {
-    let mut tokens = tokens(parts, TOKEN_HEADER);
+    let mut tokens = tokens(parts, &TOKEN_HEADER);
     let first = tokens.next();
     if tokens.any(|other| Some(&other) != first.as_ref()) {
-        return Err(AuthError::DuplicateHeader { name: TOKEN_HEADER.to_owned() });
+        return Err(AuthError::DuplicateHeader { name: TOKEN_HEADER.to_string() });
     }
     Ok(first)
 }
 
 /// Returns the values of a header and of the parameter with its name. Some clients send an empty
 /// token for "none", which is left out.
-fn tokens<'a>(parts: &'a Parts, name: &'static str) -> impl Iterator<Item = String> + 'a {
-    let in_header = parts.headers.get_all(HeaderName::from_static(name)).into_iter();
+fn tokens<'a>(parts: &'a Parts, name: &'a HeaderName) -> impl Iterator<Item = String> + 'a {
+    let in_header = parts.headers.get_all(name).into_iter();
     let in_header = in_header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let in_query = uri::pairs(parts.uri.query().unwrap_or(""))
-        .filter(move |(given, _)| uri::is_ignoring_case(given, name))
+        .filter(move |(given, _)| uri::is_ignoring_case(given, name.as_str()))
         .map(|(_, value)| uri::decode(value));
     in_header.chain(in_query).filter(|token| !token.is_empty())
 }
 
 /// Returns the hosts in `Host` and in `X-Forwarded-Host`, if they differ.
 pub(crate) fn rewritten_host(headers: &HeaderMap) -> Option<(String, String)> {
-    let text = |value: &http::HeaderValue| clip(&String::from_utf8_lossy(value.as_bytes()));
+    let text = |value: &HeaderValue| clip(&String::from_utf8_lossy(value.as_bytes()));
     let host = text(headers.get(HOST)?);
     let forwarded = text(headers.get("x-forwarded-host")?);
     (host != forwarded).then_some((host, forwarded))
+}
+
+/// Like `str::split_once` for an ASCII separator. For the short fields of a signature, it takes a
+/// third of the instructions.
+pub(crate) fn split_once_ascii(text: &str, separator: u8) -> Option<(&str, &str)> {
+    let at = memchr::memchr(separator, text.as_bytes())?;
+    Some((text.get(..at)?, text.get(at + 1..)?))
+}
+
+/// Like `str::split`. See [`split_once_ascii`].
+pub(crate) fn split_ascii(text: &str, separator: u8) -> impl Iterator<Item = &str> {
+    let mut rest = Some(text);
+    std::iter::from_fn(move || {
+        let text = rest.take()?;
+        let Some((field, after)) = split_once_ascii(text, separator) else { return Some(text) };
+        rest = Some(after);
+        Some(field)
+    })
 }

@@ -3,11 +3,15 @@
 //! Not here: removing the framing (see `chunk`), hashing the body (the gateway
 //! does it while the body arrives).
 
+use std::borrow::Cow;
 use std::fmt;
-use subtle::ConstantTimeEq;
 
 use crate::error::AuthError;
+use crate::sha256::hex_digits;
 
+/// The SHA-256 of no bytes.
+pub(crate) const EMPTY_SHA256: &str =
+    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const STREAMING_SIGNED: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
 const STREAMING_SIGNED_TRAILER: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER";
@@ -75,29 +79,30 @@ impl PayloadMode {
     }
 }
 
-/// The SHA-256 that a client declared for its body, as hex digits and as bytes.
+/// The SHA-256 that a client declared for its body, in hex digits.
 #[derive(Clone, PartialEq, Eq)]
-pub struct PayloadHash {
-    digits: [u8; 64],
-    digest: [u8; 32],
-}
+pub struct PayloadHash(Cow<'static, str>);
 
 impl PayloadHash {
     fn parse(value: &str) -> Option<PayloadHash> {
-        let digits: [u8; 64] = value.as_bytes().try_into().ok()?;
-        let mut digest = [0; 32];
-        hex::decode_to_slice(digits, &mut digest).ok()?;
-        Some(PayloadHash { digits, digest })
+        // Every signed request without a body declares this one.
+        if value == EMPTY_SHA256 {
+            return Some(PayloadHash(EMPTY_SHA256.into()));
+        }
+        let digits: &[u8; 64] = value.as_bytes().try_into().ok()?;
+        // Without an early exit, the compiler checks many bytes at once.
+        let is_hex = digits.iter().fold(true, |is_hex, digit| is_hex & digit.is_ascii_hexdigit());
+        is_hex.then(|| PayloadHash(value.to_owned().into()))
     }
 
     /// Returns the hex digits as the client sent them.
     pub fn text(&self) -> &str {
-        std::str::from_utf8(&self.digits).expect("hex digits are ASCII")
+        &self.0
     }
 
-    /// Returns whether `computed` is the declared digest.
+    /// Returns whether `computed` is the declared digest. Neither of them is a secret.
     pub fn matches(&self, computed: &[u8; 32]) -> bool {
-        bool::from(self.digest.ct_eq(computed))
+        self.0.as_bytes().eq_ignore_ascii_case(&hex_digits(computed))
     }
 
     /// Refuses a body with another digest than declared.

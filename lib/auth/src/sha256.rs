@@ -39,11 +39,39 @@ impl fmt::Debug for Sha256 {
     }
 }
 
-/// Returns the HMAC-SHA256 of a message in parts.
-pub(crate) fn hmac<'a>(key: &[u8], parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
-    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
-    parts.into_iter().for_each(|part| mac.update(part));
-    to_array(mac.sign())
+/// An HMAC-SHA256 key whose two padded blocks are already hashed. That saves two of the five blocks
+/// of a SigV4 signature.
+pub(crate) struct HmacKey(hmac::Key);
+
+impl HmacKey {
+    pub(crate) fn new(key: &[u8]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, key))
+    }
+
+    /// Returns the HMAC of a message in parts.
+    pub(crate) fn sign<'a>(&self, parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
+        let mut mac = hmac::Context::with_key(&self.0);
+        parts.into_iter().for_each(|part| mac.update(part));
+        to_array(mac.sign())
+    }
+}
+
+impl Drop for HmacKey {
+    fn drop(&mut self) {
+        // ring does not erase keys, so the state is replaced with that of an empty key.
+        self.0 = hmac::Key::new(hmac::HMAC_SHA256, &[]);
+        std::hint::black_box(&self.0);
+    }
+}
+
+/// Returns a digest in lower-case hexadecimal digits. Unlike the crate `hex`, it uses SIMD.
+pub fn hex_digits(digest: &[u8; 32]) -> [u8; 64] {
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
+    let mut digits = [0; 64];
+    for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(digest) {
+        *pair = [digit(byte >> 4), digit(byte & 15)];
+    }
+    digits
 }
 
 fn to_array(digest: impl AsRef<[u8]>) -> [u8; 32] {

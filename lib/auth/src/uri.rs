@@ -53,10 +53,17 @@ pub(crate) fn decoded_value(raw: &str) -> impl Iterator<Item = u8> {
 
 /// Decodes `raw`, encodes it again, and appends it to `out`.
 pub(crate) fn recode(raw: &str, part: UriPart, out: &mut Vec<u8>) {
+    let is_kept = |byte: u8| {
+        byte.is_ascii_alphanumeric()
+            || matches!(byte, b'-' | b'_' | b'.' | b'~')
+            || (byte == b'/' && part == UriPart::Path)
+    };
+    if raw.bytes().all(is_kept) {
+        return out.extend_from_slice(raw.as_bytes());
+    }
+
     let mut push = |byte: u8| {
-        let is_unreserved =
-            byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
-        if is_unreserved || (byte == b'/' && part == UriPart::Path) {
+        if is_kept(byte) {
             out.push(byte);
         } else {
             out.extend_from_slice(&[

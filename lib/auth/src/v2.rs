@@ -135,7 +135,11 @@ impl SignatureV2 {
         Ok(SignatureV2 {
             access_key: access_key.to_owned(),
             // `x-amz-date` is signed among the other headers, and `Date` does not count then.
-            time: if parts.headers.contains_key("x-amz-date") { String::new() } else { date },
+            time: if parts.headers.contains_key("x-amz-date") {
+                String::new()
+            } else {
+                date.to_owned()
+            },
             signed_ms: u64::try_from(signed_ms).ok(),
             signature: signature.to_owned(),
             payload,
@@ -245,7 +249,7 @@ impl SignatureV2 {
         let computed = STANDARD.encode(right_signature);
         if same_signature(computed.as_bytes(), self.signature.as_bytes()) {
             let signature = SignatureInfo { scheme: self.scheme, signed_ms: self.signed_ms };
-            return Ok(VerifiedRequest::new(&self.access_key, signature, &self.payload, None));
+            return Ok(VerifiedRequest::new(signature, &self.payload, None));
         }
 
         Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
@@ -472,7 +476,7 @@ mod tests {
         let uri = "/photos/puppy.jpg?AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE\
                    &Signature=NpgCjnDzrM%2BWFzoENXmpNDUsSn8%3D&Expires=1175139620";
         let parts = parts("GET", uri, &[("host", "johnsmith.s3.amazonaws.com")]);
-        assert_eq!(verify(&parts, Some("johnsmith")).unwrap().access_key(), "AKIAIOSFODNN7EXAMPLE");
+        assert_eq!(verify(&parts, Some("johnsmith")).unwrap().scheme(), SignatureScheme::QueryV2);
         assert_eq!(verify(&parts, None).unwrap_err().s3_code(), "SignatureDoesNotMatch");
     }
 

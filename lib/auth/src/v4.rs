@@ -12,20 +12,22 @@
 //! Not here: the canonical request (see `canonical`), signatures of chunks (see `chunk`).
 
 use std::borrow::Cow;
+use std::ops::Range;
 
-use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, DATE, EXPECT, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use http::request::Parts;
+use smallvec::SmallVec;
 
 use crate::canonical::{UriForm, canonical_request, hoisted_value};
 use crate::chunk::ChunkSigner;
 use crate::date;
 use crate::error::{AuthError, SignatureMismatch, clip};
 use crate::key::{SigningKey, same_signature};
-use crate::parse::{self, X_AMZ_CONTENT_SHA256};
-use crate::payload::PayloadMode;
+use crate::parse::{self, X_AMZ_CONTENT_SHA256, split_ascii, split_once_ascii};
+use crate::payload::{EMPTY_SHA256, PayloadMode};
 use crate::redact::{self, REDACTED};
 use crate::settings::{PRESIGN_EXPIRES_S_MAX, SignatureSettings};
-use crate::sha256::Sha256;
+use crate::sha256::{Sha256, hex_digits};
 use crate::uri;
 use crate::verified::{SignatureInfo, SignatureScheme, VerifiedRequest};
 
@@ -40,7 +42,7 @@ pub const REGION_BYTES_MAX: usize = 64;
 pub const SIGNED_HEADERS_MAX: usize = 576;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const TERMINATOR: &str = "aws4_request";
 const DATE_FORM: &str = "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"";
 
@@ -65,16 +67,20 @@ const QUERY_NAMES: [&str; 7] = [
 #[derive(Debug, Clone)]
 pub struct SignatureV4 {
     scheme: SignatureScheme,
-    access_key: String,
+    /// Holds the following ranges. It begins with the string to sign, up to its digest.
+    text: String,
+    /// ISO 8601 basic form, as signed.
+    timestamp: Range<usize>,
     /// `YYYYMMDD/region/service/aws4_request`.
-    scope: String,
+    scope: Range<usize>,
+    access_key: Range<usize>,
+    signed_headers: Range<usize>,
+    signature: Range<usize>,
     /// Length of the region within `scope`.
     region_len: usize,
     service: &'static str,
-    /// ISO 8601 basic form, as signed.
-    timestamp: String,
-    signed_headers: String,
-    signature: String,
+    /// The timestamp in milliseconds since the epoch.
+    signed_ms: i64,
     payload: PayloadMode,
 }
 
@@ -123,15 +129,16 @@ impl SignatureV4 {
         };
 
         let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
-        let is_as_signed = date::parse_iso_basic(&request_time).is_some();
-        let timestamp = if is_as_signed { request_time } else { date::iso_basic(request_ms) };
+        let is_as_signed = date::is_iso_basic(request_time);
+        let timestamp: Cow<'_, str> =
+            if is_as_signed { request_time.into() } else { date::iso_basic(request_ms).into() };
         credential.check_day(&timestamp, SignatureLocation::Header)?;
 
         refuse_unsigned_headers(parts, &signed_names(signed_headers, SignatureLocation::Header)?)?;
         Ok(SignatureV4::new(
             SignatureScheme::HeaderV4,
             &credential,
-            timestamp,
+            (&timestamp, request_ms),
             signed_headers,
             signature,
             payload,
@@ -179,7 +186,7 @@ impl SignatureV4 {
         Ok(SignatureV4::new(
             SignatureScheme::QueryV4,
             &credential,
-            timestamp,
+            (&timestamp, request_ms),
             &signed_headers,
             &signature,
             payload,
@@ -196,15 +203,14 @@ impl SignatureV4 {
     ) -> Result<Self, AuthError> {
         check_algorithm(algorithm)?;
         let credential = Credential::parse(credential, SignatureLocation::Query, settings)?;
-        let timestamp = timestamp.to_owned();
-        date::parse_iso_basic(&timestamp)
+        let request_ms = date::parse_iso_basic(timestamp)
             .ok_or_else(|| SignatureLocation::Query.malformed(DATE_FORM.to_owned(), None))?;
-        credential.check_day(&timestamp, SignatureLocation::Query)?;
+        credential.check_day(timestamp, SignatureLocation::Query)?;
 
         Ok(SignatureV4::new(
             SignatureScheme::FormV4,
             &credential,
-            timestamp,
+            (timestamp, request_ms),
             "",
             signature,
             PayloadMode::Unsigned,
@@ -214,37 +220,57 @@ impl SignatureV4 {
     fn new(
         scheme: SignatureScheme,
         credential: &Credential<'_>,
-        timestamp: String,
+        (timestamp, signed_ms): (&str, i64),
         signed_headers: &str,
         signature: &str,
         payload: PayloadMode,
     ) -> Self {
+        let Credential { access_key, scope, .. } = credential;
+        let fields = [ALGORITHM, timestamp, scope, access_key, signed_headers, signature];
+        let mut text = String::with_capacity(fields.iter().map(|field| field.len() + 1).sum());
+        let [_, timestamp, scope, access_key, signed_headers, signature] = fields.map(|field| {
+            let start = text.len();
+            text.push_str(field);
+            text.push('\n');
+            start..start + field.len()
+        });
+
         SignatureV4 {
             scheme,
-            access_key: credential.access_key.to_owned(),
-            scope: [credential.day, credential.region, credential.service, TERMINATOR].join("/"),
+            text,
+            timestamp,
+            scope,
+            access_key,
+            signed_headers,
+            signature,
             region_len: credential.region.len(),
             service: credential.service,
-            timestamp,
-            signed_headers: signed_headers.to_owned(),
-            signature: signature.to_owned(),
+            signed_ms,
             payload,
         }
     }
 
+    fn field(&self, range: &Range<usize>) -> &str {
+        &self.text[range.clone()]
+    }
+
+    fn signed_headers(&self) -> &str {
+        self.field(&self.signed_headers)
+    }
+
     /// Returns the access key id that the request names.
     pub fn access_key(&self) -> &str {
-        &self.access_key
+        self.field(&self.access_key)
     }
 
     /// Returns the day of the credential scope as `YYYYMMDD`.
     pub fn day(&self) -> &str {
-        &self.scope[..8]
+        &self.field(&self.scope)[..8]
     }
 
     /// Returns the region of the credential scope.
     pub fn region(&self) -> &str {
-        &self.scope[9..9 + self.region_len]
+        &self.field(&self.scope)[9..9 + self.region_len]
     }
 
     /// Returns the service of the credential scope, which is that of the settings.
@@ -259,7 +285,7 @@ impl SignatureV4 {
 
     /// Returns the signature from the request. Once it is verified, it identifies the request.
     pub fn signature(&self) -> &str {
-        &self.signature
+        self.field(&self.signature)
     }
 
     /// Checks the signature. `parts` must be the same as for `parse`.
@@ -271,7 +297,7 @@ impl SignatureV4 {
 
         // Put back the signed headers that proxies drop, and whose values are known.
         let has_lost_length = self.may_have_lost_empty_length(parts);
-        let has_lost_expect = self.signed_headers.split(';').any(|name| name == "expect")
+        let has_lost_expect = self.signed_headers().split(';').any(|name| name == "expect")
             && parts.headers.get(EXPECT).is_none_or(HeaderValue::is_empty);
         if !has_lost_length && !has_lost_expect {
             return Err(mismatch);
@@ -300,27 +326,27 @@ impl SignatureV4 {
                 if hash.matches(&Sha256::digest(b"")));
         is_empty
             && !parts.headers.contains_key(CONTENT_LENGTH)
-            && self.signed_headers.split(';').any(|name| name == "content-length")
+            && self.signed_headers().split(';').any(|name| name == "content-length")
     }
 
     fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<VerifiedRequest, AuthError> {
         let recoded =
-            canonical_request(parts, &self.signed_headers, self.payload.text(), UriForm::Recoded);
+            canonical_request(parts, self.signed_headers(), self.payload.text(), UriForm::Recoded);
         if !self.is_signed(&recoded, key) {
             // Some clients sign the bytes that they send, not AWS's form of them. See `canonical`.
             let is_ambiguous = parts.uri.query().is_some_and(|query| query.contains('+'));
             let raw =
-                canonical_request(parts, &self.signed_headers, self.payload.text(), UriForm::Raw);
+                canonical_request(parts, self.signed_headers(), self.payload.text(), UriForm::Raw);
             if is_ambiguous || raw == recoded || !self.is_signed(&raw, key) {
                 return Err(self.mismatch(parts, recoded));
             }
         }
 
-        let signer = self
-            .payload
-            .has_signed_chunks()
-            .then(|| ChunkSigner::new(key.clone(), &self.timestamp, &self.scope, &self.signature));
-        Ok(VerifiedRequest::new(&self.access_key, self.signed(), &self.payload, signer))
+        let signer = self.payload.has_signed_chunks().then(|| {
+            let (timestamp, scope) = (self.field(&self.timestamp), self.field(&self.scope));
+            ChunkSigner::new(key.clone(), timestamp, scope, self.signature())
+        });
+        Ok(VerifiedRequest::new(self.signed(), &self.payload, signer))
     }
 
     /// Checks the signature of a POST form, which covers the form's policy as sent.
@@ -329,11 +355,11 @@ impl SignatureV4 {
         policy: &str,
         key: &SigningKey,
     ) -> Result<VerifiedRequest, AuthError> {
-        if same_signature(&key.sign(policy.as_bytes()), self.signature.as_bytes()) {
-            return Ok(VerifiedRequest::new(&self.access_key, self.signed(), &self.payload, None));
+        if same_signature(&key.sign([policy.as_bytes()]), self.signature().as_bytes()) {
+            return Ok(VerifiedRequest::new(self.signed(), &self.payload, None));
         }
         Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
-            access_key: self.access_key.clone(),
+            access_key: self.access_key().to_owned(),
             string_to_sign: REDACTED.to_owned(),
             canonical_request: None,
             hint: "Check your secret access key and signing method.".to_owned(),
@@ -341,22 +367,18 @@ impl SignatureV4 {
     }
 
     fn signed(&self) -> SignatureInfo {
-        let signed_ms =
-            date::parse_iso_basic(&self.timestamp).and_then(|ms| u64::try_from(ms).ok());
-        SignatureInfo { scheme: self.scheme, signed_ms }
+        SignatureInfo { scheme: self.scheme, signed_ms: u64::try_from(self.signed_ms).ok() }
     }
 
     fn is_signed(&self, canonical_request: &[u8], key: &SigningKey) -> bool {
-        let computed = key.sign(self.string_to_sign(canonical_request).as_bytes());
-        same_signature(&computed, self.signature.as_bytes())
+        let digest = hex_digits(&Sha256::digest(canonical_request));
+        let computed = key.sign([self.before_digest().as_bytes(), &digest]);
+        same_signature(&computed, self.signature().as_bytes())
     }
 
-    fn string_to_sign(&self, canonical_request: &[u8]) -> String {
-        let mut digest = [0; 64];
-        hex::encode_to_slice(Sha256::digest(canonical_request), &mut digest)
-            .expect("64 digits hold 32 bytes");
-        let digest = std::str::from_utf8(&digest).expect("hex digits are ASCII");
-        [ALGORITHM, &self.timestamp, &self.scope, digest].join("\n")
+    /// Returns the lines of the string to sign that precede the digest of the canonical request.
+    fn before_digest(&self) -> &str {
+        &self.text[..=self.scope.end]
     }
 
     fn mismatch(&self, parts: &Parts, canonical_request: Vec<u8>) -> AuthError {
@@ -373,9 +395,10 @@ impl SignatureV4 {
         // The digest is that of the redacted text too. With the real one, a weak password could be
         // guessed offline.
         let canonical_request = redact::canonical_request(&canonical_request);
+        let digest = hex::encode(Sha256::digest(canonical_request.as_bytes()));
         AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
-            access_key: self.access_key.clone(),
-            string_to_sign: self.string_to_sign(canonical_request.as_bytes()),
+            access_key: self.access_key().to_owned(),
+            string_to_sign: [self.before_digest(), &digest].concat(),
             canonical_request: Some(canonical_request),
             hint,
         }))
@@ -385,6 +408,8 @@ impl SignatureV4 {
 /// `<access key>/<day>/<region>/<service>/aws4_request`.
 struct Credential<'a> {
     access_key: &'a str,
+    /// All that follows the access key and its slash.
+    scope: &'a str,
     day: &'a str,
     region: &'a str,
     service: &'static str,
@@ -397,7 +422,7 @@ impl<'a> Credential<'a> {
         settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         // Split from the right, because an operator may have chosen an access key with a slash.
-        let mut fields = text.rsplitn(5, '/');
+        let mut fields = text.rsplitn(5, ['/']);
         let (Some(terminator), Some(service), Some(region), Some(day), Some(access_key)) =
             (fields.next(), fields.next(), fields.next(), fields.next(), fields.next())
         else {
@@ -445,7 +470,8 @@ impl<'a> Credential<'a> {
             return Err(location.credential(reason, Some(settings.region.clone())));
         }
 
-        Ok(Credential { access_key, day, region, service: settings.service })
+        let scope = &text[access_key.len() + 1..];
+        Ok(Credential { access_key, scope, day, region, service: settings.service })
     }
 
     fn check_day(&self, timestamp: &str, location: SignatureLocation) -> Result<(), AuthError> {
@@ -476,15 +502,16 @@ fn malformed_credential(location: SignatureLocation) -> AuthError {
 /// Order and blanks do not matter.
 fn header_components(text: &str) -> Result<[&str; 3], AuthError> {
     let mut found = [None; 3];
-    for component in text.split(',') {
-        let (name, value) = component.trim().split_once('=').unwrap_or((component, ""));
+    for component in split_ascii(text, b',') {
+        let (name, value) =
+            split_once_ascii(component.trim_ascii(), b'=').unwrap_or((component, ""));
         let slot = match name {
             "Credential" => 0,
             "SignedHeaders" => 1,
             "Signature" => 2,
             _ => return Err(malformed_components()),
         };
-        if value.is_empty() || found[slot].replace(value.trim()).is_some() {
+        if value.is_empty() || found[slot].replace(value.trim_ascii()).is_some() {
             return Err(malformed_components());
         }
     }
@@ -505,29 +532,28 @@ fn malformed_components() -> AuthError {
 
 /// Returns the date of a request that is signed in the header, as sent and in milliseconds.
 /// `x-amz-date` has priority over `date`. Refuses a date that is too far from now.
-pub(crate) fn header_date(
-    parts: &Parts,
+pub(crate) fn header_date<'a>(
+    parts: &'a Parts,
     now_ms: i64,
     settings: &SignatureSettings,
-) -> Result<(String, i64), AuthError> {
+) -> Result<(&'a str, i64), AuthError> {
     let value = parts
         .headers
-        .get("x-amz-date")
-        .or_else(|| parts.headers.get("date"))
+        .get(X_AMZ_DATE)
+        .or_else(|| parts.headers.get(DATE))
         .ok_or(AuthError::MissingDate)?;
-    let text = value.to_str().map_err(|_| AuthError::MissingDate)?.trim();
+    let text = value.to_str().map_err(|_| AuthError::MissingDate)?.trim_ascii();
     let request_ms = date::parse_header(text).ok_or(AuthError::MissingDate)?;
 
-    let request_time = text.to_owned();
     if request_ms.abs_diff(now_ms) > settings.max_skew_ms {
         return Err(AuthError::RequestTimeTooSkewed {
-            request_time,
+            request_time: text.to_owned(),
             request_ms,
             now_ms,
             max_skew_ms: settings.max_skew_ms,
         });
     }
-    Ok((request_time, request_ms))
+    Ok((text, request_ms))
 }
 
 /// Returns the decoded parameters in [`QUERY_NAMES`]. Refuses repeated ones, because
@@ -626,11 +652,16 @@ fn query_payload(
 fn signed_names(
     signed_headers: &str,
     location: SignatureLocation,
-) -> Result<Vec<Cow<'_, str>>, AuthError> {
-    let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
-    let mut names = Vec::with_capacity(16);
-    for name in signed_headers.split(';').take(SIGNED_HEADERS_MAX + 1) {
-        let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
+) -> Result<SmallVec<[Cow<'_, str>; 8]>, AuthError> {
+    // Without an early exit, the compiler checks many bytes at once.
+    let (mut is_printable, mut is_lower) = (true, true);
+    for byte in signed_headers.bytes() {
+        is_printable &= byte.is_ascii_graphic() & (byte != b':');
+        is_lower &= !byte.is_ascii_uppercase();
+    }
+
+    let mut names = SmallVec::<[_; 8]>::new();
+    for name in split_ascii(signed_headers, b';').take(SIGNED_HEADERS_MAX + 1) {
         names.push(if is_lower {
             Cow::Borrowed(name)
         } else {
@@ -640,7 +671,7 @@ fn signed_names(
     names.sort_unstable();
 
     let is_repeated = names.windows(2).any(|pair| pair[0] == pair[1]);
-    if names.len() > SIGNED_HEADERS_MAX || is_repeated || !names.iter().all(|name| is_name(name)) {
+    if names.len() > SIGNED_HEADERS_MAX || is_repeated || !is_printable {
         return Err(
             location.malformed("the list of signed headers is mal-formed.".to_owned(), None)
         );

@@ -36,7 +36,6 @@ pub struct SignatureInfo {
 /// A request with a valid signature.
 #[derive(Debug, Clone)]
 pub struct VerifiedRequest {
-    access_key: String,
     signature: SignatureInfo,
     payload: PayloadMode,
     /// Checks the signatures of chunks. `None` if they are not signed.
@@ -46,13 +45,11 @@ pub struct VerifiedRequest {
 
 impl VerifiedRequest {
     pub(crate) fn new(
-        access_key: &str,
         signature: SignatureInfo,
         payload: &PayloadMode,
         signer: Option<ChunkSigner>,
     ) -> Self {
         VerifiedRequest {
-            access_key: access_key.to_owned(),
             signature,
             payload: payload.clone(),
             signer,
@@ -67,11 +64,6 @@ impl VerifiedRequest {
     /// Returns whether the client signed `Content-Length: 0` and the header did not arrive.
     pub fn has_lost_empty_length(&self) -> bool {
         self.has_lost_empty_length
-    }
-
-    /// Returns the access key whose secret signed the request.
-    pub fn access_key(&self) -> &str {
-        &self.access_key
     }
 
     /// Returns how the request was signed.

@@ -17,7 +17,6 @@ fn assert_verifies(
     headers.push(("authorization", &authorization));
     let head = parts(method, uri, &headers);
     let verified = authenticate(&head).unwrap();
-    assert_eq!(verified.access_key(), ACCESS_KEY);
     assert_eq!(verified.scheme(), SignatureScheme::HeaderV4);
 }
 

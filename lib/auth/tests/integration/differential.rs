@@ -148,7 +148,6 @@ proptest! {
     fn headers_signed_by_amazons_signer_verify(draft in draft()) {
         let head = received(draft.sign(SignatureLocation::Headers));
         let verified = authenticate(&head).unwrap();
-        prop_assert_eq!(verified.access_key(), ACCESS_KEY);
         prop_assert_eq!(verified.scheme(), SignatureScheme::HeaderV4);
     }
 

@@ -256,7 +256,7 @@ impl AsyncWrite for TimeoutStream {
 fn limit_unsent(stream: &MaybeTlsStream, bytes: u32) {
     let connection = match stream {
         MaybeTlsStream::Plain(connection) => connection,
-        MaybeTlsStream::Secure(stream) => stream.get_ref().0,
+        MaybeTlsStream::Secure(stream) => stream.get_ref().0.get_ref(),
     };
     if let Some(socket) = platform::net::socket_of(connection)
         && let Err(error) = platform::system::limit_unsent(socket, bytes)

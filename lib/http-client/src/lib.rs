@@ -12,6 +12,7 @@
 //!
 //! Not here: signatures, redirects, proxies, and the serving side (`client::http`).
 
+mod batched_reads;
 mod client;
 mod endpoint;
 mod error;
@@ -25,10 +26,11 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 
 pub use self::client::{Client, Config, Response};
+pub use batched_reads::BatchedReads;
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use error::{Error, TransportError};
 pub use pinned::CertificatePin;
-pub use pool::{Dial, Pool, PoolConfig};
+pub use pool::{BUFFER_BYTES_MAX, Dial, Pool, PoolConfig};
 pub use tls::{ClientTls, TrustStore, TrustStoreError, handshake, system_authorities};
 
 /// An error of any type.

@@ -20,11 +20,15 @@ use tokio::time::timeout;
 use tower::Service;
 
 use crate::Body;
+use crate::batched_reads::BatchedReads;
 use crate::endpoint::HTTP_PORT;
 use crate::error::io_cause;
 use crate::resolver::Resolver;
 use crate::tls::{self, ClientTls};
 
+/// Maximum size of a connection's buffer in bytes. A node has dozens of connections, and each keeps
+/// its buffer. hyper's default is three times as large, and no faster.
+pub const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// Time between two keep-alive probes of TCP.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of unanswered probes after which a connection counts as broken.
@@ -77,6 +81,7 @@ impl Pool {
         }
 
         let client = legacy::Client::builder(MachineExecutor)
+            .http1_max_buf_size(BUFFER_BYTES_MAX)
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(config.idle_timeout)
             .pool_max_idle_per_host(config.idle_per_host_max)
@@ -153,7 +158,7 @@ impl Connector {
         }
 
         let tls = self.tls.ok_or_else(|| io::Error::other("TLS needs a trusted authority"))?;
-        let stream = tls::handshake(&*tls, host, stream).await?;
+        let stream = tls::handshake(&*tls, host, BatchedReads::new(stream)).await?;
         Ok(TokioIo::new(Box::new(stream)))
     }
 }

@@ -157,7 +157,10 @@ fn put_frame_head(buffer: &mut BytesMut, kind: u8, payload: usize) {
 /// Reads frames from a body.
 pub(crate) struct FrameReader<S> {
     body: S,
+    /// The beginning of the current frame. It has room for exactly that frame.
     buffer: BytesMut,
+    /// What the body has yielded after it.
+    unread: Bytes,
     /// Number of data bytes in the runs so far.
     total: u64,
     is_done: bool,
@@ -170,7 +173,7 @@ where
 {
     /// Creates a reader of `body`.
     pub(crate) fn new(body: S) -> Self {
-        Self { body, buffer: BytesMut::new(), total: 0, is_done: false }
+        Self { body, buffer: BytesMut::new(), unread: Bytes::new(), total: 0, is_done: false }
     }
 
     /// Reads the next frame. Must not be called any more once [`Self::is_done`].
@@ -184,12 +187,12 @@ where
     /// Like [`Self::next`], for a stream without an end frame. Returns None if the body ends between
     /// two frames. Nothing is lost if the future is dropped.
     pub(crate) async fn next_unless_ended(&mut self) -> Result<Option<Frame>, Failure> {
-        while self.buffer.is_empty() {
+        while self.buffer.is_empty() && self.unread.is_empty() {
             let Some(data) = self.body.next().await else {
                 self.is_done = true;
                 return Ok(None);
             };
-            self.buffer.extend_from_slice(&data.map_err(broken)?);
+            self.unread = data.map_err(broken)?;
         }
         self.next().await.map(Some)
     }
@@ -202,7 +205,7 @@ where
     /// Reads and discards up to `bytes_max` bytes, or the whole rest of the body if it is shorter.
     pub(crate) async fn drain(&mut self, bytes_max: usize) {
         let mut left = bytes_max;
-        self.buffer.clear();
+        (self.buffer, self.unread) = Default::default();
         while let Some(Ok(data)) = self.body.next().await {
             match left.checked_sub(data.len()) {
                 Some(rest) => left = rest,
@@ -226,8 +229,8 @@ where
         }
 
         self.fill(FRAME_HEAD_BYTES + length).await?;
-        self.buffer.advance(FRAME_HEAD_BYTES);
-        let payload = self.buffer.split_to(length).freeze();
+        let mut payload = std::mem::take(&mut self.buffer).freeze();
+        payload.advance(FRAME_HEAD_BYTES);
 
         match kind {
             HEAD => Ok(Frame::Head(payload)),
@@ -250,15 +253,17 @@ where
         }
     }
 
-    /// Reads until the buffer holds `size` bytes.
+    /// Reads until the buffer holds `size` bytes. It takes no more, because growing the buffer
+    /// would copy the whole frame again.
     async fn fill(&mut self, size: usize) -> Result<(), Failure> {
+        self.buffer.reserve(size.saturating_sub(self.buffer.len()));
         while self.buffer.len() < size {
-            self.buffer.reserve(size - self.buffer.len());
-            match self.body.next().await {
-                Some(Ok(data)) => self.buffer.extend_from_slice(&data),
-                Some(Err(error)) => return Err(broken(error)),
-                None => return Err(broken("its end is missing")),
+            if self.unread.is_empty() {
+                let data = self.body.next().await.ok_or_else(|| broken("its end is missing"))?;
+                self.unread = data.map_err(broken)?;
             }
+            let length = self.unread.len().min(size - self.buffer.len());
+            self.buffer.extend_from_slice(&self.unread.split_to(length));
         }
         Ok(())
     }

@@ -235,9 +235,10 @@ async fn serve_connection(
         .header_read_timeout(HEADER_DEADLINE)
         .max_header_size(HEADER_BYTES_MAX)
         .max_headers(HEADERS_MAX);
-    if user_slot.is_some() {
-        builder.max_buf_size(OPERATORS_BUFFER_BYTES);
-    }
+    builder.max_buf_size(match user_slot {
+        Some(_) => OPERATORS_BUFFER_BYTES,
+        None => http_client::BUFFER_BYTES_MAX,
+    });
 
     let (router, stop) = (TowerToHyperService::new(router), ListenerStop(Arc::new(stop)));
     let (stopped, session) = (stop.clone().stopped(), stream.session());

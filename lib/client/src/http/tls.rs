@@ -29,7 +29,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use http_client::ClientTls;
+use http_client::{BatchedReads, ClientTls};
 use parking_lot::{Mutex, RwLock};
 use platform::net::{Connection, socket_of};
 use platform::task;
@@ -130,7 +130,7 @@ pub enum TlsError {
 /// Serves a connection of the internal port whose client has no certificate.
 pub type GuestHandler = Box<dyn Fn(GuestStream) -> BoxFuture<'static, ()> + Send + Sync>;
 /// The server's end of such a connection.
-pub type GuestStream = tokio_rustls::server::TlsStream<Connection>;
+pub type GuestStream = tokio_rustls::server::TlsStream<BatchedReads<Connection>>;
 
 /// The certificates of a listener, and of calls between hosts.
 pub struct Tls {
@@ -243,6 +243,7 @@ impl Tls {
             return Ok(MaybeTlsStream::Plain(stream));
         }
         let acceptor = TlsAcceptor::from(self.current.read().server.clone());
+        let stream = BatchedReads::new(stream);
         let stream =
             timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
 
@@ -376,13 +377,17 @@ fn configure(
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let verifier = if has_guests { verifier.allow_unauthenticated() } else { verifier }.build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
-    let builder =
-        ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_client_cert_verifier(verifier);
     let server =
         builder.with_single_cert(certificates.clone(), key.clone_key()).map_err(unusable)?;
 
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+    // The client's order decides. AES-128 has four rounds fewer than AES-256, which is the default.
+    let mut provider = crypto::ring::default_provider();
+    let is_preferred = |suite| suite == CipherSuite::TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|suite| !is_preferred(suite.suite()));
+    let builder =
+        ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
     let client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
     let certificates = [certificates, authorities].concat();
@@ -405,7 +410,7 @@ pub enum MaybeTlsStream {
     /// Without TLS, as on loopback or within a single host.
     Plain(Connection),
     /// With TLS.
-    Secure(Box<TlsStream<Connection>>),
+    Secure(Box<TlsStream<BatchedReads<Connection>>>),
 }
 
 /// What a TLS handshake has agreed on, by the names of OpenSSL.

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::time::{sleep, timeout};
 use wire::block::{BlockToken, ContainerLocation, ReplicaLocation};
 use wire::chunk::{BlockDigest, ChunkRun};
@@ -204,7 +205,7 @@ pub struct BlockReader {
     length: u64,
     digest: BlockDigest,
     /// The numbers of the replicas. Of those that are equally healthy, the first is asked.
-    order: Vec<usize>,
+    order: SmallVec<[usize; 8]>,
     descriptor: OnceLock<Descriptor>,
     /// The replicas that have failed, and why. Only a patient read asks them again.
     failures: Mutex<Vec<(usize, Failure)>>,
@@ -216,7 +217,7 @@ impl BlockReader {
     /// Creates a reader that takes the descriptor from a shard, and checks it against `digest`.
     pub fn new(sources: BlockSources, local: LocalId, length: u64, digest: BlockDigest) -> Self {
         let (location, datanodes) = (&sources.location, &sources.datanodes);
-        let mut order: Vec<usize> = (0..location.replicas.len()).collect();
+        let mut order: SmallVec<_> = (0..location.replicas.len()).collect();
         let mut load = None;
 
         // Replicas take turns by block, so that readers do not all go to the same one.
@@ -273,7 +274,11 @@ impl BlockReader {
             let chunks = start..end.min(start + step);
             match self.read_chunks(&chunks, options, retries_damaged).await {
                 Ok(read) => {
-                    parts.extend(read);
+                    if parts.is_empty() {
+                        parts = read
+                    } else {
+                        parts.extend(read)
+                    }
                     start = chunks.end;
                 }
                 Err(ReadError::TooWide(rows)) => step = rows,
@@ -468,11 +473,11 @@ struct RangeRead<'a> {
     options: ReadOptions,
     chunks: Range<u64>,
     /// The rows that hold them, in order.
-    wanted: Vec<PieceRows>,
+    wanted: SmallVec<[PieceRows; 1]>,
     /// The replicas that may be asked, with their health.
-    candidates: Vec<(usize, Health)>,
-    pending: Vec<PendingFetch<'a>>,
-    fetched: Vec<FetchedRows>,
+    candidates: SmallVec<[(usize, Health); 3]>,
+    pending: SmallVec<[PendingFetch<'a>; 1]>,
+    fetched: SmallVec<[FetchedRows; 1]>,
     /// The replicas that have reported damage, each with the start of the rows that it was asked
     /// for. None unless chunks are asked for one by one, so that damage costs only its own chunk.
     damaged: Option<Vec<(usize, u64)>>,
@@ -493,7 +498,7 @@ impl<'a> RangeRead<'a> {
             PieceRows { piece, rows: chunk_start(chunks.start.saturating_sub(start))..last }
         };
         let pieces = reader.piece_at(chunks.start)..=reader.piece_at(chunks.end - 1);
-        let mut wanted: Vec<_> = pieces.map(part).collect();
+        let mut wanted: SmallVec<_> = pieces.map(part).collect();
         if retries_damaged {
             wanted = wanted.iter().flat_map(PieceRows::chunks).collect();
         }
@@ -514,8 +519,8 @@ impl<'a> RangeRead<'a> {
             chunks,
             wanted,
             candidates,
-            pending: Vec::new(),
-            fetched: Vec::new(),
+            pending: SmallVec::new(),
+            fetched: SmallVec::new(),
             damaged: retries_damaged.then(Vec::new),
             has_repeated: false,
         }

@@ -25,16 +25,16 @@
 //! Not here: connections (see `http`), sessions and their numbers (see `session`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures_util::StreamExt;
+use futures_util::future::{self, BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::host::HostPort;
 use wire::om::{OmReply, OmRequest, Rejection};
 use wire::scm::{ScmReply, ScmRequest};
@@ -119,12 +119,8 @@ impl OmClient {
 #[async_trait]
 impl OmService for OmClient {
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let name = request.name();
-        let ask = |om: Arc<dyn OmService>| -> AttemptFuture<OmReply> {
-            let request = request.clone();
-            Box::pin(async move { om.handle(request).await })
-        };
-        self.peers.call(name, request.repeats_safely(), ask).await
+        let (name, is_repeatable) = (request.name(), request.repeats_safely());
+        self.peers.call(name, is_repeatable, |om| om.handle(request.clone())).await
     }
 }
 
@@ -158,12 +154,8 @@ impl ScmClient {
 #[async_trait]
 impl ScmService for ScmClient {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        let name = request.name();
-        let ask = |scm: Arc<dyn ScmService>| -> AttemptFuture<ScmReply> {
-            let request = request.clone();
-            Box::pin(async move { scm.handle(request).await.map_err(CallError::Failed) })
-        };
-        let outcome = self.peers.call(name, request.repeats_safely(), ask).await;
+        let (name, is_repeatable) = (request.name(), request.repeats_safely());
+        let outcome = self.peers.call(name, is_repeatable, |scm| scm.handle(request.clone())).await;
         outcome.map_err(|error| match error {
             CallError::Failed(failure) => failure,
             CallError::Rejected(rejection) => Failure::new(Status::Internal, rejection.to_string()),
@@ -172,7 +164,10 @@ impl ScmService for ScmClient {
 }
 
 /// One try of a call at one peer.
-type AttemptFuture<R> = Pin<Box<dyn Future<Output = Result<R, CallError>> + Send>>;
+type AttemptFuture<'a, R, E> = BoxFuture<'a, Result<R, E>>;
+
+/// The route of a call's first attempt, and the attempt itself if it is late, or its failure.
+type FirstAttempt<'a, R, E> = (PeerRoute, Result<AttemptFuture<'a, R, E>, Failure>);
 
 struct FailoverGroup<S: ?Sized> {
     table: Mutex<PeerTable<S>>,
@@ -290,6 +285,11 @@ impl<S: ?Sized> PeerTable<S> {
         );
     }
 
+    /// Returns a key by which the peer that should be asked first sorts first.
+    fn rank(&self, index: usize, peer: &FailoverPeer<S>, now: Instant) -> (bool, bool) {
+        (peer.silent_until.is_some_and(|until| until > now), self.leader != Some(index))
+    }
+
     fn note_alive(&mut self, index: usize) {
         if let Some(peer) = self.peers.get_mut(&index) {
             (peer.silent_until, peer.failing_since) = (None, None);
@@ -310,13 +310,18 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
     /// Returns the order in which to ask: the peer that led last, then the others. Silent peers
     /// come last.
     fn order(&self) -> VecDeque<PeerRoute> {
-        let table = self.table.lock();
-        let now = Instant::now();
-        let is_silent =
-            |index: &usize| table.peers[index].silent_until.is_some_and(|until| until > now);
+        let (table, now) = (self.table.lock(), Instant::now());
         let mut indexes: Vec<usize> = table.peers.keys().copied().collect();
-        indexes.sort_by_key(|index| (is_silent(index), table.leader != Some(*index)));
+        indexes.sort_by_key(|index| table.rank(*index, &table.peers[index], now));
         indexes.into_iter().map(|index| (index, Routing::Direct)).collect()
+    }
+
+    /// Returns the first peer of [`Self::order`] and its service.
+    fn first(&self, now: Instant) -> Option<(PeerRoute, Arc<S>)> {
+        let table = self.table.lock();
+        let (index, peer) =
+            table.peers.iter().min_by_key(|(index, peer)| table.rank(**index, peer, now))?;
+        Some(((*index, Routing::Direct), peer.service.clone()))
     }
 
     /// Returns None if the peer was dropped meanwhile, or if there is no connector for passing
@@ -338,10 +343,12 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
     fn note_leader(&self, (index, routing): PeerRoute) {
         let mut table = self.table.lock();
         let Some(peer) = table.peers.get(&index) else { return };
-        let through = peer.address.clone();
         match routing {
             Routing::Direct => table.partition = None,
-            Routing::Through => table.note_partition(through.as_ref()),
+            Routing::Through => {
+                let through = peer.address.clone();
+                table.note_partition(through.as_ref());
+            }
         }
 
         table.leader = Some(index);
@@ -418,39 +425,70 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         }
     }
 
-    /// Repeats a call until a peer answers it or the time is over.
-    async fn call<R: Send>(
+    /// Repeats a call until a peer answers it or the time is over. `ask` makes one attempt.
+    async fn call<R: Send, E: Into<CallError> + Send>(
         &self,
         name: &'static str,
         is_repeatable: bool,
-        ask: impl Fn(Arc<S>) -> AttemptFuture<R> + Send + Sync,
+        ask: impl Fn(&S) -> AttemptFuture<'_, R, E> + Send + Sync,
     ) -> Result<R, CallError> {
-        let end = Instant::now() + CALL_DEADLINE;
+        // Nearly always the leader is known and answers in time, which needs no further state.
+        let started = Instant::now();
+        let Some((route, service)) = self.first(started) else {
+            return Box::pin(self.fail_over(name, is_repeatable, &ask, started, None)).await;
+        };
+        let mut attempt = ask(&service);
+        let failure = match timeout_at(started + HEDGE_DELAY, &mut attempt).await {
+            Ok(Ok(reply)) => {
+                self.note_reply(name, route);
+                return Ok(reply);
+            }
+            Ok(Err(error)) => match error.into() {
+                CallError::Failed(failure) => Some(failure),
+                rejected => {
+                    self.note_leader(route);
+                    return Err(rejected);
+                }
+            },
+            Err(_) => None,
+        };
+
+        let first = Some((route, failure.map_or(Ok(attempt), Err)));
+        Box::pin(self.fail_over(name, is_repeatable, &ask, started, first)).await
+    }
+
+    /// Records that a peer has answered a call without an error.
+    fn note_reply(&self, name: &str, route: PeerRoute) {
+        // A follower answers this call itself, so the answer does not show who leads.
+        if name != ANSWERED_BY_ALL {
+            self.note_leader(route);
+        }
+    }
+
+    /// Continues a call that began at `started`, and whose `first` attempt is late or has failed.
+    async fn fail_over<R: Send, E: Into<CallError> + Send>(
+        &self,
+        name: &'static str,
+        is_repeatable: bool,
+        ask: &(impl Fn(&S) -> AttemptFuture<'_, R, E> + Sync),
+        started: Instant,
+        first: Option<FirstAttempt<'_, R, E>>,
+    ) -> Result<R, CallError> {
         let mut call = FailoverCall::new(self.order());
         let mut attempts = FuturesUnordered::new();
+        let deadline_of =
+            |begun: Instant| (is_repeatable && self.count() > 1).then(|| begun + ATTEMPT_TIMEOUT);
+        if let Some((route, state)) = first {
+            call.queue.retain(|queued| *queued != route);
+            call.begin(route, started);
+            let attempt = match state {
+                Ok(attempt) => Either::Left(until(deadline_of(started), attempt)),
+                Err(failure) => Either::Right(future::err(failure.into())),
+            };
+            attempts.push(Either::Left(async move { (route, attempt.await) }));
+        }
 
         loop {
-            // Start the next attempt if one is due.
-            let may_ask = is_repeatable || attempts.is_empty();
-            if may_ask && Instant::now() >= call.next_at {
-                match call.queue.pop_front() {
-                    Some(route) if call.in_flight.contains_key(&route) => continue,
-                    Some(route) => {
-                        let Some(service) = self.service(route) else { continue };
-                        call.begin(route);
-                        let work = ask(service);
-                        let has_no_timeout = !is_repeatable || self.count() == 1;
-                        attempts.push(async move {
-                            (route, with_attempt_timeout(work, has_no_timeout).await)
-                        });
-                    }
-                    None if call.is_denied_by_all && attempts.is_empty() => {
-                        return Err(call.give_up(name));
-                    }
-                    None => call.end_round(self.order()),
-                }
-            }
-
             // Wait for a response, for the time of the next attempt, or for the deadline.
             let may_ask = is_repeatable || attempts.is_empty();
             tokio::select! {
@@ -459,11 +497,7 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
                     call.in_flight.remove(&(index, routing));
                     match outcome {
                         Ok(reply) => {
-                            // A follower answers this call itself, so the answer does not show who
-                            // leads.
-                            if name != ANSWERED_BY_ALL {
-                                self.note_leader((index, routing));
-                            }
+                            self.note_reply(name, (index, routing));
                             return Ok(reply);
                         }
                         Err(CallError::Rejected(rejection)) => {
@@ -493,21 +527,42 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
                         self.note_silent(&call.in_flight);
                     }
                 }
-                () = sleep_until(end), if may_ask => return Err(call.give_up(name)),
+                () = sleep_until(started + CALL_DEADLINE), if may_ask => {
+                    return Err(call.give_up(name));
+                }
+            }
+
+            // Start the next attempt if one is due.
+            while (is_repeatable || attempts.is_empty()) && Instant::now() >= call.next_at {
+                match call.queue.pop_front() {
+                    Some(route) if call.in_flight.contains_key(&route) => {}
+                    Some(route) => {
+                        let Some(service) = self.service(route) else { continue };
+                        let begun = Instant::now();
+                        call.begin(route, begun);
+                        let deadline = deadline_of(begun);
+                        attempts.push(Either::Right(async move {
+                            (route, until(deadline, ask(&service)).await)
+                        }));
+                    }
+                    None if call.is_denied_by_all && attempts.is_empty() => {
+                        return Err(call.give_up(name));
+                    }
+                    None => call.end_round(self.order()),
+                }
             }
         }
     }
 }
 
-async fn with_attempt_timeout<R>(
-    work: AttemptFuture<R>,
-    has_no_timeout: bool,
+/// Waits for an attempt. Its outcome is unknown if it misses its deadline.
+async fn until<R, E: Into<CallError>>(
+    deadline: Option<Instant>,
+    attempt: AttemptFuture<'_, R, E>,
 ) -> Result<R, CallError> {
-    if has_no_timeout {
-        return work.await;
-    }
+    let Some(deadline) = deadline else { return attempt.await.map_err(E::into) };
     let late = |_| Failure::new(Status::Unknown, "a peer does not answer");
-    timeout(ATTEMPT_TIMEOUT, work).await.map_err(late)?
+    timeout_at(deadline, attempt).await.map_err(late)?.map_err(E::into)
 }
 
 /// The index of the peer to ask, and whether it answers itself or passes the call on.
@@ -549,8 +604,7 @@ impl FailoverCall {
         }
     }
 
-    fn begin(&mut self, route: PeerRoute) {
-        let now = Instant::now();
+    fn begin(&mut self, route: PeerRoute, now: Instant) {
         self.asked.insert(route);
         self.in_flight.insert(route, now);
         self.next_at = now + HEDGE_DELAY;

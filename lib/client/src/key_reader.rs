@@ -36,6 +36,7 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
+use smallvec::SmallVec;
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
 use wire::datanode::READ_AHEAD_BYTES_MAX;
@@ -472,7 +473,7 @@ impl KeyCursor {
     }
 
     fn take_page(&mut self, page: LayoutPage) {
-        let locations: Vec<_> = page.locations.into_iter().map(Arc::new).collect();
+        let locations: SmallVec<[_; 4]> = page.locations.into_iter().map(Arc::new).collect();
         self.page_end = page.start;
         for (entry, token) in page.entries.into_iter().zip(page.tokens) {
             let start = self.page_end;

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::Stream;
+use futures_util::{FutureExt, Stream};
 use parking_lot::RwLock;
 use wire::block::DatanodeAddress;
 use wire::chunk::ChunkRun;
@@ -137,9 +137,12 @@ pub async fn call_node<C: NodeCall>(
 }
 
 /// Makes a typed call to OM. For example, `call_om(om, GetBucket { .. })` returns a `BucketInfo`.
-pub async fn call_om<C: OmCall>(om: &dyn OmService, request: C) -> Result<C::Reply, CallError> {
-    let reply = om.handle(request.into()).await?;
-    C::unwrap_reply(reply).ok_or_else(wrong_reply)
+pub fn call_om<C: OmCall>(
+    om: &dyn OmService,
+    request: C,
+) -> impl Future<Output = Result<C::Reply, CallError>> + Send {
+    // An `async fn` would keep a copy of the request, which has several hundred bytes.
+    om.handle(request.into()).map(|reply| C::unwrap_reply(reply?).ok_or_else(wrong_reply))
 }
 
 /// Returns the error about an answer of OM that belongs to another kind of call.

@@ -145,8 +145,11 @@ impl Session {
     }
 
     /// Makes a call that needs no session.
-    pub async fn call<C: OmCall>(&self, request: C) -> Result<C::Reply, CallError> {
-        call_om(self.om.as_ref(), request).await
+    pub fn call<C: OmCall>(
+        &self,
+        request: C,
+    ) -> impl Future<Output = Result<C::Reply, CallError>> + Send {
+        call_om(self.om.as_ref(), request)
     }
 
     /// Runs one command, which `make` builds from its context.

@@ -304,43 +304,44 @@ impl Voters {
         }))
     }
 
-    /// Runs a call in a replica's bulkhead, for as long as the leader stays the same. The call
-    /// also gets the replica's raft id.
-    async fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
-        &self,
-        kind: CallKind,
-        call: impl FnOnce(Service, u64) -> F,
-    ) -> Result<T, Failure> {
-        let name = self.group.name();
-        let mut leader = self.leader.subscribe();
+    /// Returns the replica that should answer a call, and its service.
+    fn choose_for(&self, kind: CallKind) -> Result<(Arc<Replica>, Service), Failure> {
         // In a cluster, a follower tells the caller which node leads.
-        let or_any = kind == CallKind::AnyReplica || self.peers.is_some();
-        let Some((replica, service)) = self.choose(or_any) else {
+        self.choose(kind == CallKind::AnyReplica || self.peers.is_some()).ok_or_else(|| {
+            let name = self.group.name();
             let message = match self.peers {
                 Some(_) => format!("no replica of {name} runs on this node"),
                 None => format!("{name} has no leader: most of its disks must work"),
             };
             let leader = self.leader_hint.lock().clone();
             let status = if leader.is_some() { Status::NotLeader } else { Status::Retry };
-            return Err(Failure { leader, ..Failure::new(status, message) });
-        };
+            Failure { leader, ..Failure::new(status, message) }
+        })
+    }
 
-        // No other replica here could answer while this one hangs.
-        if replica.bulkhead.is_inline() {
-            return Ok(call(service, replica.member.raft_id).await);
-        }
-
-        let given_up = async {
-            let _ = leader.changed().await;
+    /// Runs a call in a replica's bulkhead. Abandons it if another replica here leads.
+    async fn isolate_call<T: Send + 'static>(
+        &self,
+        kind: CallKind,
+        replica: &Arc<Replica>,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let mut leader = self.leader.subscribe();
+        let is_replaced = leader.borrow().as_ref().is_some_and(|now| !Arc::ptr_eq(now, replica));
+        let abandoned = async {
+            if !is_replaced {
+                let _ = leader.changed().await;
+            }
             if kind == CallKind::Transfer {
                 tokio::time::sleep(TRANSFER_REPLY_TIMEOUT).await;
             }
         };
         let outcome = tokio::select! {
             biased;
-            outcome = replica.bulkhead.run(call(service, replica.member.raft_id)) => outcome,
-            () = given_up => None,
+            outcome = replica.bulkhead.run(call) => outcome,
+            () = abandoned => None,
         };
+        let name = self.group.name();
         outcome
             .ok_or_else(|| Failure::new(Status::Unknown, format!("{name} has changed its leader")))
     }
@@ -389,15 +390,22 @@ impl OmService for Voters {
             OmRequest::TransferLeadership(_) => CallKind::Transfer,
             _ => CallKind::Leader,
         };
-        let (name, serves_from) = (self.group.name(), self.serves_from.load(Ordering::Relaxed));
-        let call = async move |service, raft_id| match service {
-            _ if raft_id < serves_from && !is_for_founding(&request, raft_id) => {
-                Err(Failure::new(Status::Retry, format!("{name} has not started yet")).into())
-            }
-            Service::Om(om) => om.handle(request).await.map_err(|error| with_hint(error, &om)),
-            Service::Scm(_) => unreachable!("calls of OM go to its own voters"),
+        let (replica, Service::Om(om)) = self.choose_for(kind)? else {
+            unreachable!("calls of OM go to its own voters")
         };
-        self.call(kind, call).await?
+        let raft_id = replica.member.raft_id;
+        if raft_id < self.serves_from.load(Ordering::Relaxed) && !is_for_founding(&request, raft_id)
+        {
+            let message = format!("{} has not started yet", self.group.name());
+            return Err(Failure::new(Status::Retry, message).into());
+        }
+
+        // No other replica here could answer while an inline one hangs.
+        if replica.bulkhead.is_inline() {
+            return om.handle(request).await.map_err(|error| with_hint(error, &om));
+        }
+        let call = async move { om.handle(request).await.map_err(|error| with_hint(error, &om)) };
+        Box::pin(self.isolate_call(kind, &replica, call)).await?
     }
 }
 
@@ -414,11 +422,13 @@ impl ScmService for Voters {
             ScmRequest::TransferLeadership(_) => CallKind::Transfer,
             _ => CallKind::Leader,
         };
-        let call = async move |service, _| match service {
-            Service::Scm(scm) => scm.handle(request).await,
-            Service::Om(_) => unreachable!("calls of SCM go to its own voters"),
+        let (replica, Service::Scm(scm)) = self.choose_for(kind)? else {
+            unreachable!("calls of SCM go to its own voters")
         };
-        self.call(kind, call).await?
+        if replica.bulkhead.is_inline() {
+            return scm.handle(request).await;
+        }
+        self.isolate_call(kind, &replica, async move { scm.handle(request).await }).await?
     }
 }
 

@@ -14,8 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::future::{join, join_all};
+use futures_util::future::{self, BoxFuture, join, join_all};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::host::HostPort;
@@ -241,21 +240,25 @@ impl OmRouter {
     }
 }
 
-#[async_trait]
 impl OmService for OmRouter {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
+    // This is written without `async_trait`, so that it can return the future of the group.
+    fn handle<'s: 'f, 'f>(&'s self, request: OmRequest) -> BoxFuture<'f, Result<OmReply, CallError>>
+    where
+        Self: 'f,
+    {
+        let reject = |rejection: Rejection| Box::pin(future::err(rejection.into()));
         let group = match (&request, request.write_id(), request.route()) {
             // A container belongs to one group, so the gateway must copy the bytes.
             (OmRequest::CopyKey(copy), ..)
                 if copy.source_bucket.id.group() != copy.bucket.id.group() =>
             {
-                return Err(Rejection::CannotShare.into());
+                return reject(Rejection::CannotShare);
             }
             (OmRequest::RestoreKey(restore), ..)
                 if restore.snapshot.id.group() != restore.bucket.id.group() =>
             {
                 let message = "The bucket is not an unfinished clone of this snapshot.";
-                return Err(Rejection::Invalid(message.to_owned()).into());
+                return reject(Rejection::Invalid(message.to_owned()));
             }
             (OmRequest::SealDataKey(_) | OmRequest::OpenDataKey(_), ..)
                 if !self.links.read().is_empty() =>
@@ -271,9 +274,9 @@ impl OmService for OmRouter {
         };
 
         match group {
-            Some(OmGroupId::FIRST) => self.first.handle(request).await,
-            Some(id) => self.link(id).handle(request).await,
-            None => Box::pin(self.handle_indirect(request)).await,
+            Some(OmGroupId::FIRST) => self.first.handle(request),
+            Some(id) => Box::pin(async move { self.link(id).handle(request).await }),
+            None => Box::pin(self.handle_indirect(request)),
         }
     }
 }

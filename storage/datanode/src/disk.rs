@@ -47,6 +47,7 @@ use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::load::DiskLoad;
+use crate::metrics::BlockMetrics;
 use crate::scrub_ledger::ScrubLedger;
 use crate::share::{BackgroundShare, SEEK_BYTES};
 use crate::space::{INDEX_FREE_BYTES_MIN, SpaceLedger, SpaceUse};
@@ -84,6 +85,7 @@ pub(crate) struct Disk {
     pub(crate) files: Arc<FileCache>,
     pub(crate) commits: CommitQueue,
     pub(crate) load: Arc<DiskLoad>,
+    pub(crate) metrics: BlockMetrics,
     /// One permit for each byte of long blocks that may wait in memory.
     pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
     pub(crate) share: Arc<BackgroundShare>,
@@ -187,6 +189,7 @@ impl Disk {
             files,
             commits: CommitQueue::default(),
             load: Arc::default(),
+            metrics: BlockMetrics::new(),
             receive_memory: tokio::sync::Semaphore::new(crate::write::RECEIVE_BYTES_MAX).into(),
             share: Arc::default(),
             sweep_turn: Mutex::new(()),

@@ -33,7 +33,6 @@ use crate::error::BlockError;
 use crate::extent::PAGE_BYTES;
 use crate::index::Extent;
 use crate::load::{DiskWait, UnsyncedBytes};
-use crate::metrics;
 
 /// A write whose bytes are in place but not yet durable.
 pub(crate) struct PendingCommit {
@@ -264,7 +263,7 @@ impl Disk {
 /// Makes a batch durable and answers its writers. Frees the permits of all other runs that were
 /// synced.
 fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRun>) {
-    metrics::commit_batch(batch.len());
+    disk.metrics.commit_batch(batch.len());
     wire::failpoint::hit("datanode_block_written");
     let begun_ns = wire::clock::steady_ns();
     let outcome = sync_files(disk, &batch, &unsynced);
@@ -320,7 +319,7 @@ fn sync_files(disk: &Disk, batch: &[PendingCommit], unsynced: &[UnsyncedRun]) ->
             continue;
         }
         disk.sync("sync a container", container, || file.sync_data()).map_err(|_| ())?;
-        metrics::sync_done(wire::clock::steady_ns() - begun_ns);
+        disk.metrics.sync_done(wire::clock::steady_ns() - begun_ns);
     }
     Ok(())
 }

@@ -403,7 +403,8 @@ impl Index {
             remove_rows(&txn, *container)?;
         }
 
-        {
+        // Opening a table costs as much as several rows, and most batches only add blocks.
+        if !batch.put_blocks.is_empty() || !batch.remove_blocks.is_empty() {
             let mut blocks = txn.open_table(BLOCK).map_err(fail)?;
             for (container, local, extent) in &batch.put_blocks {
                 let row = encode_extent(*container, *local, extent);
@@ -412,14 +413,18 @@ impl Index {
             for (container, local) in &batch.remove_blocks {
                 blocks.remove((container.0, local.0)).map_err(fail)?;
             }
+        }
 
+        if !batch.put_containers.is_empty() {
             let mut containers = txn.open_table(CONTAINER).map_err(fail)?;
             for (container, row) in &batch.put_containers {
                 containers
                     .insert(container.0, encode_container(*container, row).as_slice())
                     .map_err(fail)?;
             }
+        }
 
+        if !batch.put_intents.is_empty() || !batch.remove_intents.is_empty() {
             let mut intents = txn.open_table(INTENT).map_err(fail)?;
             for (container, local, extent) in &batch.put_intents {
                 let row = encode_placed(*container, *local, extent);
@@ -428,7 +433,9 @@ impl Index {
             for (container, offset) in &batch.remove_intents {
                 intents.remove((container.0, *offset)).map_err(fail)?;
             }
+        }
 
+        if !batch.put_suspects.is_empty() || !batch.remove_suspects.is_empty() {
             let mut suspects = txn.open_table(SUSPECT).map_err(fail)?;
             for (container, local, extent) in &batch.put_suspects {
                 let row = encode_placed(*container, *local, extent);
@@ -437,7 +444,9 @@ impl Index {
             for (container, offset) in &batch.remove_suspects {
                 suspects.remove((container.0, *offset)).map_err(fail)?;
             }
+        }
 
+        if !batch.put_deleted.is_empty() || batch.clear_deleted.is_some() {
             let mut deleted = txn.open_table(DELETED).map_err(fail)?;
             for (container, local) in &batch.put_deleted {
                 deleted.insert((container.0, local.0), ()).map_err(fail)?;
@@ -446,7 +455,9 @@ impl Index {
                 let all = (container.0, 0)..=(container.0, u64::MAX);
                 deleted.retain_in(all, |_, ()| false).map_err(fail)?;
             }
+        }
 
+        if !batch.remove_tombstones.is_empty() {
             let mut tombstones = txn.open_table(TOMBSTONE).map_err(fail)?;
             for container in &batch.remove_tombstones {
                 tombstones.remove(container.0).map_err(fail)?;
@@ -657,11 +668,7 @@ fn remove_rows(txn: &WriteTransaction, container: ContainerId) -> Result<(), Ind
 const EXTENT_ROW_BYTES: usize = 36;
 
 fn extent_row_crc(container: ContainerId, local: LocalId, fields: &[u8]) -> u32 {
-    let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc32Iscsi);
-    digest.update(&container.0.to_le_bytes());
-    digest.update(&local.0.to_le_bytes());
-    digest.update(fields);
-    digest.finalize() as u32
+    crc::crc32c_of_parts(&[&container.0.to_le_bytes(), &local.0.to_le_bytes(), fields])
 }
 
 fn encode_extent(

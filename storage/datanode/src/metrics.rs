@@ -1,36 +1,57 @@
 //! All metrics of the datanode, with their meaning. No label comes from a user.
 
-use metrics::{counter, histogram};
+use metrics::{Counter, Histogram, counter, histogram};
 
-/// Records how many writers shared one sync.
-pub(crate) fn commit_batch(writers: usize) {
-    histogram!("datanode_commit_batch_blocks").record(writers as f64);
+/// The metrics that every read or write of a block updates. Looking one up by name would cost
+/// several allocations each time.
+pub(crate) struct BlockMetrics {
+    commit_batch_blocks: Histogram,
+    sync_seconds: Histogram,
+    blocks_written: Counter,
+    written_bytes: Counter,
+    blocks_read: Counter,
+    /// Data bytes of blocks that were handed to a client.
+    pub(crate) read_bytes: Counter,
 }
 
-/// Records a successful sync of a container file.
-pub(crate) fn sync_done(elapsed_ns: u64) {
-    histogram!("datanode_sync_seconds").record(elapsed_ns as f64 / 1e9);
+impl BlockMetrics {
+    /// Registers the metrics. Call it on a thread of the disk, which determines their label.
+    pub(crate) fn new() -> Self {
+        Self {
+            commit_batch_blocks: histogram!("datanode_commit_batch_blocks"),
+            sync_seconds: histogram!("datanode_sync_seconds"),
+            blocks_written: counter!("datanode_blocks_written_total"),
+            written_bytes: counter!("datanode_block_written_bytes_total"),
+            blocks_read: counter!("datanode_blocks_read_total"),
+            read_bytes: counter!("datanode_block_read_bytes_total"),
+        }
+    }
+
+    /// Records how many writers shared one sync.
+    pub(crate) fn commit_batch(&self, writers: usize) {
+        self.commit_batch_blocks.record(writers as f64);
+    }
+
+    /// Records a successful sync of a container file.
+    pub(crate) fn sync_done(&self, elapsed_ns: u64) {
+        self.sync_seconds.record(elapsed_ns as f64 / 1e9);
+    }
+
+    /// Counts a block that became durable.
+    pub(crate) fn block_written(&self, bytes: u64) {
+        self.blocks_written.increment(1);
+        self.written_bytes.increment(bytes);
+    }
+
+    /// Counts a request of a client that reads a block, whole or in part.
+    pub(crate) fn block_read(&self) {
+        self.blocks_read.increment(1);
+    }
 }
 
 /// Counts a page of an index that was read because it was not in the process's cache.
 pub(crate) fn index_page_read() {
     counter!("datanode_index_page_reads_total").increment(1);
-}
-
-/// Counts a block that became durable.
-pub(crate) fn block_written(bytes: u64) {
-    counter!("datanode_blocks_written_total").increment(1);
-    counter!("datanode_block_written_bytes_total").increment(bytes);
-}
-
-/// Counts a request of a client that reads a block, whole or in part.
-pub(crate) fn block_read() {
-    counter!("datanode_blocks_read_total").increment(1);
-}
-
-/// Counts data bytes of blocks handed to a client.
-pub(crate) fn bytes_read(bytes: u64) {
-    counter!("datanode_block_read_bytes_total").increment(bytes);
 }
 
 /// Counts deleted blocks.

@@ -1,10 +1,12 @@
 //! Reads blocks and checks every byte before it is sent.
 //!
 //! The chunk list is checked against the digest that the reader asks for, and each chunk against
-//! the list. A small block is one read of its extent, on the caller's task if the page cache holds
-//! it. A large block is read in runs on blocking threads, one run ahead of its reader. A stalled
-//! reader therefore occupies two runs of memory but no thread. The disk fetches the whole range at
-//! once, into the page cache.
+//! the list. A small block is one read of its extent, and a large one is read in runs. The disk
+//! fetches the whole range at once, into the page cache.
+//!
+//! What the page cache holds is read on the caller's task, because the switch to another thread
+//! would cost as much as reading 100 KiB. Everything else is read on blocking threads, one run ahead
+//! of the reader. A stalled reader therefore occupies two runs of memory but no thread.
 //!
 //! Invariant: a chunk that fails its check is never sent, and its replica is reported as unhealthy.
 
@@ -12,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::service::ChunkStream;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use platform::task::JoinHandle;
 use wire::block::BlockOperation;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
@@ -26,7 +28,6 @@ use crate::error::BlockError;
 use crate::extent::decode_crcs;
 use crate::index::Extent;
 use crate::load::DiskLoad;
-use crate::metrics;
 use crate::share::SEEK_BYTES;
 use platform::disk::is_process_error;
 
@@ -66,23 +67,17 @@ pub(crate) async fn read(
         return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
     }
 
-    let reader = Arc::new(StoredBlockReader {
-        pinned,
-        offset: request.offset,
-        length: request.length,
-        is_client,
-    });
-    let stream = if extent.size > WHOLE_READ_BYTES_MAX {
-        reader.read_runs(request.ahead_bytes).await?
-    } else {
-        match reader.clone().read_whole().await {
-            // The bad sector may lie outside the range.
-            Err(BlockError::Unreadable) => reader.read_runs(0).await?,
-            read => read?,
+    let (offset, length) = (request.offset, request.length);
+    let reader = StoredBlockReader { pinned, offset, length, is_client };
+    let stream = match reader.read_cached(request.ahead_bytes)? {
+        Some(run) => {
+            container.disk.metrics.read_bytes.increment(run.data.len() as u64);
+            stream::iter([Ok(run)]).boxed()
         }
+        None => Box::pin(Arc::new(reader).read_from_disk(request.ahead_bytes)).await?,
     };
-    metrics::block_read();
-    Ok(Box::pin(stream.inspect_ok(|run| metrics::bytes_read(run.data.len() as u64))))
+    container.disk.metrics.block_read();
+    Ok(stream)
 }
 
 /// Returns whether an extent is the one that a reader means. The reader of a piece does not know the
@@ -180,19 +175,46 @@ impl StoredBlockReader {
         if bytes.len() < length { Err(self.damaged("its file ends early")) } else { Ok(bytes) }
     }
 
-    async fn read_whole(self: Arc<Self>) -> Result<ChunkStream, BlockError> {
-        let extent = self.pinned.extent;
+    /// Returns the requested chunks if they are one run and the page cache holds them.
+    fn read_cached(&self, ahead_bytes: u64) -> Result<Option<ChunkRun>, BlockError> {
+        // A miss starts a read. It must not precede a longer sweep, or a hard disk would seek twice.
+        let (extent, (first, end)) = (self.pinned.extent, self.chunks());
+        let is_one_run = end - first <= RUN_CHUNKS && ahead_bytes == 0;
+        if extent.size > WHOLE_READ_BYTES_MAX && !is_one_run {
+            return Ok(None);
+        }
+
+        // If there is an error, the read on the blocking thread will meet and handle it again.
         let file = self.container().file()?;
-        let bytes = match file.read_cached(extent.offset, extent.size as usize) {
-            Ok(Some(bytes)) => bytes,
-            // If this was an error, the read on the blocking thread will meet and handle it again.
-            Ok(None) | Err(_) => {
-                let reader = self.clone();
-                let read = move || reader.read_at(extent.offset, extent.size as usize);
-                self.load().spawn_blocking(read).await.map_err(|_| BlockError::Stopping)??
+        let cached = |(offset, length)| file.read_cached(offset, length).ok().flatten();
+        if extent.size <= WHOLE_READ_BYTES_MAX || self.length == extent.length {
+            let bytes = cached((extent.offset, extent.size as usize));
+            return bytes.map(|bytes| self.run_of(bytes)).transpose();
+        }
+        let Some(data) = cached(self.place_of_run(first, end)) else { return Ok(None) };
+        let Some(crcs) = cached(self.place_of_crcs()) else { return Ok(None) };
+        self.check_run(data.into(), self.requested(self.check_crcs(&crcs)?)).map(Some)
+    }
+
+    async fn read_from_disk(self: Arc<Self>, ahead_bytes: u64) -> Result<ChunkStream, BlockError> {
+        let read_bytes = self.container().disk.metrics.read_bytes.clone();
+        let runs = if self.pinned.extent.size > WHOLE_READ_BYTES_MAX {
+            self.read_runs(ahead_bytes).await?
+        } else {
+            match self.clone().read_whole().await {
+                // The bad sector may lie outside the range.
+                Err(BlockError::Unreadable) => self.read_runs(0).await?,
+                read => read?,
             }
         };
-        Ok(Box::pin(futures_util::stream::iter([Ok(self.run_of(bytes)?)])))
+        Ok(Box::pin(runs.inspect_ok(move |run| read_bytes.increment(run.data.len() as u64))))
+    }
+
+    async fn read_whole(self: Arc<Self>) -> Result<ChunkStream, BlockError> {
+        let (extent, reader) = (self.pinned.extent, self.clone());
+        let read = move || reader.read_at(extent.offset, extent.size as usize);
+        let bytes = self.load().spawn_blocking(read).await.map_err(|_| BlockError::Stopping)??;
+        Ok(Box::pin(stream::iter([Ok(self.run_of(bytes)?)])))
     }
 
     /// Returns the requested chunks from the bytes of a whole extent.
@@ -206,14 +228,34 @@ impl StoredBlockReader {
         let (from, length) = self.bytes_of(first, end);
         let at = (layout.data_offset() + from) as usize;
         let data = Bytes::from(bytes).slice(at..at + length);
-        self.check_run(data, &crcs[first as usize..end as usize])
+        self.check_run(data, self.requested(crcs))
     }
 
-    pub(crate) fn read_crcs(&self) -> Result<Vec<u32>, BlockError> {
+    /// Reduces the chunk list to the requested chunks.
+    fn requested(&self, mut crcs: Vec<u32>) -> Vec<u32> {
+        let (first, end) = self.chunks();
+        crcs.truncate(end as usize);
+        crcs.drain(..first as usize);
+        crcs
+    }
+
+    /// Returns the offset and length of the chunk list in the container's file.
+    fn place_of_crcs(&self) -> (u64, usize) {
         let extent = self.pinned.extent;
         let list_bytes = 4 * chunk_count(extent.length);
         let list_end = extent.offset + extent.size - self.container().layout.trailer_bytes() as u64;
-        self.check_crcs(&self.read_at(list_end - list_bytes, list_bytes as usize)?)
+        (list_end - list_bytes, list_bytes as usize)
+    }
+
+    /// Returns the offset and length of the chunks `first..end` in the container's file.
+    fn place_of_run(&self, first: u64, end: u64) -> (u64, usize) {
+        let (from, length) = self.bytes_of(first, end);
+        (self.pinned.extent.offset + self.container().layout.data_offset() + from, length)
+    }
+
+    pub(crate) fn read_crcs(&self) -> Result<Vec<u32>, BlockError> {
+        let (offset, length) = self.place_of_crcs();
+        self.check_crcs(&self.read_at(offset, length)?)
     }
 
     fn check_crcs(&self, bytes: &[u8]) -> Result<Vec<u32>, BlockError> {
@@ -226,13 +268,13 @@ impl StoredBlockReader {
         }
     }
 
-    fn check_run(&self, data: Bytes, crcs: &[u32]) -> Result<ChunkRun, BlockError> {
+    fn check_run(&self, data: Bytes, crcs: Vec<u32>) -> Result<ChunkRun, BlockError> {
         let is_valid =
-            data.chunks(CHUNK_BYTES).zip(crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
+            data.chunks(CHUNK_BYTES).zip(&crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
         if !is_valid {
             return Err(self.damaged("a chunk fails its check"));
         }
-        Ok(ChunkRun { data, crcs: crcs.to_vec() })
+        Ok(ChunkRun { data, crcs })
     }
 
     pub(crate) fn read_run(
@@ -241,10 +283,9 @@ impl StoredBlockReader {
         first: u64,
         end: u64,
     ) -> Result<ChunkRun, BlockError> {
-        let (from, length) = self.bytes_of(first, end);
-        let at = self.pinned.extent.offset + self.container().layout.data_offset() + from;
-        let data = Bytes::from(self.read_at(at, length)?);
-        self.check_run(data, &crcs[first as usize..end as usize])
+        let (offset, length) = self.place_of_run(first, end);
+        let data = Bytes::from(self.read_at(offset, length)?);
+        self.check_run(data, crcs[first as usize..end as usize].to_vec())
     }
 
     /// Has the disk fetch the range and `ahead_bytes` more in one sweep. A single run needs no hint.
@@ -279,12 +320,12 @@ impl StoredBlockReader {
 
         let mut runs = RunPrefetcher { reader: self, crcs, next, end, ahead: None };
         runs.look_ahead();
-        let rest = futures_util::stream::unfold(runs, |mut runs| async move {
+        let rest = stream::unfold(runs, |mut runs| async move {
             let item = runs.take().await?;
             Some((item, runs))
         });
-        let first = futures_util::stream::iter([Ok(run)]);
-        Ok(Box::pin(futures_util::StreamExt::chain(first, rest)))
+        let first = stream::iter([Ok(run)]);
+        Ok(Box::pin(first.chain(rest)))
     }
 }
 

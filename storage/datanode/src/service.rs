@@ -164,7 +164,7 @@ impl DatanodeInner {
         if self.is_stopping() {
             return Err(BlockError::Stopping);
         }
-        let keys = self.keys.read().clone();
+        let keys = self.keys.read();
         let newest = keys.iter().map(|key| key.id).max().ok_or(BlockError::NoKeys)?;
         match token.verify(&keys, wire::clock::now_ms()) {
             // The key is newer than all keys known here. The next heartbeat brings it.

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use hmac::{Hmac, KeyInit, Mac};
+use aes::Aes256Enc;
+use cmac::{Cmac, KeyInit, Mac};
 #[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use sha2::Sha256;
 
 use crate::chunk::BlockDigest;
 use crate::clock::UnixMs;
@@ -204,8 +204,9 @@ pub struct BlockToken {
     pub claim: BlockClaim,
     /// The id of the key that signed it.
     pub key_id: u32,
-    /// HMAC-SHA256 over the claim and the key id.
-    pub mac: [u8; 32],
+    /// AES-256-CMAC (NIST SP 800-38B) of the claim and the key id.
+    #[serde(with = "serde_bytes")]
+    pub mac: [u8; 16],
 }
 
 /// The signed content of a [`BlockToken`].
@@ -301,12 +302,9 @@ impl BlockToken {
     }
 }
 
-fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
-    // All fields have a fixed width and order, so no two claims have the same encoding.
-    let mut mac =
-        Hmac::<Sha256>::new_from_slice(&key.secret).expect("HMAC takes keys of any length");
-    mac.update(b"ferrozone block token 1");
-
+fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Cmac<Aes256Enc> {
+    // All fields have a fixed width and order, so no two claims have the same encoding. The key
+    // signs nothing else.
     let numbers = [
         match claim.operation {
             BlockOperation::Write => 1,
@@ -329,10 +327,8 @@ fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
         u64::from(key.id),
     ];
 
-    for number in numbers {
-        mac.update(&number.to_be_bytes());
-    }
-    mac
+    let mac = Cmac::<Aes256Enc>::new(&key.secret.into());
+    mac.chain_update(numbers.map(u64::to_be_bytes).as_flattened())
 }
 
 #[cfg(test)]
@@ -383,5 +379,29 @@ mod tests {
         assert_eq!(token.verify(&[key()], 1_000_000 + CLOCK_SKEW_MS), Err(TokenError::Expired));
         token.claim.length_max += 1;
         assert_eq!(token.verify(&[key()], 0), Err(TokenError::Forged));
+    }
+
+    #[test]
+    fn the_signature_covers_every_field() {
+        let token = BlockToken::sign(claim(), &key());
+        for claim in [
+            BlockClaim { operation: BlockOperation::Read, ..claim() },
+            BlockClaim { container: ContainerId(6), ..claim() },
+            BlockClaim { generation: Generation(2), ..claim() },
+            BlockClaim { replication: Replication::Three, ..claim() },
+            BlockClaim { first: LocalId(99), ..claim() },
+            BlockClaim { count: 11, ..claim() },
+            BlockClaim { session: SessionId(2), ..claim() },
+            BlockClaim { length_max: 4097, ..claim() },
+            BlockClaim { expires_ms: 2_000_000, ..claim() },
+        ] {
+            let changed = BlockToken { claim, ..token.clone() };
+            assert_eq!(changed.verify(&[key()], 0), Err(TokenError::Forged), "{changed:?}");
+        }
+
+        let other_secret = TokenKey { secret: [8; 32], ..key() };
+        assert_eq!(token.verify(&[other_secret], 0), Err(TokenError::Forged));
+        let other_id = BlockToken { key_id: 4, ..token };
+        assert_eq!(other_id.verify(&[TokenKey { id: 4, ..key() }], 0), Err(TokenError::Forged));
     }
 }

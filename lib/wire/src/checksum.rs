@@ -281,8 +281,13 @@ impl Etag {
 impl fmt::Display for Etag {
     /// Writes the ETag without quotes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
+
         let mut digits = [0; 32];
-        hex::encode_to_slice(self.md5, &mut digits).expect("32 digits hold 16 bytes");
+        // Each response and each entry of a listing has one, and `hex` takes twice as long.
+        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(&self.md5) {
+            *pair = [HEX_DIGITS[usize::from(byte >> 4)], HEX_DIGITS[usize::from(byte & 15)]];
+        }
         f.write_str(std::str::from_utf8(&digits).expect("hex digits are ASCII"))?;
         if self.parts > 0 { write!(f, "-{}", self.parts) } else { Ok(()) }
     }

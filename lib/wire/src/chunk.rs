@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::ids::BlockId;
 use crate::limits::CHUNK_BYTES;
@@ -62,19 +63,13 @@ pub struct BlockDigest(pub u64);
 impl BlockDigest {
     /// Computes the digest of a block.
     pub fn new(block: BlockId, length: u64, chunk_crcs: &[u32]) -> Self {
-        let mut digest = crc::Digest::new(crc::CrcAlgorithm::Crc64Nvme);
-        digest.update(&block.container.0.to_le_bytes());
-        digest.update(&block.local.0.to_le_bytes());
-        digest.update(&length.to_le_bytes());
-
-        let mut buffer = [0u8; 256];
-        for crcs in chunk_crcs.chunks(64) {
-            for (slot, crc) in buffer.chunks_exact_mut(4).zip(crcs) {
-                slot.copy_from_slice(&crc.to_le_bytes());
-            }
-            digest.update(&buffer[..crcs.len() * 4]);
+        let head = [block.container.0, block.local.0, length].map(u64::to_le_bytes);
+        let mut message = SmallVec::<[u8; 64]>::from_elem(0, 24 + 4 * chunk_crcs.len());
+        message[..24].copy_from_slice(head.as_flattened());
+        for (slot, crc) in message[24..].as_chunks_mut().0.iter_mut().zip(chunk_crcs) {
+            *slot = crc.to_le_bytes();
         }
-        Self(digest.finalize())
+        Self(crc::crc64_nvme(&message))
     }
 }
 

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::limits::KEY_NAME_BYTES_MAX;
 
@@ -36,9 +36,9 @@ pub enum NameError {
 pub const S3_VOLUME: &str = "s3v";
 
 /// The name of a bucket or volume.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schema", serde(try_from = "String", into = "String"))]
 pub struct BucketName(Arc<str>);
 
 impl BucketName {
@@ -72,6 +72,11 @@ impl BucketName {
         let end_is_plain = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_alphanumeric());
         if !end_is_plain(bytes.first()) || !end_is_plain(bytes.last()) {
             return refuse("it must begin and end with a letter or digit");
+        }
+
+        // All further rules are about dots and hyphens.
+        if bytes.iter().all(u8::is_ascii_alphanumeric) {
+            return Ok(Self(name.into()));
         }
         if bytes.windows(2).any(|pair| matches!(pair, b".." | b".-" | b"-.")) {
             return refuse("dots may not touch dots or hyphens");
@@ -119,6 +124,18 @@ impl From<BucketName> for String {
     }
 }
 
+impl Serialize for BucketName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for BucketName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(NameVisitor(Self::new))
+    }
+}
+
 impl fmt::Display for BucketName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -129,9 +146,9 @@ impl fmt::Display for BucketName {
 pub type VolumeName = BucketName;
 
 /// The name of a key: 1 to 1,024 bytes of UTF-8.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(try_from = "String", into = "String")]
+#[cfg_attr(feature = "schema", serde(try_from = "String", into = "String"))]
 pub struct KeyName(Arc<str>);
 
 impl KeyName {
@@ -177,9 +194,36 @@ impl From<KeyName> for String {
     }
 }
 
+impl Serialize for KeyName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for KeyName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(NameVisitor(Self::new))
+    }
+}
+
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// Decodes a name with its constructor, without copying it into a `String` first.
+struct NameVisitor<T>(fn(&str) -> Result<T, NameError>);
+
+impl<T> de::Visitor<'_> for NameVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, name: &str) -> Result<T, E> {
+        self.0(name).map_err(E::custom)
     }
 }
 

@@ -147,7 +147,7 @@ async fn deliver_one(
 ) -> LogName {
     let slot = loop {
         // A reservation times out, so try again until it succeeds.
-        if let Ok(slot) = deliveries.slots.reserve(&Payer::user(&owner), 1, 1).await {
+        if let Ok(slot) = deliveries.slots.reserve(&Payer::user(owner.as_str()), 1, 1).await {
             break slot;
         }
     };

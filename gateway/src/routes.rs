@@ -21,7 +21,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use auth::Action;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderName, Method};
 use wire::om::SnapshotChange;
 
 use crate::access::operation::{Operation, RequestEffect, RequiredAction};
@@ -183,16 +183,16 @@ impl Route {
         query: &Query,
         headers: &HeaderMap,
     ) -> Result<(), S3Error> {
-        let name = if query.has(SNAPSHOT_NAME)
-            && self.method != "OPTIONS"
-            && !self.reads(SNAPSHOT_NAME)
-        {
-            SNAPSHOT_NAME
-        } else if self.subresource != "renameObject" && headers.contains_key(RENAME_SOURCE_HEADER) {
-            RENAME_SOURCE_HEADER
-        } else {
-            return Ok(());
-        };
+        const RENAME_SOURCE: HeaderName = HeaderName::from_static(RENAME_SOURCE_HEADER);
+
+        let name =
+            if query.has(SNAPSHOT_NAME) && self.method != "OPTIONS" && !self.reads(SNAPSHOT_NAME) {
+                SNAPSHOT_NAME
+            } else if self.subresource != "renameObject" && headers.contains_key(RENAME_SOURCE) {
+                RENAME_SOURCE_HEADER
+            } else {
+                return Ok(());
+            };
         Err(S3Error::not_implemented(&format!("{name} in {}", self.operation.name)))
     }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use client::service::{ScmService, call_scm, wrong_reply};
 use parking_lot::{Mutex, RwLock};
 use platform::watch;
+use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::block::{
@@ -29,6 +30,7 @@ use wire::recovery::OmEra;
 use wire::scm::{BlockListRequest, CallInEra, LocateContainers};
 use wire::status::{Failure, Status};
 
+use crate::bucket_cache::BucketCache;
 use crate::claims::TargetClaims;
 use crate::error::failure_of;
 use crate::locations::LocationCache;
@@ -63,6 +65,7 @@ pub(crate) struct LeaderMemory {
     token_keys: RwLock<Vec<TokenKey>>,
     lease_locations: RwLock<BTreeMap<ContainerId, ContainerLocation>>,
     location_cache: Mutex<LocationCache>,
+    pub(crate) buckets: BucketCache,
     demand: Mutex<LeaseDemand>,
     /// When each session was last heard of, in steady milliseconds.
     last_seen: Mutex<BTreeMap<SessionId, u64>>,
@@ -168,6 +171,7 @@ impl LeaderMemory {
             token_keys: RwLock::default(),
             lease_locations: RwLock::default(),
             location_cache: Mutex::default(),
+            buckets: BucketCache::default(),
             demand: Mutex::new(demand),
             last_seen: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
@@ -384,11 +388,11 @@ impl LeaderMemory {
 
     /// Waits a moment for token keys. After a start they come with SCM's first answer.
     pub(crate) async fn wait_token_keys(&self) -> Result<(), Failure> {
-        let mut changed = self.subscribe();
         if self.check_token_keys().is_ok() {
             return Ok(());
         }
 
+        let mut changed = self.subscribe();
         self.keeper_wakeup.notify_one();
         let arrived = changed.wait_for(|_| self.check_token_keys().is_ok());
         // The next line checks whether the keys have arrived.
@@ -448,8 +452,10 @@ impl LeaderMemory {
         &self,
         entries: &[BlockEntry],
     ) -> Result<Vec<ContainerLocation>, Failure> {
-        let containers: BTreeSet<ContainerId> =
+        let mut containers: SmallVec<[ContainerId; 4]> =
             entries.iter().map(|entry| entry.block.container).collect();
+        containers.sort_unstable();
+        containers.dedup();
         let mut found = Vec::with_capacity(containers.len());
         let mut missing = Vec::new();
         for container in containers {

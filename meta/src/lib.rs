@@ -33,6 +33,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
+mod bucket_cache;
 mod calls;
 mod claims;
 mod config;

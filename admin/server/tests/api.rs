@@ -180,7 +180,7 @@ fn key_blocks() -> KeyBlocks {
         changed_index: 0,
         renamed_by: None,
     };
-    KeyBlocks { info, start: 0, entries: vec![entry(1), entry(2)] }
+    KeyBlocks { info: Box::new(info), start: 0, entries: vec![entry(1), entry(2)] }
 }
 
 #[async_trait]

@@ -25,6 +25,7 @@ use client::http::{AuthAttempt, ClientOrigin};
 use client::service::CallError;
 use http::request::Parts;
 use parking_lot::Mutex;
+use quick_cache::Equivalent;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wire::clock::UnixMs;
 use wire::om::{
@@ -77,12 +78,12 @@ pub(crate) struct SigningKeyCache {
     name_hasher: RandomState,
 }
 
-/// What a signing key is valid for.
+/// What a signing key is valid for. A lookup in the cache borrows the texts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct KeyScope {
-    access_key: String,
-    day: String,
-    region: String,
+pub(super) struct KeyScope<Text = String> {
+    access_key: Text,
+    day: Text,
+    region: Text,
     service: &'static str,
     token: Option<Secret>,
     /// With a token, the number of retired cluster keys. A rotation changes no row, so OM would never
@@ -90,16 +91,31 @@ pub(super) struct KeyScope {
     retired_keys: usize,
 }
 
-impl KeyScope {
-    fn of(gateway: &Gateway, presented: &SignatureV4, token: Option<Secret>) -> Self {
+impl<'a> KeyScope<&'a str> {
+    fn of(gateway: &Gateway, presented: &'a SignatureV4, token: Option<Secret>) -> Self {
         Self {
             retired_keys: token.as_ref().map_or(0, |_| retired_key_count(gateway)),
-            access_key: presented.access_key().to_owned(),
-            day: presented.day().to_owned(),
-            region: presented.region().to_owned(),
+            access_key: presented.access_key(),
+            day: presented.day(),
+            region: presented.region(),
             service: presented.service(),
             token,
         }
+    }
+
+    fn into_owned(self) -> KeyScope {
+        let Self { access_key, day, region, service, token, retired_keys } = self;
+        let [access_key, day, region] = [access_key, day, region].map(str::to_owned);
+        KeyScope { access_key, day, region, service, token, retired_keys }
+    }
+}
+
+impl Equivalent<KeyScope> for KeyScope<&str> {
+    fn equivalent(&self, owned: &KeyScope) -> bool {
+        let KeyScope { access_key, day, region, service, token, retired_keys } = owned;
+        [self.access_key, self.day, self.region, self.service]
+            == [access_key, day, region, *service]
+            && (&self.token, self.retired_keys) == (token, *retired_keys)
     }
 }
 
@@ -110,6 +126,7 @@ pub(super) fn retired_key_count(gateway: &Gateway) -> usize {
 
 pub(super) struct CachedSigningKey {
     key: SigningKey,
+    scope: Arc<KeyScope>,
     pub(super) signer: Arc<Signer>,
 }
 
@@ -159,7 +176,6 @@ impl SigningKeyCache {
 
 /// Who sent a request.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a request has one, and most are signed")]
 pub(crate) enum Caller {
     /// The request has no signature.
     Anonymous(PayloadMode),
@@ -174,12 +190,14 @@ pub(crate) enum Caller {
 pub(crate) struct VerifiedUser {
     /// Who it was when the request arrived. This is for owners and logs.
     pub(crate) identity: Arc<UserIdentity>,
+    /// See [`Signer::account`].
+    pub(super) account: Arc<str>,
     pub(crate) verified: VerifiedRequest,
     /// What permission is decided by. It is replaced if OM calls it outdated.
     pub(super) signer: Mutex<Arc<Signer>>,
     /// The scope of the signing key that verified the request. None if OM computed the signature
     /// itself, as for Signature Version 2.
-    pub(super) key_scope: Option<Box<KeyScope>>,
+    pub(super) key_scope: Option<Arc<KeyScope>>,
     /// The policy that was signed, if the request is a form.
     pub(super) policy: Option<Arc<SignedPolicy>>,
     /// With a session token, the number of retired cluster keys before it was verified.
@@ -311,11 +329,11 @@ pub(crate) async fn authenticate(
     let accept = |signer: Arc<Signer>, verified, key_scope| {
         signer.check_time(now_ms)?;
         gateway.signers.note_use(&signer, now_ms);
-        let (identity, signer) = (signer.identity.clone(), Mutex::new(signer));
         Ok(Caller::User(VerifiedUser {
-            identity,
+            identity: signer.identity.clone(),
+            account: signer.account.clone(),
             verified,
-            signer,
+            signer: Mutex::new(signer),
             key_scope,
             policy,
             retired_keys,
@@ -344,16 +362,18 @@ pub(crate) async fn authenticate(
             let (verified, cached) = match cache_hit.map(&mut verify_cached).transpose()? {
                 Some(Ok(verified)) => verified,
                 // The cached key may be outdated.
-                Some(Err(_)) | None => match fetch_signing_key(gateway, &scope).await? {
-                    Some(cached) => verify_cached(cached)??,
-                    None => {
-                        let decoy = || verify(&SigningKey::decoy()).map(drop);
-                        return Err(unknown_key(attempt, presented.access_key(), decoy));
+                Some(Err(_)) | None => {
+                    match Box::pin(fetch_signing_key(gateway, &scope.into_owned())).await? {
+                        Some(cached) => verify_cached(cached)??,
+                        None => {
+                            let decoy = || verify(&SigningKey::decoy()).map(drop);
+                            return Err(unknown_key(attempt, presented.access_key(), decoy));
+                        }
                     }
-                },
+                }
             };
 
-            accept(cached.signer.clone(), verified, Some(Box::new(scope)))
+            accept(cached.signer.clone(), verified, Some(cached.scope.clone()))
         }
         UnverifiedSignature::V2(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
@@ -374,7 +394,7 @@ pub(crate) async fn authenticate(
                     string_to_sign: string.clone(),
                     token: token.clone(),
                 };
-                let signed = match sign_v2(gateway, request).await {
+                let signed = match Box::pin(sign_v2(gateway, request)).await {
                     Ok(signed) => signed,
                     Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => {
                         return Err(unknown_key(attempt, presented.access_key(), || {
@@ -396,7 +416,7 @@ pub(crate) async fn authenticate(
 
             let (access_key, version) = (presented.access_key(), signed.access_version);
             let signer = gateway.signers.of(access_key, signed.user, signed.credential, version);
-            accept(Arc::new(signer.await), verified, None)
+            accept(Arc::new(Box::pin(signer).await), verified, None)
         }
     }
 }
@@ -424,7 +444,7 @@ pub(crate) async fn claimed_account(
             let scope = KeyScope::of(gateway, presented, token);
             let key = match gateway.keys.cached.get(&scope) {
                 Some(cached) => Ok(Some(cached)),
-                None => fetch_signing_key(gateway, &scope).await,
+                None => fetch_signing_key(gateway, &scope.into_owned()).await,
             };
             key.map(|key| key.map(|key| key.signer.identity.user_id.clone()))
         }
@@ -479,6 +499,7 @@ pub(super) async fn fetch_signing_key(
         let signer = gateway.signers.of(&scope.access_key, user, credential, access_version).await;
         Ok(Arc::new(CachedSigningKey {
             key: SigningKey::from_bytes(key),
+            scope: Arc::new(scope.clone()),
             signer: Arc::new(signer),
         }))
     };
@@ -488,8 +509,8 @@ pub(super) async fn fetch_signing_key(
             // OM refuses requests with a removed key that a gateway still remembers. Not every
             // call of IAM and STS gives it that chance, so their keys are not remembered.
             if scope.service == keys.settings.service {
-                let bytes =
-                    cached.signer.bytes + scope.token.as_ref().map_or(0, |token| token.0.len());
+                let token_bytes = scope.token.as_ref().map_or(0, |token| token.0.len());
+                let bytes = cached.signer.bytes + 2 * token_bytes;
                 keys.cached.insert(scope.clone(), cached.clone(), bytes);
             }
             Ok(Some(cached))

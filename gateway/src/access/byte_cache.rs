@@ -5,7 +5,7 @@
 use std::hash::Hash;
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use quick_cache::{DefaultHashBuilder, Equivalent, OptionsBuilder, Weighter};
 
 /// Number of parts of a cache, each with a lock and an equal share of the bytes. A value that is
 /// larger than this share is not cached, so there are few.
@@ -44,7 +44,7 @@ impl<K: Eq + Hash, V: Clone> ByteCache<K, V> {
         Self(Cache::with_options(options, SizeWeighter, hasher, lifecycle))
     }
 
-    pub(super) fn get(&self, key: &K) -> Option<V> {
+    pub(super) fn get(&self, key: &(impl Hash + Equivalent<K>)) -> Option<V> {
         self.0.get(key).map(|entry| entry.value)
     }
 

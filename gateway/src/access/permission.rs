@@ -33,6 +33,7 @@ use auth::{
     VerdictReason, WriteArguments,
 };
 use client::service::CallError;
+use http::HeaderName;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 use wire::checksum::Etag;
@@ -71,6 +72,10 @@ pub(super) const KEYS_PER_PAUSE: usize = 8;
 
 /// The admin action that allows a request to set the modification time of a new version.
 const BACKDATE_ACTION: &str = "admin:SetModificationTime";
+
+static EXPECTED_OWNER: HeaderName = HeaderName::from_static("x-amz-expected-bucket-owner");
+static EXPECTED_SOURCE_OWNER: HeaderName =
+    HeaderName::from_static("x-amz-source-expected-bucket-owner");
 
 /// The cache of bucket configurations.
 pub(crate) struct BucketCache {
@@ -331,7 +336,7 @@ impl RequestContext {
         if required_actions.iter().any(|required| required.resource == ResourceRole::Service) {
             // ListBuckets may show a caller some buckets all the same.
             let is_filtered = self.target.bucket.is_none();
-            return match self.authorize_service_afresh().await {
+            return match Box::pin(self.authorize_service_afresh()).await {
                 Err(refusal) if is_filtered && refusal.code == "AccessDenied" => {
                     self.sees_own_buckets().then_some(()).ok_or(refusal)
                 }
@@ -354,7 +359,7 @@ impl RequestContext {
             return Ok(());
         }
 
-        self.bucket_of(subject, false).await.map(drop)
+        Box::pin(self.bucket_of(subject, false)).await.map(drop)
     }
 
     /// Checks that the caller may perform the operation on the service as a whole. The call to OM
@@ -483,10 +488,10 @@ impl RequestContext {
             return Ok(bucket);
         }
 
-        let (info, rules) = self.fetch_bucket_and_rules(subject.bucket).await?;
+        let (info, rules) = Box::pin(self.fetch_bucket_and_rules(subject.bucket)).await?;
         match self.authorize(subject, info, rules, None, is_final) {
             Ok(bucket) => Ok(bucket),
-            Err(refusal) if self.is_same_user().await? => Err(refusal),
+            Err(refusal) if Box::pin(self.is_same_user()).await? => Err(refusal),
             Err(_) => Err(S3Error::access_key_moved()),
         }
     }
@@ -593,10 +598,8 @@ impl RequestContext {
         let needs_object = self.evaluate(subject, object, is_final, &rules.of_owner(owner))?;
 
         let expected = match subject.role {
-            ResourceRole::Source => "x-amz-source-expected-bucket-owner",
-            ResourceRole::Service | ResourceRole::Target | ResourceRole::EachKey => {
-                "x-amz-expected-bucket-owner"
-            }
+            ResourceRole::Source => &EXPECTED_SOURCE_OWNER,
+            ResourceRole::Service | ResourceRole::Target | ResourceRole::EachKey => &EXPECTED_OWNER,
         };
         // Compare bytes, because a value that is not text must not match either.
         if let Some(expected_owner) = self.headers().get(expected)
@@ -1182,7 +1185,7 @@ impl RequestContext {
             };
 
             if attempts == AUTHORIZATION_ATTEMPTS_MAX
-                || !self.refresh_for_retry(subject.bucket, &failure, started_at).await?
+                || !Box::pin(self.refresh_for_retry(subject.bucket, &failure, started_at)).await?
             {
                 let is_hidden = failure.reveals_absence()
                     && !self.may_learn_absence(subject, &info.owner.id.0, &rules);

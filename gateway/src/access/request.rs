@@ -12,7 +12,7 @@ use auth::{
 };
 use client::http::tls::TlsSession;
 use client::http::{ClientOrigin, Holder};
-use http::header::{CONTENT_TYPE, REFERER, USER_AGENT};
+use http::header::{AsHeaderName, CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
 use tracing::Instrument;
@@ -92,12 +92,12 @@ impl ConnectionInfo {
     pub(crate) fn payer(&self, caller: &Caller, path: &str) -> Payer {
         match caller {
             Caller::User(user) => Payer::signed(
-                &user.identity.user_id,
+                user.account.clone(),
                 user.verified.signature().scheme,
                 path,
                 self.address,
             ),
-            Caller::LogDelivery(source) => Payer::user(&source.owner),
+            Caller::LogDelivery(source) => Payer::user(source.owner.as_str()),
             Caller::Anonymous(_) => Payer::anonymous(self.address),
         }
     }
@@ -198,7 +198,7 @@ impl RequestContext {
     /// Waits until the caller's rate limits allow another request.
     pub(crate) async fn wait_for_rate_limit(&self) -> Result<(), S3Error> {
         let Some(pacer) = self.pacer(false) else { return Ok(()) };
-        pacer.admit().await
+        Box::pin(pacer.admit()).await
     }
 
     /// Returns a request that arrives now and has neither a query nor arguments.
@@ -301,7 +301,7 @@ impl RequestContext {
 
     /// Returns a header as text, or None if it is missing or not ASCII. Use `headers` for values
     /// that may hold any bytes.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: impl AsHeaderName) -> Option<&str> {
         self.headers().get(name).and_then(|value| value.to_str().ok())
     }
 
@@ -537,7 +537,7 @@ impl RequestContext {
         if payer.group.is_none() {
             return Ok(None);
         }
-        let turn = self.gateway.visitor_lookups.reserve(&payer.ungrouped(), 1, 1).await;
+        let turn = Box::pin(self.gateway.visitor_lookups.reserve(&payer.ungrouped(), 1, 1)).await;
         turn.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to begin"))
     }
 

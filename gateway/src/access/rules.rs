@@ -201,7 +201,7 @@ impl Gateway {
         let rules = if policy.as_ref().is_some_and(|policy| policy.text.len() > SHORT_POLICY_BYTES)
         {
             // Many requests can miss at once. Those after the first find its result.
-            let (payer, info) = (Payer::user(&info.owner.id.0), info.clone());
+            let (payer, info) = (Payer::user(info.owner.id.0.as_str()), info.clone());
             let (cache, name) = (self.rules.cached.clone(), name.clone());
             let parse = move || {
                 cache.get(&name).unwrap_or_else(|| {

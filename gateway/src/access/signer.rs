@@ -36,6 +36,8 @@ const PENDING_USES_MAX: usize = EntityKind::User.count_max() as usize;
 /// The holder of an access key or a session token.
 #[derive(Debug)]
 pub(crate) struct Signer {
+    /// The canonical id of its account, in the form that budgets keep.
+    pub(crate) account: Arc<str>,
     pub(crate) identity: Arc<UserIdentity>,
     /// The policies of an IAM user or role. A root has none.
     pub(crate) permissions: Permissions,
@@ -103,6 +105,7 @@ impl Signers {
         access_version: u64,
     ) -> Signer {
         let mut signer = Signer {
+            account: account.id.0.as_str().into(),
             identity: Arc::new(UserIdentity::new(
                 access_key,
                 account,
@@ -110,7 +113,7 @@ impl Signers {
             )),
             permissions: Permissions::default(),
             has_grants: false,
-            authority: Authority { access_key: access_key.to_owned(), access_version },
+            authority: Authority { access_key: access_key.into(), access_version },
             bytes: SIGNER_BYTES,
             expires_ms: None,
             next_record_ms: AtomicU64::new(UnixMs::MAX),
@@ -123,7 +126,7 @@ impl Signers {
         signer.bytes += tags.sum::<usize>()
             + credential.principal.session.as_ref().map_or(0, session_bytes)
             + COMPILED_SIZE * policies().map(|policy| policy.document.len()).sum::<usize>();
-        signer.authority.access_key.clone_from(&credential.dependencies);
+        signer.authority.access_key = credential.dependencies.as_str().into();
         signer.expires_ms = credential.expires_ms;
         if credential.principal.session.is_none() {
             let next_ms = credential.last_used_ms.map_or(0, |ms| ms + KEY_USE_INTERVAL_MS);
@@ -148,7 +151,7 @@ impl Signers {
         (signer.permissions, signer.has_grants) = match is_cached {
             true => parse(),
             false => {
-                let payer = Payer::user(&signer.identity.user_id);
+                let payer = Payer::user(signer.identity.user_id.as_str());
                 self.parse_in_turn(&payer, parse)
                     .await
                     .unwrap_or_else(|| (Permissions::none(), false))

@@ -6,7 +6,8 @@
 //!
 //! A block gets its memory before it is read. If it has waited 100 ms for its client, it gives that
 //! back and is *parked*: it pays only for what has arrived, until it is full. If its payer may park
-//! no more, it is written early.
+//! no more, it is written early. While no other payer waits, a client that keeps up with the disks
+//! is not parked.
 //!
 //! Invariants:
 //! * Only the first block can fail for lack of memory, so nothing has been written by then. It fails
@@ -16,6 +17,7 @@
 //! Not here: the budgets (`limits::upload_memory`), other digests than MD5 (`store`).
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -38,10 +40,12 @@ use crate::protocol::error::S3Error;
 
 /// Number of chunks in a run. Longer runs save little, and a stalled upload holds one.
 const RUN_CHUNKS: usize = 4;
+/// Number of blocks by which the MD5 may lag. It catches up while the last ones are being written.
+const MD5_LAG_BLOCKS: usize = 3;
 /// How long an upload waits for the memory of its first block before it gets SlowDown. Most clients
 /// wait 30 seconds or more for a response. If the block is parked, it may wait this long again.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long a block may wait for its client in all before it is parked. Others wait meanwhile.
+/// How far a client may fall behind before its block is parked. Others wait meanwhile.
 const CLIENT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// How a body is stored.
@@ -63,6 +67,8 @@ pub(crate) struct BodySink<'a> {
     replication: Replication,
     blocks: KeySink,
     md5: BodyMd5,
+    /// The result of `md5`, once the body has ended.
+    whole_md5: Option<[u8; 16]>,
     encryptor: Option<Encryptor>,
     /// The number of the body's bytes in a chunk.
     chunk_bytes: usize,
@@ -136,6 +142,7 @@ impl<'a> BodySink<'a> {
                 replication,
                 blocks: gateway.writer.begin(replication, target),
                 md5: gateway.md5.begin(run_bytes),
+                whole_md5: None,
                 encryptor: data_key.map(Encryptor::new),
                 chunk_bytes,
                 rest: length,
@@ -207,11 +214,24 @@ impl<'a> BodySink<'a> {
         Ok(())
     }
 
-    /// Ends the body. `verify` gets its MD5. If that accepts it, waits until all of it is durable.
-    pub(crate) async fn finish<T>(
-        mut self,
-        verify: impl FnOnce([u8; 16]) -> Result<T, S3Error>,
-    ) -> Result<(WrittenBlocks, T), S3Error> {
+    /// Ends the body, and returns its MD5. The last block is not written yet.
+    pub(crate) async fn md5(&mut self) -> Result<[u8; 16], S3Error> {
+        self.end().await?;
+        match self.whole_md5 {
+            Some(md5) => Ok(md5),
+            None => Ok(*self.whole_md5.insert(self.md5.finish().await?)),
+        }
+    }
+
+    /// Ends the body, and waits until all of it is durable. Also returns its MD5.
+    pub(crate) async fn finish(mut self) -> Result<(WrittenBlocks, [u8; 16]), S3Error> {
+        self.end().await?;
+        self.write_block().await?;
+        let md5 = self.md5().await?;
+        Ok((self.blocks.finish().await?, md5))
+    }
+
+    async fn end(&mut self) -> Result<(), S3Error> {
         if !self.run.is_empty() {
             let run = std::mem::take(&mut self.run).freeze();
             self.add_run(run).await?;
@@ -219,10 +239,7 @@ impl<'a> BodySink<'a> {
         if self.rest.is_some_and(|rest| rest > 0) {
             return Err(S3Error::incomplete_body());
         }
-
-        let verified = verify(self.md5.finish().await?)?;
-        self.write_block().await?;
-        Ok((self.blocks.finish().await?, verified))
+        Ok(())
     }
 
     /// Waits for the memory of the next block. The first of a body of unknown length begins parked.
@@ -255,11 +272,21 @@ impl<'a> BodySink<'a> {
         let block = self.block.as_mut().expect("bytes are taken only for an open block");
         block.left -= run.len();
         self.rest = self.rest.map(|rest| rest - run.len() as u64);
-        self.md5.add(run.clone()).await?;
+        // An encrypted block does not share its bytes with the hash.
+        let lag_bytes = if self.encryptor.is_none() {
+            MD5_LAG_BLOCKS * self.gateway.config.block_bytes
+        } else {
+            0
+        };
+        self.md5.add(run.clone(), lag_bytes).await?;
 
         let stored = self.encryptor.as_mut().map(|it| it.encrypt(&run)).unwrap_or(run);
         let is_paid = match &mut block.memory {
-            OpenMemory::Reserved { .. } => true,
+            OpenMemory::Reserved { memory, waited } => {
+                // Parking a client that keeps up with the disks would only admit more uploads.
+                *waited = waited.saturating_sub(memory.affordable_wait(stored.len()));
+                true
+            }
             OpenMemory::Parked(grant) => {
                 grant.try_grow(stored.len(), self.gateway.config.block_bytes / 2)
             }
@@ -285,8 +312,19 @@ impl<'a> BodySink<'a> {
             memory.begin_write(with_parity(block.length(), block.code));
             let runs = std::mem::take(&mut block.runs);
             block.is_first = false;
-            self.blocks.push(Block { runs, code: block.code }, memory);
+            let block = Block { runs, code: block.code };
+            self.begin_write(block, memory);
         }
+    }
+
+    /// Begins to write a block. Its memory stays charged until it is both durable and hashed.
+    fn begin_write(&mut self, block: Block, memory: BlockMemory) {
+        let memory = Arc::new(memory);
+        // If the hash has failed, the next run or the end of the body reports that.
+        if self.whole_md5.is_none() {
+            let _ = self.md5.hold(memory.clone());
+        }
+        self.blocks.push(block, memory);
     }
 
     /// Begins to write the open block. A parked one first waits for its turn.
@@ -310,7 +348,7 @@ impl<'a> BodySink<'a> {
             }
         };
         memory.begin_write(bytes);
-        self.blocks.push(Block { runs: block.runs, code: block.code }, memory);
+        self.begin_write(Block { runs: block.runs, code: block.code }, memory);
         Ok(())
     }
 }
@@ -403,6 +441,28 @@ mod tests {
         assert!(!has_room());
         sink.receive(async {}).await;
         assert!(has_room());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_keeps_up_with_the_disks_is_parked_only_for_another_payer() {
+        let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        let mut sink = begin(&gateway, "steady").await.unwrap();
+        tokio::time::pause();
+
+        // Returns whether the block has kept its memory while eight runs arrived at 12 MiB/s.
+        let mut send = async || {
+            for _ in 0..8 {
+                sink.receive(sleep(Duration::from_millis(20))).await;
+                sink.push(vec![0; RUN_CHUNKS * CHUNK_BYTES].into()).await.unwrap();
+            }
+            matches!(sink.block.as_ref().unwrap().memory, OpenMemory::Reserved { .. })
+        };
+        assert!(send().await);
+
+        let other = Payer::user("other");
+        let (_, has_kept) = tokio::join!(gateway.upload_memory.reserve(&other, 4 * BLOCK), send());
+        assert!(!has_kept);
     }
 
     #[tokio::test]

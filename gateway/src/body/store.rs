@@ -21,6 +21,8 @@ use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BodyTarget, WrittenBlocks};
+use futures_util::future::try_join;
+use http::header::EXPECT;
 use md5::{Digest, Md5};
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -40,7 +42,7 @@ use crate::body::sink::{BodySink, SinkOptions};
 use crate::protocol::checksum::{DeclaredDigests, check_checksum};
 use crate::protocol::error::S3Error;
 
-/// Minimum size in bytes of a body whose quota is checked before it is read. For a smaller one the
+/// Minimum size in bytes of a body whose quota is checked before its end. For a smaller one the
 /// additional call to OM takes as long as sending the body, and the commit checks the quota anyway.
 const QUOTA_CHECK_BYTES_MIN: u64 = 1 << 20;
 /// Maximum size in bytes of a body that is digested and written in one step. Its MD5 takes 0.1 ms.
@@ -95,8 +97,8 @@ pub(crate) enum OverwriteTarget<'a> {
     Part(WriteId, u32),
 }
 
-/// Refuses a long body that would exceed a quota before any of it is read. So a client that waits
-/// for `100 Continue` need not send it. The commit checks the quota again.
+/// Refuses a long body that would exceed a quota, so that it need not be sent and written in full.
+/// The commit checks the quota again.
 pub(crate) async fn check_quota(
     context: &RequestContext,
     replaced: OverwriteTarget<'_>,
@@ -132,9 +134,11 @@ pub(crate) async fn store(
     if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
         return Err(S3Error::entity_too_large(length, PUT_BYTES_MAX));
     }
-    if let Some(length) = body.length() {
-        check_quota(context, replaced, length).await?;
-    }
+    // Only a client that waits for `100 Continue` gains from a check before the body is read.
+    let waits = context.headers().contains_key(EXPECT);
+    let length = body.length().unwrap_or(0);
+    let (checked_before, checked_beside) = if waits { (length, 0) } else { (0, length) };
+    check_quota(context, replaced, checked_before).await?;
 
     let payload = context.caller.payload();
     let plan = DigestPlan {
@@ -150,7 +154,11 @@ pub(crate) async fn store(
         Some(length) if length <= SMALL_BODY_BYTES => {
             store_small(context, &mut body, length as usize, declared, plan, options).await?
         }
-        length => Box::pin(stream(context, &mut body, length, declared, plan, options)).await?,
+        length => {
+            let checked = check_quota(context, replaced, checked_beside);
+            let stored = stream(context, &mut body, length, declared, plan, options);
+            Box::pin(try_join(checked, stored)).await?.1
+        }
     };
 
     let DigestValues { length: size, md5, checksums, .. } = values;
@@ -251,11 +259,14 @@ async fn stream(
         sink.push(data).await?;
     }
 
-    let verify = move |md5| {
-        let values = digests.finish(plan, md5);
-        verify_digests(context.caller.payload(), declared, &values, body).map(|()| values)
-    };
-    sink.finish(verify).await
+    // Unless the request declares the MD5, it is completed while the last block is written.
+    let declares_md5 = declared.md5.is_some() || plan.algorithm == Some(ChecksumAlgorithm::Md5);
+    let early_md5 = if declares_md5 { sink.md5().await? } else { [0; 16] };
+    let values = digests.finish(plan, early_md5);
+    verify_digests(context.caller.payload(), declared, &values, body)?;
+
+    let (blocks, md5) = sink.finish().await?;
+    Ok((blocks, DigestValues { md5, ..values }))
 }
 
 /// Stores bytes of another object. Computes new digests, because the copy has its own ETag and
@@ -278,8 +289,8 @@ pub(crate) async fn store_copy(
     }
     drop(bytes);
 
-    let (blocks, values) = sink.finish(|md5| Ok(digests.finish(plan, md5))).await?;
-    let DigestValues { length: size, md5, checksums, .. } = values;
+    let (blocks, md5) = sink.finish().await?;
+    let DigestValues { length: size, checksums, .. } = digests.finish(plan, md5);
     Ok(StoredBody { blocks, size, md5, checksums, algorithm })
 }
 

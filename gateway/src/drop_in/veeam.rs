@@ -6,9 +6,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use http::header::{
-    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, LAST_MODIFIED,
-};
+use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE};
 use md5::{Digest, Md5};
 use wire::block::Replication;
 use wire::checksum::Etag;
@@ -103,8 +101,8 @@ fn as_object(context: &RequestContext, document: Bytes) -> Response {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, APPLICATION_XML);
     set(headers, ACCEPT_RANGES, "bytes");
-    set(headers, ETAG, &format!("\"{}\"", Etag::whole(Md5::digest(&document).into())));
-    set(headers, LAST_MODIFIED, &response::http_date(context.received_ms));
+    response::set_etag(headers, Etag::whole(Md5::digest(&document).into()));
+    response::set_last_modified(headers, context.received_ms);
 
     let mut body = document;
     if let Some(range) = range {

@@ -59,7 +59,7 @@ pub(crate) struct Budget {
 struct BudgetState {
     free: usize,
     /// By the user of their payers.
-    accounts: HashMap<String, UserAccounts>,
+    accounts: HashMap<Arc<str>, UserAccounts>,
 }
 
 /// The two accounts of a user.
@@ -81,7 +81,7 @@ struct PayerShare {
 /// A part of a budget. It is given back when this is dropped.
 pub(crate) struct BudgetGrant {
     budget: Arc<Budget>,
-    pub(crate) user: String,
+    pub(crate) user: Arc<str>,
     group: Option<u8>,
     pub(crate) amount: usize,
     /// Whether this is the preferred amount.
@@ -221,14 +221,14 @@ fn parts_of(payer: &Payer) -> usize {
 }
 
 impl BudgetState {
-    fn accounts(&mut self, user: &str) -> &mut UserAccounts {
+    fn accounts(&mut self, user: &Arc<str>) -> &mut UserAccounts {
         if self.accounts.len() >= ACCOUNTS_MAX {
             let is_used = |share: &PayerShare| share.held > 0 || Arc::strong_count(&share.turn) > 1;
             self.accounts.retain(|_, accounts| {
                 is_used(&accounts.own) || accounts.groups.values().any(is_used)
             });
         }
-        self.accounts.entry(user.to_owned()).or_default()
+        self.accounts.entry(user.clone()).or_default()
     }
 }
 
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn a_link_leaves_some_to_its_signer_and_to_other_links() {
         let memory = Budget::new(1000);
-        let link = |group| Payer { user: "signer".to_owned(), group: Some(group) };
+        let link = |group| Payer { user: "signer".into(), group: Some(group) };
         let held = [link(1), link(2), Payer::user("signer")].map(|payer| take_all(&memory, &payer));
         assert_eq!(held.each_ref().map(Vec::len), [600, 120, 210]);
     }

@@ -12,6 +12,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use auth::SignatureScheme;
 use client::http::network_of;
@@ -24,7 +25,7 @@ const GROUPS: u64 = 64;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Payer {
     /// The id of the user who signed the request. Empty for strangers.
-    pub(crate) user: String,
+    pub(crate) user: Arc<str>,
     /// The group of a link, form or stranger. None if the user sent the request.
     pub(crate) group: Option<u8>,
 }
@@ -32,7 +33,7 @@ pub(crate) struct Payer {
 impl Payer {
     /// Returns the payer of a request for `path` that `user` signed and that came from `address`.
     pub(crate) fn signed(
-        user: &str,
+        user: impl Into<Arc<str>>,
         scheme: SignatureScheme,
         path: &str,
         address: Option<IpAddr>,
@@ -48,8 +49,8 @@ impl Payer {
     }
 
     /// Returns the payer of a user's own requests.
-    pub(crate) fn user(id: &str) -> Self {
-        Self { user: id.to_owned(), group: None }
+    pub(crate) fn user(id: impl Into<Arc<str>>) -> Self {
+        Self { user: id.into(), group: None }
     }
 
     /// Returns the payer of a request without a valid signature.
@@ -57,10 +58,10 @@ impl Payer {
         Self::in_group("", address.map(network_of))
     }
 
-    fn in_group(user: &str, member: impl Hash) -> Self {
+    fn in_group(user: impl Into<Arc<str>>, member: impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
         member.hash(&mut hasher);
-        Self { user: user.to_owned(), group: Some((hasher.finish() % GROUPS) as u8) }
+        Self { user: user.into(), group: Some((hasher.finish() % GROUPS) as u8) }
     }
 
     /// Returns one payer for all groups of this account. Its requests wait in one queue, which is

@@ -5,6 +5,10 @@
 //! waits of other bodies. Bodies that arrive equally fast thus share each batch. A body that is
 //! alone is hashed batch by batch.
 //!
+//! MD5 is slower than the network, and the write of a block cannot begin before the block is full.
+//! So the hash may lag behind by some blocks, and catches up while the disks write. That takes no
+//! further memory, because the block and the hash share the bytes.
+//!
 //! Invariants:
 //! * No body waits for bytes of another one.
 //! * Nothing is locked while a thread hashes, and these threads lock nothing. With their low
@@ -23,7 +27,12 @@ use parking_lot::Mutex;
 use platform::task::{cores, spawn, spawn_bulk};
 use tokio::sync::{Notify, Semaphore};
 
+use crate::limits::budget::guarded;
 use crate::protocol::error::S3Error;
+
+/// A thread takes no more of a body once it has this many bytes. They take it 2 ms, for which other
+/// bodies may have to wait.
+const TURN_BYTES: usize = 1 << 20;
 
 /// The bodies whose MD5 is being computed.
 pub(crate) struct SharedMd5 {
@@ -59,6 +68,21 @@ struct Md5Stream {
     changed: Arc<Notify>,
 }
 
+impl Md5Stream {
+    /// Takes the bytes that a thread hashes next.
+    fn take_turn(&mut self) -> Vec<Bytes> {
+        let mut bytes = 0;
+        let taken = self.waiting.iter().take_while(|data| {
+            let fits = bytes < TURN_BYTES || data.is_empty();
+            bytes += if fits { data.len() } else { 0 };
+            fits
+        });
+        let count = taken.count();
+        (self.hashing_bytes, self.waiting_bytes) = (bytes, self.waiting_bytes - bytes);
+        self.waiting.drain(..count).collect()
+    }
+}
+
 impl Md5Streams {
     fn next_number(&mut self) -> u64 {
         self.last += 1;
@@ -67,7 +91,7 @@ impl Md5Streams {
 }
 
 impl SharedMd5 {
-    /// Begins the MD5 of a body, of which about two batches are in memory at most.
+    /// Begins the MD5 of a body, which is hashed in batches of at least `batch_bytes`.
     pub(crate) fn begin(self: &Arc<Self>, batch_bytes: usize) -> BodyMd5 {
         let changed = Arc::new(Notify::new());
         let body = Md5Stream {
@@ -99,6 +123,7 @@ impl SharedMd5 {
     /// something is.
     fn take_due(&self) -> Option<Md5Batch<'_>> {
         let mut bodies = self.bodies.lock();
+        let next_turn = bodies.next_number();
         let mut ready: Vec<_> = bodies
             .by_number
             .iter_mut()
@@ -114,8 +139,8 @@ impl SharedMd5 {
         for (number, body) in ready.into_iter().take(messages_at_once()) {
             let Some(md5) = body.md5.take() else { continue };
             batch.numbers.push(*number);
-            batch.hashing.push((md5, std::mem::take(&mut body.waiting)));
-            (body.hashing_bytes, body.waiting_bytes, body.due) = (body.waiting_bytes, 0, None);
+            batch.hashing.push((md5, body.take_turn()));
+            body.due = (!body.waiting.is_empty()).then_some(next_turn);
             body.changed.notify_one();
         }
         Some(batch)
@@ -167,10 +192,10 @@ pub(crate) struct BodyMd5 {
 }
 
 impl BodyMd5 {
-    /// Adds the next bytes. Waits while two batches are in memory. So a body goes on while a thread
-    /// starts.
-    pub(crate) async fn add(&mut self, data: Bytes) -> Result<(), S3Error> {
-        let most = 2 * self.batch_bytes;
+    /// Adds the next bytes. Waits while `lag_bytes` are not hashed yet, or two batches if that is
+    /// more, so that a body continues while a thread starts.
+    pub(crate) async fn add(&mut self, data: Bytes, lag_bytes: usize) -> Result<(), S3Error> {
+        let most = lag_bytes.max(2 * self.batch_bytes);
         self.wait_until(|body| body.hashing_bytes + body.waiting_bytes < most).await?;
         let is_whole = self.with(|body| {
             body.waiting_bytes += data.len();
@@ -178,6 +203,16 @@ impl BodyMd5 {
             body.waiting_bytes >= self.batch_bytes && body.due.is_none()
         })?;
         if is_whole { self.schedule() } else { Ok(()) }
+    }
+
+    /// Keeps `memory` until all bytes that were added so far are hashed, and has them hashed now.
+    pub(crate) fn hold(&self, memory: impl Send + 'static) -> Result<(), S3Error> {
+        let marker = guarded(Bytes::new(), memory);
+        let is_due = self.with(|body| {
+            body.waiting.push(marker);
+            body.due.is_some()
+        })?;
+        if is_due { Ok(()) } else { self.schedule() }
     }
 
     /// Returns the MD5 of the whole body.
@@ -252,7 +287,7 @@ mod tests {
                 for piece in 0..seed {
                     let data = data(seed, piece * 37);
                     expected.update(&data);
-                    md5.add(data).await.unwrap();
+                    md5.add(data, 0).await.unwrap();
                 }
                 assert_eq!(md5.finish().await.unwrap(), <[u8; 16]>::from(expected.finalize()));
             })
@@ -268,18 +303,18 @@ mod tests {
     async fn a_whole_batch_takes_other_bodies_along() {
         let shared = Arc::new(SharedMd5::default());
         let mut slow = shared.begin(BATCH_BYTES);
-        slow.add(data(1, 10)).await.unwrap();
+        slow.add(data(1, 10), 0).await.unwrap();
         assert!(shared.take_due().is_none());
 
         let mut fast = shared.begin(BATCH_BYTES);
-        fast.add(data(2, 500)).await.unwrap();
+        fast.add(data(2, 500), 0).await.unwrap();
         // No thread is started, so that the test can take its place.
         fast.with(|body| body.due = Some(0)).unwrap();
         let batch = shared.take_due().unwrap();
         assert_eq!(batch.numbers, [fast.number, slow.number]);
 
         // Nobody has to wait for this group before a whole batch is waiting again.
-        fast.add(data(3, 10)).await.unwrap();
+        fast.add(data(3, 10), 0).await.unwrap();
         batch.hash().await;
         drop(slow);
         let whole = [data(2, 500), data(3, 10)].concat();
@@ -290,7 +325,7 @@ mod tests {
     async fn a_body_whose_thread_panicked_has_no_md5() {
         let shared = Arc::new(SharedMd5::default());
         let mut body = shared.begin(BATCH_BYTES);
-        body.add(data(1, 10)).await.unwrap();
+        body.add(data(1, 10), 0).await.unwrap();
         body.with(|body| body.due = Some(0)).unwrap();
         drop(shared.take_due());
         assert!(body.finish().await.is_err());

@@ -48,7 +48,7 @@ pub(crate) struct UploadMemory {
 }
 
 /// The queues of an account, in the order in which a block passes them.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
     /// The blocks of a group that are not read yet.
     Unread(Option<u8>),
@@ -98,6 +98,8 @@ pub(crate) enum BlockMemory {
 /// See [`BlockMemory::Long`].
 pub(crate) struct LongGrant {
     blocks: Arc<LongBlocks>,
+    /// The queue of its payer.
+    queue: QueueName,
     bytes: usize,
     /// When its write began, and the bytes that were being written then.
     writing_since: Option<(Instant, usize)>,
@@ -183,7 +185,8 @@ impl UploadMemory {
         }
 
         let (blocks, account) = (&self.long, payer.account());
-        let of_group = blocks.turn_of((account.clone(), Queue::Group(payer.group)));
+        let queue = (account.clone(), Queue::Group(payer.group));
+        let of_group = blocks.turn_of(queue.clone());
         let of_account = blocks.turn_of((account, Queue::Account));
         let _turns = (of_group.lock().await, of_account.lock().await);
         let _next = blocks.next.lock().await;
@@ -193,6 +196,7 @@ impl UploadMemory {
             if blocks.try_take(bytes) {
                 return BlockMemory::Long(LongGrant {
                     blocks: blocks.clone(),
+                    queue,
                     bytes,
                     writing_since: None,
                 });
@@ -242,6 +246,21 @@ impl LongUsage {
 }
 
 impl BlockMemory {
+    /// Returns how long a client may take for `bytes` of this block without keeping the disks
+    /// waiting. If all clients are that fast, blocks spend at most half of their time arriving.
+    /// It is zero while another payer waits for memory.
+    pub(crate) fn affordable_wait(&self, bytes: usize) -> Duration {
+        let Self::Long(grant) = self else { return Duration::ZERO };
+        let is_other_payer = |(name, turn): (&QueueName, &Weak<_>)| {
+            matches!(name.1, Queue::Group(_)) && *name != grant.queue && turn.strong_count() > 0
+        };
+        if grant.blocks.turns.lock().iter().any(is_other_payer) {
+            return Duration::ZERO;
+        }
+        let drain_time = grant.blocks.usage.lock().drain_time.min(ASSUMED_DRAIN_TIME);
+        drain_time.mul_f64(bytes.min(grant.bytes) as f64 / (2 * grant.bytes) as f64)
+    }
+
     /// Records that a block of `bytes` is written from now on, until this is dropped.
     pub(crate) fn begin_write(&mut self, bytes: usize) {
         if let Self::Long(grant) = self {
@@ -298,7 +317,7 @@ mod tests {
     async fn granted_after(memory: &UploadMemory, users: &[&str], seconds: u64) -> Vec<u64> {
         let start = Instant::now();
         let write = async |user: &&str| {
-            let mut grant = memory.reserve(&Payer::user(user), BLOCK).await;
+            let mut grant = memory.reserve(&Payer::user(*user), BLOCK).await;
             let after = start.elapsed().as_secs();
             grant.begin_write(BLOCK);
             sleep(Duration::from_secs(seconds)).await;
@@ -345,7 +364,7 @@ mod tests {
     #[tokio::test]
     async fn one_link_does_not_keep_the_other_links_waiting() {
         let memory = UploadMemory::new(BLOCK, 0);
-        let link = |group| Payer { user: "a".to_owned(), group: Some(group) };
+        let link = |group| Payer { user: "a".into(), group: Some(group) };
         let order = Mutex::new(Vec::new());
         let write = async |group| {
             let _grant = memory.reserve(&link(group), BLOCK).await;

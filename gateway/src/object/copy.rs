@@ -197,7 +197,7 @@ impl CopySource {
             let action = Action::GetObjectTagging;
             context.authorize_extra_action(action, self.subject(), bucket, Some(&info))?;
         }
-        Ok(info)
+        Ok(*info)
     }
 
     /// Says in an error of OM which key and version it is about.

@@ -51,11 +51,20 @@ const BLOCK_ENTRY_BYTES: usize = 512;
 /// them, so that an early failure can still be answered as an error.
 pub(super) async fn open(
     context: &RequestContext,
-    reader: Box<ObjectReader>,
+    mut reader: Box<ObjectReader>,
     bytes: Range<u64>,
     size: u64,
 ) -> Result<ResponseBody, S3Error> {
     let length = bytes.end - bytes.start;
+    // The memory for a tiny object is part of the cost of its connection.
+    if length == size && size <= UNCHARGED_BYTES as u64 && reader.stored.known_blocks() == 1 {
+        let first = reader.next().await.map_err(CallError::Failed)?.unwrap_or_default();
+        if first.len() as u64 == length {
+            return Ok(ResponseBody::Whole(first));
+        }
+        reader.rewind(bytes.start);
+    }
+
     let mut download = Download {
         gateway: context.gateway.clone(),
         payer: context.payer(),

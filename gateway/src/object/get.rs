@@ -13,8 +13,7 @@ use auth::Action;
 use client::service::CallError;
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
-    CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, EXPIRES, HeaderName, HeaderValue,
-    LAST_MODIFIED,
+    CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPIRES, HeaderName, HeaderValue, RANGE,
 };
 use http::{HeaderMap, StatusCode};
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -50,7 +49,8 @@ use crate::protocol::response::{self, Response, set};
 use crate::protocol::xml::XmlWriter;
 
 /// The content type of an object that was stored without one, as on S3.
-const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
+const DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("binary/octet-stream");
+const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 /// Maximum number of attempts to look up a key in witness mode. There is another attempt if a key
 /// that was absent exists a moment later.
 const LOOK_UPS_MAX: usize = 5;
@@ -165,7 +165,7 @@ pub(crate) async fn get_object_attributes(
     xml.close("GetObjectAttributesResponse");
 
     let mut response = response::xml(xml);
-    set(response.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
+    response::set_last_modified(response.headers_mut(), info.head.modified_ms);
     version::set_version_id(response.headers_mut(), &bucket.info, info.head.name());
     Ok(response)
 }
@@ -261,7 +261,7 @@ async fn look_up(
                     && is_no_such_key(&error)
                     && context.gateway.config.witness =>
             {
-                witness_absence(context, &bucket, key).await?;
+                Box::pin(witness_absence(context, &bucket, key)).await?;
                 Ok(None)
             }
             Err(error) => Err(version::refusal(context, &bucket, error, IfDeleted::NotFound)),
@@ -325,8 +325,8 @@ fn check_preconditions(
         }
         PreconditionResult::NotModified => {
             let mut response = response::empty(StatusCode::NOT_MODIFIED);
-            set(response.headers_mut(), ETAG, &format!("\"{}\"", info.head.etag));
-            set(response.headers_mut(), LAST_MODIFIED, &response::http_date(info.head.modified_ms));
+            response::set_etag(response.headers_mut(), info.head.etag);
+            response::set_last_modified(response.headers_mut(), info.head.modified_ms);
             if let Some(cache_control) = &info.attributes.cache_control {
                 set_stored_header(
                     response.headers_mut(),
@@ -362,7 +362,7 @@ struct ResolvedRange {
 
 impl RequestedRange {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
-        let range = context.header("range").and_then(ByteRange::parse);
+        let range = context.header(RANGE).and_then(ByteRange::parse);
         let part = context.query.get("partNumber");
         match (part, range) {
             (None, None) => Ok(Self::Whole),
@@ -464,11 +464,10 @@ fn describe(
     let status = if resolved.is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let mut response = response::empty(status);
     let headers = response.headers_mut();
-    headers.reserve(16);
     headers.insert(CONTENT_LENGTH, HeaderValue::from(resolved.bytes.end - resolved.bytes.start));
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    set(headers, LAST_MODIFIED, &response::http_date(info.head.modified_ms));
-    set(headers, ETAG, &format!("\"{}\"", info.head.etag));
+    response::set_last_modified(headers, info.head.modified_ms);
+    response::set_etag(headers, info.head.etag);
 
     if resolved.is_partial {
         let Range { start, end } = resolved.bytes;
@@ -503,9 +502,7 @@ fn describe(
             headers.insert("x-amz-checksum-type", HeaderValue::from_static(kind.name()));
         }
     } else if is_whole
-        && context
-            .header("x-amz-checksum-mode")
-            .is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"))
+        && context.header(CHECKSUM_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"))
         && let Some(checksum) = shown_checksum(info)
     {
         checksum::set_headers(headers, checksum, info.head.etag.parts);
@@ -518,8 +515,9 @@ fn describe(
 /// Sets the content headers, user metadata and storage class that were stored with the object.
 fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo, header_text: HeaderText) {
     let attributes = &info.attributes;
-    let content_type = attributes.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
-    set_stored_header(headers, CONTENT_TYPE, stored_header_value(content_type));
+    let content_type = attributes.content_type.as_deref();
+    let content_type = content_type.map_or(Some(DEFAULT_CONTENT_TYPE), stored_header_value);
+    set_stored_header(headers, CONTENT_TYPE, content_type);
     for (name, value) in [
         (CACHE_CONTROL, &attributes.cache_control),
         (CONTENT_DISPOSITION, &attributes.content_disposition),

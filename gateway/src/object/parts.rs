@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use http::StatusCode;
-use http::header::ETAG;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::WriteId;
 use wire::limits::PUT_BYTES_MAX;
@@ -26,7 +25,7 @@ use crate::protocol::error::S3Error;
 use crate::protocol::ids::part_number;
 use crate::protocol::range::ByteRange;
 use crate::protocol::response::HandlerResult;
-use crate::protocol::response::{self, set, xml};
+use crate::protocol::response::{self, xml};
 use crate::protocol::xml::XmlWriter;
 
 /// UploadPart.
@@ -57,7 +56,7 @@ pub(crate) async fn upload_part(
     let (checksums, algorithm) = commit_part(context.clone(), upload_id, part, body).await?;
 
     let mut response = response::empty(StatusCode::OK);
-    set(response.headers_mut(), ETAG, &format!("\"{etag}\""));
+    response::set_etag(response.headers_mut(), etag);
     if let Some(checksum) =
         checksum::response_checksum(checksums, algorithm.or(requested_algorithm))
     {

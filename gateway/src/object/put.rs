@@ -15,7 +15,6 @@
 use std::sync::Arc;
 
 use client::service::CallError;
-use http::header::ETAG;
 use http::{HeaderMap, StatusCode};
 use wire::om::{KeySettings, LookupKey, WriteCondition};
 
@@ -56,7 +55,7 @@ pub(crate) fn describe(
     request_headers: &HeaderMap,
     headers: &mut HeaderMap,
 ) {
-    set(headers, ETAG, &format!("\"{}\"", committed.etag));
+    response::set_etag(headers, committed.etag);
 
     // Unlike a copy, this does not tell the version `null`.
     if let Some(version_id) = committed.version_id.as_ref().filter(|id| *id != NULL_VERSION) {

@@ -153,7 +153,7 @@ async fn find(
     let request = LookupKey { bucket, key, layout_from: None, version: None };
     match context.gateway.session.call(request).await {
         Err(CallError::Rejected(Rejection::NoSuchKey | Rejection::IsDeleteMarker(_))) => Ok(None),
-        found => Ok(Some(found?.info)),
+        found => Ok(Some(*found?.info)),
     }
 }
 

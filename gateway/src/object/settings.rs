@@ -155,7 +155,7 @@ async fn look_up(
         match context.gateway.session.call(request).await {
             Ok(found) => {
                 context.authorize_found_object(subject, &bucket, &found.info)?;
-                Ok((bucket, found.info))
+                Ok((bucket, *found.info))
             }
             Err(error) => Err(version::refusal(context, &bucket, error, if_deleted)),
         }

@@ -71,7 +71,7 @@ fn marker_refusal(
     let refusal = if is_named {
         S3Error::method_not_allowed(context.parts.method.as_str(), "DeleteMarker")
             .with_header("allow", "DELETE")
-            .with_header("last-modified", http_date(marker.modified_ms))
+            .with_header("last-modified", http_date(marker.modified_ms).to_string())
     } else {
         S3Error::no_such_key(key)
     };

@@ -68,10 +68,10 @@ pub(crate) fn refuse_unimplemented(headers: &HeaderMap) -> Result<(), S3Error> {
         if !name.starts_with("x-amz-") {
             continue;
         }
-        let text = value.to_str().unwrap_or("").trim();
+        let text = || value.to_str().unwrap_or("").trim();
         let is_unimplemented = match name {
-            "x-amz-storage-class" => parse_storage_class(text).map(|_| false)?,
-            "x-amz-bucket-namespace" => text != "global",
+            "x-amz-storage-class" => parse_storage_class(text()).map(|_| false)?,
+            "x-amz-bucket-namespace" => text() != "global",
             // An unknown header of these families asks for a protection that we would not give.
             _ if name.starts_with("x-amz-object-lock-") => !lock::is_known_header(name),
             _ if encryption::is_of_family(name) => !encryption::is_known_header(name),
@@ -175,7 +175,8 @@ pub(super) fn redirect(headers: &HeaderMap) -> Result<Option<Vec<u8>>, S3Error> 
 
 /// Joins all values of a header into one, as HTTP and the signature do.
 fn joined(headers: &HeaderMap, name: &HeaderName) -> String {
-    headers.get_all(name).iter().map(kept).collect::<Vec<_>>().join(",")
+    let values = headers.get_all(name).into_iter().map(kept);
+    values.reduce(|first, next| first + "," + &next).unwrap_or_default()
 }
 
 /// Returns a header's value in the form in which it is stored.
@@ -254,9 +255,7 @@ pub(crate) fn refuse_undecodable(headers: &HeaderMap, is_chunked: bool) -> Resul
             .split(|byte| *byte == b',')
             .any(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"aws-chunked"))
     });
-    let has_length = headers.contains_key("x-amz-decoded-content-length");
-
-    if claims && has_length && !is_chunked {
+    if claims && !is_chunked && headers.contains_key("x-amz-decoded-content-length") {
         return Err(S3Error::new(
             "NotImplemented",
             StatusCode::NOT_IMPLEMENTED,

@@ -3,7 +3,7 @@
 //!
 //! Not here: the conditions of writes (see `conditions`).
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use wire::checksum::Etag;
 use wire::clock::UnixMs;
 
@@ -20,40 +20,41 @@ pub(crate) enum PreconditionResult {
 
 /// The names of the four headers.
 pub(crate) struct ConditionHeaders {
-    if_match: &'static str,
-    if_none_match: &'static str,
-    if_modified_since: &'static str,
-    if_unmodified_since: &'static str,
+    if_match: HeaderName,
+    if_none_match: HeaderName,
+    if_modified_since: HeaderName,
+    if_unmodified_since: HeaderName,
 }
 
 /// The headers of GetObject and HeadObject.
-pub(crate) const READ: ConditionHeaders = ConditionHeaders {
-    if_match: "if-match",
-    if_none_match: "if-none-match",
-    if_modified_since: "if-modified-since",
-    if_unmodified_since: "if-unmodified-since",
+pub(crate) static READ: ConditionHeaders = ConditionHeaders {
+    if_match: HeaderName::from_static("if-match"),
+    if_none_match: HeaderName::from_static("if-none-match"),
+    if_modified_since: HeaderName::from_static("if-modified-since"),
+    if_unmodified_since: HeaderName::from_static("if-unmodified-since"),
 };
 
 /// The headers of CopyObject and UploadPartCopy that concern the source.
-pub(crate) const COPY_SOURCE: ConditionHeaders = ConditionHeaders {
-    if_match: "x-amz-copy-source-if-match",
-    if_none_match: "x-amz-copy-source-if-none-match",
-    if_modified_since: "x-amz-copy-source-if-modified-since",
-    if_unmodified_since: "x-amz-copy-source-if-unmodified-since",
+pub(crate) static COPY_SOURCE: ConditionHeaders = ConditionHeaders {
+    if_match: HeaderName::from_static("x-amz-copy-source-if-match"),
+    if_none_match: HeaderName::from_static("x-amz-copy-source-if-none-match"),
+    if_modified_since: HeaderName::from_static("x-amz-copy-source-if-modified-since"),
+    if_unmodified_since: HeaderName::from_static("x-amz-copy-source-if-unmodified-since"),
 };
 
 /// The headers of RenameObject that concern the source.
-pub(crate) const RENAME_SOURCE: ConditionHeaders = ConditionHeaders {
-    if_match: "x-amz-rename-source-if-match",
-    if_none_match: "x-amz-rename-source-if-none-match",
-    if_modified_since: "x-amz-rename-source-if-modified-since",
-    if_unmodified_since: "x-amz-rename-source-if-unmodified-since",
+pub(crate) static RENAME_SOURCE: ConditionHeaders = ConditionHeaders {
+    if_match: HeaderName::from_static("x-amz-rename-source-if-match"),
+    if_none_match: HeaderName::from_static("x-amz-rename-source-if-none-match"),
+    if_modified_since: HeaderName::from_static("x-amz-rename-source-if-modified-since"),
+    if_unmodified_since: HeaderName::from_static("x-amz-rename-source-if-unmodified-since"),
 };
 
 impl ConditionHeaders {
     /// Returns the names of the headers.
-    pub(crate) const fn names(&self) -> [&'static str; 4] {
-        [self.if_match, self.if_none_match, self.if_modified_since, self.if_unmodified_since]
+    pub(crate) fn names(&self) -> [&str; 4] {
+        [&self.if_match, &self.if_none_match, &self.if_modified_since, &self.if_unmodified_since]
+            .map(HeaderName::as_str)
     }
 
     /// Checks the conditions by RFC 9110 section 13.2.2, as S3 documents it. If-Match takes
@@ -72,19 +73,19 @@ impl ConditionHeaders {
         let present = modified.max(now_ms / 1000);
         let date = |name| text(name).and_then(seconds_of_date).filter(|date| *date <= present);
 
-        match text(self.if_match) {
+        match text(&self.if_match) {
             Some(list) if !names(list, etag) => return PreconditionResult::Failed,
             Some(_) => {}
-            None if date(self.if_unmodified_since).is_some_and(|date| modified > date) => {
+            None if date(&self.if_unmodified_since).is_some_and(|date| modified > date) => {
                 return PreconditionResult::Failed;
             }
             None => {}
         }
 
-        match text(self.if_none_match) {
+        match text(&self.if_none_match) {
             Some(list) if names(list, etag) => PreconditionResult::NotModified,
             Some(_) => PreconditionResult::Holds,
-            None if date(self.if_modified_since).is_some_and(|date| modified <= date) => {
+            None if date(&self.if_modified_since).is_some_and(|date| modified <= date) => {
                 PreconditionResult::NotModified
             }
             None => PreconditionResult::Holds,

@@ -8,15 +8,21 @@
 //!
 //! Not here: the list of errors (see `error`).
 
+use std::io::Write;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use client::key_reader::KeyStream;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, SERVER};
+use http::header::{
+    CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, LAST_MODIFIED, SERVER,
+};
 use http::{HeaderMap, Method, StatusCode};
 use http_body::{Frame, SizeHint};
+use httpdate::HttpDate;
+use smallvec::SmallVec;
+use wire::checksum::Etag;
 use wire::clock::UnixMs;
 use wire::status::{Failure, Status};
 
@@ -132,7 +138,7 @@ impl HttpBody for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            // With an exact size, axum would add `Content-Length: 0` even to a 304 for HEAD, which
+            // With an exact size, `Content-Length: 0` would be added even to a 304 for HEAD, which
             // says that the object is empty. hyper adds the header where it belongs.
             Self::Whole(bytes) if bytes.is_empty() => SizeHint::default(),
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
@@ -144,11 +150,12 @@ impl HttpBody for ResponseBody {
 
 /// Returns a body that calls `on_end` when it was sent or the connection broke, with the number of
 /// bytes that were sent.
-pub(crate) fn on_body_end(body: Body, on_end: impl FnOnce(u64) + Send + Unpin + 'static) -> Body {
-    Body::new(CountedBody { body, sent: 0, on_end: Some(on_end) })
+pub(crate) fn on_body_end<F: FnOnce(u64)>(body: Body, on_end: F) -> CountedBody<F> {
+    CountedBody { body, sent: 0, on_end: Some(on_end) }
 }
 
-struct CountedBody<F: FnOnce(u64)> {
+/// See [`on_body_end`].
+pub(crate) struct CountedBody<F: FnOnce(u64)> {
     body: Body,
     sent: u64,
     on_end: Option<F>,
@@ -222,12 +229,29 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// Formats a time for HTTP headers such as Last-Modified, which have whole seconds.
-pub(crate) fn http_date(ms: UnixMs) -> String {
+/// Sets `ETag`.
+pub(crate) fn set_etag(headers: &mut HeaderMap, etag: Etag) {
+    headers.insert(ETAG, ascii_value(format_args!("\"{etag}\"")));
+}
+
+/// Sets `Last-Modified`.
+pub(crate) fn set_last_modified(headers: &mut HeaderMap, ms: UnixMs) {
+    headers.insert(LAST_MODIFIED, ascii_value(format_args!("{}", http_date(ms))));
+}
+
+/// Formats a short header value of printable ASCII with a single allocation.
+fn ascii_value(text: std::fmt::Arguments<'_>) -> HeaderValue {
+    let mut bytes = SmallVec::<[u8; 64]>::new();
+    bytes.write_fmt(text).expect("writing to memory does not fail");
+    HeaderValue::from_bytes(&bytes).expect("the text is printable ASCII")
+}
+
+/// Returns a time in the form of HTTP headers such as Last-Modified, which have whole seconds.
+pub(crate) fn http_date(ms: UnixMs) -> HttpDate {
     // The end of the year 9999. There is no form for later times, which only lifecycle rules can
     // name.
     let ms = ms.min(253_402_300_799_000);
-    httpdate::fmt_http_date(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms))
+    (std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms)).into()
 }
 
 /// Formats a time for XML: `2026-01-02T03:04:05.000Z`. It is cut to whole seconds, as on AWS,
@@ -296,9 +320,9 @@ fn sts_error_body(refusal: &S3Error, id: RequestId) -> Bytes {
 
 /// Adds the headers that every response has.
 pub(crate) fn stamp(headers: &mut HeaderMap, id: RequestId) {
-    let digits = HeaderValue::from_str(id.as_str()).expect("hexadecimal digits are a header value");
+    let digits = HeaderValue::from_bytes(&id.0).expect("hexadecimal digits are a header value");
     headers.insert(X_AMZ_REQUEST_ID, digits);
-    headers.insert(X_AMZ_ID_2, HeaderValue::from_static(HOST_ID));
+    headers.insert(X_AMZ_ID_2, const { HeaderValue::from_static(HOST_ID) });
     headers.insert(SERVER, SERVER_NAME);
 }
 
@@ -310,7 +334,7 @@ mod tests {
     fn dates_have_their_forms() {
         assert_eq!(iso_date(1_767_322_645_678), "2026-01-02T02:57:25.000Z");
         assert_eq!(iso_date(0), "1970-01-01T00:00:00.000Z");
-        assert_eq!(http_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
+        assert_eq!(http_date(0).to_string(), "Thu, 01 Jan 1970 00:00:00 GMT");
     }
 
     #[test]

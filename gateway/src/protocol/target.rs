@@ -5,6 +5,8 @@
 //!
 //! Not here: signatures (auth reads the raw path), queries (see `query`).
 
+use std::borrow::Cow;
+
 use http::HeaderMap;
 use http::header::HOST;
 use http::request::Parts;
@@ -65,10 +67,7 @@ impl RequestTarget {
             };
         }
 
-        let bucket = percent_decode_str(bucket)
-            .decode_utf8()
-            .map_err(|_| S3Error::invalid_uri())?
-            .into_owned();
+        let bucket = decoded(bucket)?.into_owned();
         Ok(Self { bucket: Some(bucket), key: key_of(key)?, addressing: Addressing::Path })
     }
 
@@ -96,18 +95,18 @@ pub(crate) fn split_host<'a>(
     headers: &'a HeaderMap,
     domains: &'a [String],
 ) -> Option<(&'a str, &'a str)> {
-    let host = headers.get(HOST)?.to_str().ok()?;
-    let host = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
-    let host = host.strip_suffix('.').unwrap_or(host);
+    let host = headers.get(HOST)?.as_bytes();
+    let port_digits = host.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+    let host = host[..host.len() - port_digits].strip_suffix(b":").unwrap_or(host);
+    let host = host.strip_suffix(b".").unwrap_or(host);
 
     let splits = domains.iter().filter_map(|domain| {
-        let at = host.len().checked_sub(domain.len())?;
-        let (front, back) = (host.get(..at)?, host.get(at..)?);
-        let name = if front.is_empty() { front } else { front.strip_suffix('.')? };
-        back.eq_ignore_ascii_case(domain).then_some((name, domain.as_str()))
+        let (front, back) = host.split_at(host.len().checked_sub(domain.len())?);
+        if !back.eq_ignore_ascii_case(domain.as_bytes()) || !front.is_ascii() {
+            return None;
+        }
+        let name = if front.is_empty() { front } else { front.strip_suffix(b".")? };
+        Some((str::from_utf8(name).ok()?, domain.as_str()))
     });
     splits.min_by_key(|(name, _)| name.len()).filter(|(name, _)| !name.is_empty())
 }
@@ -122,11 +121,17 @@ pub(crate) fn key_of(raw: &str) -> Result<Option<KeyName>, S3Error> {
 
 /// Decodes and checks a percent-encoded key.
 pub(crate) fn parse_key(raw: &str) -> Result<KeyName, S3Error> {
-    if !escapes_are_whole(raw) {
+    if raw.as_bytes().contains(&b'%') && !escapes_are_whole(raw) {
         return Err(S3Error::invalid_uri());
     }
-    let decoded = percent_decode_str(raw).decode_utf8().map_err(|_| S3Error::invalid_uri())?;
-    KeyName::new(&decoded).map_err(S3Error::from)
+    KeyName::new(&decoded(raw)?).map_err(S3Error::from)
+}
+
+fn decoded(raw: &str) -> Result<Cow<'_, str>, S3Error> {
+    if !raw.as_bytes().contains(&b'%') {
+        return Ok(raw.into());
+    }
+    percent_decode_str(raw).decode_utf8().map_err(|_| S3Error::invalid_uri())
 }
 
 /// Whether every `%` is followed by two hexadecimal digits. The decoder would leave any other `%`

@@ -6,22 +6,39 @@
 //!
 //! hyper writes any spelling that a response carries in a private extension, which only its parser
 //! creates. So it parses one request with these names at startup, and each response gets a clone of
-//! that request's extensions. Other names, such as `x-amz-*`, stay in lower case.
+//! that request's extensions. Other names, such as `x-amz-*`, stay in lower case. The clone takes
+//! time for each name, so most responses get a shorter list.
 
 use std::convert::Infallible;
 use std::io;
 
 use axum::body::Body;
-use http::{Extensions, Request, Response};
+use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE, ETAG, LAST_MODIFIED, SERVER};
+use http::{Extensions, HeaderName, Request, Response};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 
-/// A request with all standard headers that a response can have. `Content-Length` must precede
-/// `Transfer-Encoding`, or the parser skips it.
-const SPELLINGS: &str = "GET / HTTP/1.1\r\n\
+/// The standard headers of most responses.
+static USUAL: [HeaderName; 6] =
+    [ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE, ETAG, LAST_MODIFIED, SERVER];
+
+/// The spellings of [`USUAL`] and of the headers that hyper adds, as lines of a request.
+/// `Content-Length` must precede `Transfer-Encoding`, or the parser skips it.
+const USUAL_LINES: &str = "\
     Accept-Ranges:\r\n\
+    Connection: close\r\n\
+    Content-Length: 0\r\n\
+    Content-Type:\r\n\
+    Date:\r\n\
+    ETag:\r\n\
+    Last-Modified:\r\n\
+    Server:\r\n\
+    Transfer-Encoding: chunked\r\n";
+
+/// The spellings of all other standard headers that a response can have.
+const RARE_LINES: &str = "\
     Access-Control-Allow-Credentials:\r\n\
     Access-Control-Allow-Headers:\r\n\
     Access-Control-Allow-Methods:\r\n\
@@ -30,50 +47,52 @@ const SPELLINGS: &str = "GET / HTTP/1.1\r\n\
     Access-Control-Max-Age:\r\n\
     Allow:\r\n\
     Cache-Control:\r\n\
-    Connection: close\r\n\
     Content-Disposition:\r\n\
     Content-Encoding:\r\n\
     Content-Language:\r\n\
-    Content-Length: 0\r\n\
     Content-Range:\r\n\
-    Content-Type:\r\n\
-    Date:\r\n\
-    ETag:\r\n\
     Expires:\r\n\
-    Last-Modified:\r\n\
     Location:\r\n\
     Retry-After:\r\n\
-    Server:\r\n\
-    Transfer-Encoding: chunked\r\n\
-    Vary:\r\n\
-    \r\n\
-    0\r\n\r\n";
+    Vary:\r\n";
 
 /// The spellings of header names, in the form that hyper reads.
-pub(super) struct HeaderCase(Extensions);
+pub(super) struct HeaderCase {
+    usual: Extensions,
+    all: Extensions,
+}
 
 impl HeaderCase {
     pub(super) async fn of_aws() -> io::Result<Self> {
+        let usual = Self::parse(USUAL_LINES).await?;
+        Ok(Self { usual, all: Self::parse(&[USUAL_LINES, RARE_LINES].concat()).await? })
+    }
+
+    /// Returns the extensions of a request with these header lines.
+    async fn parse(lines: &str) -> io::Result<Extensions> {
+        let request = format!("GET / HTTP/1.1\r\n{lines}\r\n0\r\n\r\n");
         let parsed = Mutex::new(None);
         let keep_extensions = service_fn(|request: Request<hyper::body::Incoming>| {
             *parsed.lock() = Some(request.into_parts().0.extensions);
             std::future::ready(Ok::<_, Infallible>(Response::new(Body::empty())))
         });
 
-        let connection = TokioIo::new(tokio::io::join(SPELLINGS.as_bytes(), tokio::io::sink()));
+        let connection = TokioIo::new(tokio::io::join(request.as_bytes(), tokio::io::sink()));
         let mut builder = http1::Builder::new();
         builder.preserve_header_case(true).half_close(true);
         builder.serve_connection(connection, keep_extensions).await.map_err(io::Error::other)?;
 
-        let extensions = parsed.into_inner().ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok(Self(extensions))
+        Ok(parsed.into_inner().ok_or(io::ErrorKind::UnexpectedEof)?)
     }
 
     /// Makes hyper write a response with these spellings.
-    pub(super) fn apply(&self, response: &mut Extensions) {
-        let own = std::mem::replace(response, self.0.clone());
+    pub(super) fn apply<B>(&self, response: &mut Response<B>) {
+        let is_usual = |name: &HeaderName| USUAL.contains(name) || name.as_str().starts_with("x-");
+        let spellings =
+            if response.headers().keys().all(is_usual) { &self.usual } else { &self.all };
+        let own = std::mem::replace(response.extensions_mut(), spellings.clone());
         if !own.is_empty() {
-            response.extend(own);
+            response.extensions_mut().extend(own);
         }
     }
 }

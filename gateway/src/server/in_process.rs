@@ -25,15 +25,11 @@ impl Dial for InProcessDial {
         let gateway: Arc<Gateway> = self.0.upgrade().ok_or(io::ErrorKind::ConnectionRefused)?;
         let (client, server) = tokio::io::duplex(gateway.config.connection_buffer_bytes);
 
-        let service = service::new(gateway);
-        let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
-            // Many policies refuse requests without TLS. This one does not leave the process.
-            let info = ConnectionInfo {
-                is_secure: true,
-                is_replication: true,
-                ..ConnectionInfo::default()
-            };
-            request.extensions_mut().insert(info);
+        // Many policies refuse requests without TLS. This one does not leave the process.
+        let info =
+            ConnectionInfo { is_secure: true, is_replication: true, ..ConnectionInfo::default() };
+        let service = service::new(gateway, info);
+        let service = service_fn(move |request: Request<hyper::body::Incoming>| {
             service.handle(request.map(Body::new))
         });
         platform::task::spawn(

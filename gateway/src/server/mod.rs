@@ -33,17 +33,20 @@ use axum::response::{IntoResponse, Response};
 use client::http::tls::{MaybeTlsStream, Tls};
 use client::http::{ClientOrigin, Holder, PendingConnections, PendingSlot};
 use delivery::{Delivery, DeliveryContext};
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use platform::net::{Connection, Listener, socket_of};
 use socket2::SockRef;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::ServiceExt;
+use tower::{Service, ServiceExt};
 
 use crate::access::gateway::Gateway;
 use crate::access::request::ConnectionInfo;
@@ -59,7 +62,6 @@ use crate::server::header_case::HeaderCase;
 use crate::server::in_process::InProcessDial;
 use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
 use crate::service;
-use crate::service::layers::HttpService;
 
 /// Connections without a signed request may be at most one in this many of `connections_max`.
 const UNAUTHENTICATED_PART: usize = 2;
@@ -143,22 +145,21 @@ impl Gateway {
     /// If the signature is right, the response has the signer as its extension [`Holder`].
     pub fn handle_console_request(
         self: Arc<Self>,
-        mut request: Request,
+        request: Request,
         peer: IpAddr,
         is_secure: bool,
     ) -> BoxFuture<'static, Response> {
         let signer = Arc::new(OnceLock::new());
-        request.extensions_mut().insert(ConnectionInfo {
+        let info = ConnectionInfo {
             signer: Some(signer.clone()),
             address: Some(peer),
             is_trusted: self.config.trusted_proxies.contains(peer),
             is_secure,
             is_console: true,
             ..ConnectionInfo::default()
-        });
-        // The gateway cannot keep the service, because the service owns the gateway.
+        };
         Box::pin(async move {
-            let mut response = service::new(self).oneshot(request).await.into_response();
+            let mut response = service::new(self, info).oneshot(request).await.into_response();
             if let Some(signer) = signer.get() {
                 response.extensions_mut().insert(Holder::clone(signer));
             }
@@ -191,7 +192,6 @@ async fn serve(
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
     let charged = Budget::new(connections_max - connections_max / UNCHARGED_PART);
     let pending = PendingConnections::new(connections_max / UNAUTHENTICATED_PART);
-    let service = service::new(gateway.clone());
     let header_case = Arc::new(HeaderCase::of_aws().await?);
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
@@ -240,7 +240,6 @@ async fn serve(
         // In a box, because the task would otherwise have room for it twice.
         let connection = Box::pin(serve_connection(
             gateway.clone(),
-            service.clone(),
             header_case.clone(),
             stream,
             tls.clone(),
@@ -252,11 +251,17 @@ async fn serve(
         platform::task::spawn(tasks.track_future(async move {
             let _held = permit;
             metrics::connections_changed(1.0);
+            let closed = async {
+                tokio::select! {
+                    biased;
+                    () = abort.cancelled() => {}
+                    () = evicted(pending_slot) => metrics::connection_refused(),
+                }
+            };
             tokio::select! {
                 biased;
                 () = connection => {}
-                () = abort.cancelled() => {}
-                () = evicted(pending_slot) => metrics::connection_refused(),
+                () = when_woken(closed) => {}
             }
             metrics::connections_changed(-1.0);
         }));
@@ -277,6 +282,12 @@ async fn serve(
     Ok(())
 }
 
+/// Polls a future only when it was woken itself. A connection's task wakes for every request, and
+/// each poll of a cancellation token takes locks that all connections share.
+async fn when_woken(rare_event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([rare_event]).next().await;
+}
+
 /// Resolves when a connection without a signed request must be closed to make room for others.
 async fn evicted(pending_slot: Option<PendingSlot>) {
     match pending_slot {
@@ -287,7 +298,6 @@ async fn evicted(pending_slot: Option<PendingSlot>) {
 
 async fn serve_connection(
     gateway: Arc<Gateway>,
-    service: impl HttpService,
     header_case: Arc<HeaderCase>,
     stream: Connection,
     tls: Option<Arc<Tls>>,
@@ -316,16 +326,19 @@ async fn serve_connection(
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(gateway.config.connection_buffer_bytes);
 
-    let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
+    // hyper shares the service by reference, and tower needs a mutable one.
+    let service = Mutex::new(service::new(gateway, info));
+    let service = service_fn(move |request: Request<Incoming>| {
         let is_chunked = request.body().size_hint().exact().is_none();
         phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
-        request.extensions_mut().insert(info.clone());
 
         let (phase, header_case) = (phase.clone(), header_case.clone());
         let set_idle = move |_| phase.store(IDLE, Ordering::Release);
-        let response = service.handle(request.map(Body::new));
+        let boxed =
+            |body: Incoming| if body.is_end_stream() { Body::empty() } else { Body::new(body) };
+        let response = service.lock().call(request.map(boxed));
         response.map_ok(move |mut response| {
-            header_case.apply(response.extensions_mut());
+            header_case.apply(&mut response);
             response.map(|body| on_body_end(body, set_idle))
         })
     });
@@ -334,7 +347,7 @@ async fn serve_connection(
     let outcome = tokio::select! {
         biased;
         outcome = connection.as_mut() => outcome,
-        () = shutdown.cancelled() => {
+        () = when_woken(shutdown.cancelled()) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

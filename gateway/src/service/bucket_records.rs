@@ -176,7 +176,7 @@ pub(super) fn log(
     let elapsed_ms = move || (wire::clock::steady_ns() - started_ns) / 1_000_000;
     let answered_ms = elapsed_ms();
     let gateway = gateway.clone();
-    *body = on_body_end(std::mem::take(body), move |sent| {
+    let counted = on_body_end(std::mem::take(body), move |sent| {
         for (bucket, record) in &mut records {
             record.id = id;
             if let Some(head) = &mut record.head {
@@ -187,4 +187,5 @@ pub(super) fn log(
             gateway.bucket_logs.add(bucket, record.received_ms, &record.line());
         }
     });
+    *body = Body::new(counted);
 }

@@ -11,6 +11,7 @@ use axum::extract::Request;
 use client::http::ClientOrigin;
 use http::{Extensions, Method, Uri};
 use parking_lot::{Mutex, MutexGuard};
+use wire::clock::UnixMs;
 use wire::load::Traffic;
 
 use crate::access::gateway::Gateway;
@@ -71,7 +72,7 @@ impl TrafficCounter {
     pub(super) fn add(&self, traffic: Traffic) {
         // Without a signature, the body may be a form that is not authorized yet.
         let names = (self.user.as_deref(), self.bucket.as_deref());
-        self.exchange.count(names, self.user.is_some(), traffic);
+        self.exchange.count(wire::clock::now_ms(), names, self.user.is_some(), traffic);
     }
 }
 
@@ -156,6 +157,7 @@ impl Exchange {
     /// does.
     pub(super) fn count(
         &self,
+        now_ms: UnixMs,
         (user, bucket): (Option<&UserIdentity>, Option<&str>),
         exists: bool,
         traffic: Traffic,
@@ -165,7 +167,7 @@ impl Exchange {
             return;
         }
         let names = (user, bucket, connection.address);
-        gateway.activity_log.callers.lock().add(wire::clock::now_ms(), names, traffic);
+        gateway.activity_log.callers.lock().add(now_ms, names, traffic);
         if let Some(bucket) = bucket.filter(|_| gateway.config.has_bucket_metrics) {
             let account = user.map_or("", |user| &user.user_id);
             let tenant = Some(account).filter(|it| !gateway.config.is_first_account(it));

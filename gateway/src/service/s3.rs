@@ -1,4 +1,4 @@
-//! The router of the S3 API, and what all operations do before and after their handler.
+//! The entry point of the S3 API, and what all operations do before and after their handler.
 //!
 //! The path alone does not identify an operation: `POST /` is a call to STS or the upload of a
 //! form, depending on the host. So the extractor finds the operation in the table of `routes`.
@@ -6,8 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use axum::Router;
-use axum::routing::any;
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
 use http::Method;
 
 use crate::access::authentication::Caller;
@@ -25,14 +27,16 @@ use crate::service::extract::AuthenticatedRequest;
 use crate::service::reply::OperationResponse;
 use crate::service::{bucket_records, console_redirect, localhost, prefix_hints};
 
-pub(super) fn router() -> Router<Arc<Gateway>> {
-    Router::new()
-        .route("/", any(root))
-        .route("/minio/health/live", any(health_check))
-        .route("/minio/health/ready", any(health_check))
-        .route("/minio/health/cluster", any(health_check))
-        .route("/minio/health/cluster/read", any(health_check))
-        .fallback(operation)
+/// Answers a request of the S3 API. Few paths are special, so a router would only cost time.
+pub(super) fn handle(gateway: Arc<Gateway>, request: Request) -> BoxFuture<'static, Response> {
+    match request.uri().path() {
+        "/" => root.call(request, gateway),
+        "/minio/health/live"
+        | "/minio/health/ready"
+        | "/minio/health/cluster"
+        | "/minio/health/cluster/read" => health_check.call(request, gateway),
+        _ => operation.call(request, gateway),
+    }
 }
 
 /// Performs the operation that a request asks for, and records it for the logs.
@@ -60,7 +64,8 @@ async fn operation(
         }
         if let Some((user, signature)) = &log_fields.form_user {
             let (path, address) = (context.parts.uri.path(), context.connection.address);
-            state.payer = Some(Payer::signed(&user.user_id, signature.scheme, path, address));
+            state.payer =
+                Some(Payer::signed(user.user_id.as_str(), signature.scheme, path, address));
         }
     });
     state.complete_summary(context);
@@ -127,7 +132,9 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource)
     minio_extensions::refuse_in_head(name, context.headers(), &context.query, is_drop_in)?;
 
     let mut outcome = match (route.handler)(context, body).await {
-        Err(error) => drop_in::veeam::replace_missing(context, with_subject(error, context)).await,
+        Err(error) => {
+            Box::pin(drop_in::veeam::replace_missing(context, with_subject(error, context))).await
+        }
         response => response,
     };
     if let Err(refusal) = &mut outcome

@@ -18,9 +18,9 @@
 use std::sync::Arc;
 
 use auth::{Action, PayloadMode};
-use axum::Router;
-use axum::extract::FromRequestParts;
-use axum::routing::any;
+use axum::extract::{FromRequestParts, Request};
+use axum::handler::Handler;
+use futures_util::future::BoxFuture;
 use http::header::{
     HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, LOCATION,
     RANGE,
@@ -52,10 +52,13 @@ use crate::service::reply::OperationResponse;
 static VISIT: Operation =
     Operation::plain("VisitWebsite", &[RequiredAction::of(Action::GetObject)]);
 
-/// Returns the router of all websites. Every path is a key.
-pub(super) fn router() -> Router {
+/// Answers a request to a website. Every path is a key.
+pub(super) fn handle(request: Request) -> BoxFuture<'static, axum::response::Response> {
     // `WebsiteVisitor` refuses other methods in the form that S3 uses.
-    Router::new().fallback_service(any(visit).options(preflight))
+    match *request.method() {
+        Method::OPTIONS => preflight.call(request, ()),
+        _ => visit.call(request, ()),
+    }
 }
 
 /// The request of an anonymous visitor. It takes the URI and the headers out of the request.
@@ -68,7 +71,7 @@ impl<S: Sync> FromRequestParts<S> for WebsiteVisitor {
     type Rejection = S3Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, S3Error> {
-        let WebsiteBucket(bucket) = parts.extensions.remove().expect("it has chosen this router");
+        let WebsiteBucket(bucket) = parts.extensions.remove().expect("it has chosen this handler");
         let exchange = Exchange::of(&parts.extensions);
         exchange.state().summary.operation = Some(VISIT.name);
         exchange.state().summary.bucket = Some(clip(&bucket));

@@ -7,6 +7,9 @@
 //!   change CreateVolume => (),            may take effect again if it is repeated
 //! ```
 //!
+//! `write CommitKey in Box` keeps a large request in a box, because every call is moved many times
+//! and takes the size of the largest.
+//!
 //! A caller writes `om.call(GetBucket { .. })` and gets a `BucketInfo`. Transports and servers only
 //! see enums such as [`crate::om::OmRequest`], so they need no code for each call. A server passes
 //! the enum to its `dispatch`, which compiles only if there is a [`Handler`] for every call.
@@ -24,13 +27,16 @@ macro_rules! service_calls {
         $(#[$call_doc:meta])* trait $call:ident;
         $(#[$request_doc:meta])* enum $request:ident;
         $(#[$reply_doc:meta])* enum $reply:ident;
-        $($kind:ident $name:ident => $output:ty,)+
+        $($kind:ident $name:ident $(in $pointer:ident)? => $output:ty,)+
     ) => {
         $(#[$request_doc])*
         #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
         pub enum $request {
-            $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name),)+
+            $(
+                #[doc = concat!("See [`", stringify!($name), "`].")]
+                $name($crate::call::stored!($name $($pointer)?)),
+            )+
         }
 
         impl $request {
@@ -57,7 +63,11 @@ macro_rules! service_calls {
             {
                 async move {
                     match self {
-                        $(Self::$name(request) => server.handle(request).await.map($reply::$name),)+
+                        $(Self::$name(request) => {
+                            let request = $crate::call::unboxed!(request $($pointer)?);
+                            let reply = $crate::call::pinned!($kind server.handle(request));
+                            reply.await.map($reply::$name)
+                        })+
                     }
                 }
             }
@@ -82,7 +92,7 @@ macro_rules! service_calls {
         $(
             impl From<$name> for $request {
                 fn from(request: $name) -> Self {
-                    Self::$name(request)
+                    Self::$name($($pointer::new)?(request))
                 }
             }
 
@@ -128,4 +138,31 @@ macro_rules! write_id {
     }};
 }
 
-pub(crate) use {repeats_safely, service_calls, write_id};
+/// The type in which the enum of requests holds a call.
+macro_rules! stored {
+    ($name:ident) => { $name };
+    ($name:ident $pointer:ident) => { $pointer<$name> };
+}
+
+/// Takes a call out of that type.
+macro_rules! unboxed {
+    ($request:ident) => {
+        $request
+    };
+    ($request:ident $pointer:ident) => {
+        *$request
+    };
+}
+
+/// Boxes the future of a handler that waits for Raft. It is large, and reads would have to copy
+/// that much too.
+macro_rules! pinned {
+    (read $future:expr) => {
+        $future
+    };
+    ($kind:ident $future:expr) => {
+        Box::pin($future)
+    };
+}
+
+pub(crate) use {pinned, repeats_safely, service_calls, stored, unboxed, write_id};

@@ -573,7 +573,7 @@ pub struct WhereKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyBlocks {
     /// The key.
-    pub info: KeyInfo,
+    pub info: Box<KeyInfo>,
     /// The byte of the object at which the first entry begins.
     pub start: u64,
     /// The block entries in object order, at most `LAYOUT_PAGE_ENTRIES_MAX`.

@@ -13,7 +13,7 @@ use wire::om::{
 use wire::segments::Segments;
 use wire::status::{Failure, Status};
 
-use super::{Handle, check_bucket, check_reader};
+use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::subscription::StatusUse;
@@ -93,7 +93,8 @@ impl Handle for GetUpload {
 impl Handle for LookupKey {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<KeyFound, CallError> {
         let view = om.view().await?;
-        let bucket = check_reader(&view, &self.bucket).map_err(|error| om.state_error(error))?;
+        let bucket = memory.buckets.check_reader(&view, &self.bucket);
+        let bucket = bucket.map_err(|error| om.state_error(error))?;
         let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
         let (_, row) = found.map_err(|error| om.state_error(error))?;
         let replication_status = subscription::replication_status(
@@ -109,7 +110,8 @@ impl Handle for LookupKey {
                 .map_err(|error| om.store_error(&error))?,
             None => None,
         };
-        let (mut info, data) = row.into_info();
+        let (info, data) = row.into_info();
+        let mut info = Box::new(info);
         info.last_tags = last_tags;
 
         let page = match self.layout_from {

@@ -188,7 +188,7 @@ fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, StateError
     let (info, data) = row.into_info();
     let page = layout::page(view, info.write_id, &data, request.from, LAYOUT_PAGE_ENTRIES_MAX)?;
     let (start, entries) = page.unwrap_or((request.from, Vec::new()));
-    Ok(KeyBlocks { info, start, entries })
+    Ok(KeyBlocks { info: Box::new(info), start, entries })
 }
 
 fn overview(

@@ -104,7 +104,7 @@ pub(crate) fn page(
     match data {
         Data::Empty | Data::Inline(_) => Ok(None),
         Data::Blocks(entries) => {
-            expand(rows, items_after(from, 0, items_of(entries)).collect(), from, count_max)
+            expand(rows, items_after(from, 0, items_of(entries)), from, count_max)
         }
         Data::Layout { .. } => layout_page(rows, write_id, from, count_max),
     }
@@ -155,7 +155,7 @@ fn items_after(
 /// Returns the first entries of consecutive items, from the one that holds byte `from` on.
 fn expand(
     rows: &impl Rows,
-    items: Vec<(u64, LayoutItem)>,
+    items: impl IntoIterator<Item = (u64, LayoutItem)>,
     from: u64,
     count_max: usize,
 ) -> Result<Option<EntryPage>, StoreError> {

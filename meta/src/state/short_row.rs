@@ -22,7 +22,6 @@ const FIRST_PHRASE: u8 = 2;
 
 /// MessagePack's header of a string of 64 bytes.
 const HEX_ID_HEADER: &[u8] = b"\xd9\x40";
-const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Frequent MessagePack. The first phrase that matches is taken. Changing this list changes the rows
 /// that apply writes, so an addition needs a feature level.
@@ -102,21 +101,16 @@ fn hex_id(row: &[u8]) -> Option<[u8; 32]> {
 pub(super) fn expand(stored: &[u8]) -> Option<Cow<'_, [u8]>> {
     let Some(mut short) = stored.strip_prefix(&[ESCAPE]) else { return Some(stored.into()) };
     let mut row = Vec::with_capacity(short.len() + 192);
-    while let Some(at) = short.iter().position(|byte| *byte == ESCAPE) {
+    while let Some(at) = memchr::memchr(ESCAPE, short) {
         row.extend_from_slice(&short[..at]);
         let (code, rest) = short[at + 1..].split_first()?;
         short = rest;
         match *code {
             LITERAL => row.push(ESCAPE),
             HEX_ID => {
-                let (id, mut digits) = (short.split_off(..32)?, [0; 64]);
-                // This runs for every row, and `hex::encode_to_slice` takes three times as long.
-                for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(id) {
-                    *pair =
-                        [HEX_DIGITS[usize::from(byte >> 4)], HEX_DIGITS[usize::from(byte & 15)]];
-                }
+                let id = short.split_off(..32)?;
                 row.extend_from_slice(HEX_ID_HEADER);
-                row.extend_from_slice(&digits);
+                row.extend_from_slice(&auth::hex_digits(id.try_into().ok()?));
             }
             code => row.extend_from_slice(PHRASES.get(usize::from(code - FIRST_PHRASE))?),
         }

@@ -70,7 +70,7 @@ pub(crate) fn current(
     key: &KeyName,
 ) -> Result<Option<KeyRow>, StoreError> {
     let row_key = key_row_key(bucket, key.as_bytes());
-    match rows.get(KEY, &row_key)? {
+    match rows.value(KEY, &row_key)? {
         Some(value) => KeyRow::decode(&row_key, &value).map(Some),
         None => Ok(None),
     }

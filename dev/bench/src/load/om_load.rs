@@ -129,8 +129,10 @@ impl OmLoad {
 
         let namespace = Namespace {
             session,
-            bucket: bucket
-                .reference(Authority { access_key, access_version: signing.access_version }),
+            bucket: bucket.reference(Authority {
+                access_key: access_key.into(),
+                access_version: signing.access_version,
+            }),
             owner: signing.user.id,
             replication,
             next: AtomicU64::new(0),

@@ -60,10 +60,11 @@ async fn rules(gateway: &Gateway, bucket: Option<&BucketName>) -> Result<Vec<Cor
 
 fn cors_request(headers: &HeaderMap, method: &Method) -> Option<CorsRequest> {
     let text = |name| headers.get(name).and_then(|value: &http::HeaderValue| value.to_str().ok());
+    let origin = text(ORIGIN)?.to_owned();
     let names = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default().split(',');
     let names = names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
     Some(CorsRequest {
-        origin: text(ORIGIN)?.to_owned(),
+        origin,
         method: text(ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(method.as_str()).to_owned(),
         headers: names.collect(),
     })

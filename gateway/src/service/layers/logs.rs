@@ -1,4 +1,4 @@
-//! Adds each request to the operators' logs and to the access logs of its buckets.
+//! Adds each request to the metrics, the operators' logs and the access logs of its buckets.
 //!
 //! Invariant: an operation that has begun is logged even if its client disconnects. Otherwise
 //! anybody could hide a write by not waiting for the response.
@@ -27,7 +27,9 @@ pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
         let guard = LogGuard(Exchange::of(request.extensions()));
 
         inner.call(request).map_ok(move |mut response| {
-            guard.log(&mut response);
+            let (exchange, took_ns) = (&guard.0, guard.0.elapsed_ns());
+            exchange.gateway.metrics.count(exchange.operation(), response.status(), took_ns);
+            guard.log(&mut response, took_ns);
             response
         })
     })
@@ -37,7 +39,7 @@ pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
 struct LogGuard(Arc<Exchange>);
 
 impl LogGuard {
-    fn log(&self, response: &mut Response) {
+    fn log(&self, response: &mut Response, took_ns: u64) {
         let exchange = &self.0;
         let Exchange { gateway, connection, method, .. } = exchange.as_ref();
         // This leaves nothing for `drop` to log.
@@ -54,7 +56,7 @@ impl LogGuard {
             is_for_page: connection.is_console && method.is_safe() && !status.is_server_error(),
             is_from_console: connection.is_console,
             answered_ms: wire::clock::now_ms(),
-            took_us: exchange.elapsed_ns() / 1000,
+            took_us: took_ns / 1000,
             status,
             error: state.error,
             denial: state.denial,
@@ -102,7 +104,8 @@ impl LogGuard {
                 },
             };
             let names = (completed.user().map(Arc::as_ref), completed.summary.bucket.as_deref());
-            exchange.count(names, status.is_success() && method != Method::OPTIONS, traffic);
+            let exists = status.is_success() && method != Method::OPTIONS;
+            exchange.count(completed.answered_ms, names, exists, traffic);
         }
         gateway.activity_log.add(completed);
     }
@@ -117,7 +120,7 @@ impl Drop for LogGuard {
         if is_unlogged {
             // HTTP has no status for this, so the logs get that of nginx.
             let status = StatusCode::from_u16(499).expect("it has three digits");
-            self.log(&mut status.into_response());
+            self.log(&mut status.into_response(), self.0.elapsed_ns());
         }
     }
 }

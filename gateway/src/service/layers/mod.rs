@@ -7,7 +7,6 @@ pub(super) mod cors;
 pub(super) mod errors;
 pub(super) mod host;
 pub(super) mod logs;
-pub(super) mod metrics;
 pub(super) mod request_body;
 pub(super) mod request_id;
 pub(super) mod response_body;

@@ -13,10 +13,13 @@ use crate::protocol::response;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 
-pub(crate) fn layer(gateway: Arc<Gateway>, mut inner: impl HttpService) -> impl HttpService {
+pub(crate) fn layer(
+    gateway: Arc<Gateway>,
+    connection: ConnectionInfo,
+    mut inner: impl HttpService,
+) -> impl HttpService {
     service_fn(move |mut request: Request| {
-        let connection = request.extensions_mut().remove::<ConnectionInfo>().unwrap_or_default();
-        let exchange = Arc::new(Exchange::new(gateway.clone(), &request, connection));
+        let exchange = Arc::new(Exchange::new(gateway.clone(), &request, connection.clone()));
         let id = exchange.id;
         request.extensions_mut().insert(exchange);
 

@@ -195,7 +195,7 @@ impl<'a> TestRequest<'a> {
         gateway: &Arc<Gateway>,
     ) -> TestResponse {
         let request = request.map(|()| self.body.to_vec().into());
-        let Ok(response) = service::new(gateway.clone()).oneshot(request).await;
+        let Ok(response) = service::new(gateway.clone(), Default::default()).oneshot(request).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         TestResponse {

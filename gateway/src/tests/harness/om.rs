@@ -264,7 +264,7 @@ impl OmService for TestOm {
                         Failure::new(Status::Retry, "a lease of block ids is awaited").into()
                     );
                 }
-                OmRequest::CommitKey(commit) => state.commits.push(commit.clone()),
+                OmRequest::CommitKey(commit) => state.commits.push(*commit.clone()),
                 _ => {}
             }
         }

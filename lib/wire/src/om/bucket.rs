@@ -2,6 +2,8 @@
 //!
 //! Not here: volumes, and buckets of other volumes ([`crate::operator`]).
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 
@@ -30,7 +32,7 @@ pub struct BucketRef {
     /// See [`Authority::access_key`]. It is empty in commands of older versions,
     /// even if `access_version` is set.
     #[serde(default)]
-    pub access_key: String,
+    pub access_key: Arc<str>,
     /// Who causes the changes of this call. Only buckets with a journal get it, so it is not
     /// encoded below that feature level.
     #[serde(default)]

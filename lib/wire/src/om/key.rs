@@ -372,8 +372,8 @@ pub struct LookupKey {
 /// The answer to [`LookupKey`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyFound {
-    /// The version.
-    pub info: KeyInfo,
+    /// The version. It is boxed, because a reply is moved many times.
+    pub info: Box<KeyInfo>,
     /// The block list, if it was asked for and the key has the given byte.
     pub layout: Option<LayoutPage>,
     /// The Raft index of the state that was read, from which tests derive the

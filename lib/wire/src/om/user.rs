@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::policy::PolicyDialect;
@@ -39,7 +41,7 @@ pub struct UserInfo {
 pub struct Authority {
     /// The access key that signed the request, or [`Credential::dependencies`]. It is empty for
     /// anonymous requests.
-    pub access_key: String,
+    pub access_key: Arc<str>,
     /// The version of the users and keys with which the gateway checked the signature. OM refuses
     /// the call if the access key or its user has changed since then.
     pub access_version: u64,

@@ -1150,7 +1150,7 @@ fn reply_text(reply: &Reply) -> String {
 fn authority(args: &mut ArgumentConsumer<'_>) -> Result<Authority, Box<dyn Error>> {
     let Some(text) = args.take_key("as") else { return Ok(Authority::default()) };
     let (access_key, version) = text.split_once('@').ok_or("as=ACCESS_KEY@VERSION")?;
-    Ok(Authority { access_key: access_key.to_owned(), access_version: version.parse()? })
+    Ok(Authority { access_key: access_key.into(), access_version: version.parse()? })
 }
 
 fn name_of(text: &str) -> Result<(BucketName, BucketName), Box<dyn Error>> {

@@ -477,7 +477,7 @@ pub(crate) fn bucket() -> BucketRef {
         id: BucketId(1),
         config_version: 1,
         access_version: 0,
-        access_key: String::new(),
+        access_key: Default::default(),
         changed_by: None,
         snapshot: None,
     }

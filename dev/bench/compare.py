@@ -5,6 +5,8 @@ and prints a Markdown report.
     dev/bench/compare.py                          the whole table, about fifteen minutes
     dev/bench/compare.py --sizes 4KiB --duration 5s
     dev/bench/compare.py --minio PATH --seaweedfs PATH --garage PATH --plot compare.svg
+    dev/bench/compare.py --minio PATH --nodes 4 --sizes 8MiB --connections 8
+    dev/bench/compare.py --previous PATH --rounds 5    beside an earlier build of Ferrozone
 
 A cell is one operation, object size and number of connections. For each cell the servers are
 started and stopped in turn, each with a fresh directory on the same loop-mounted ext4 volume, so
@@ -16,13 +18,15 @@ They do not do the same work: nginx never syncs and keeps no checksums, no metad
 copy of a name. It shows what the machine's network stack and file system allow. The other stores
 run as they come, so the report says what each has made durable when it answers.
 
-Needs Linux, Python 3, a build by `cargo build --profile dist`, and root to mount the volume and to
+Needs Linux, Python 3, a build by `cargo build --release`, and root to mount the volume and to
 install nginx. Without root it prints a warning and uses a plain directory. It stops only processes
 that it started.
 """
 
 import argparse
 import atexit
+import concurrent.futures
+import ctypes
 import datetime
 import functools
 import hashlib
@@ -34,6 +38,8 @@ import re
 import shutil
 import signal
 import socket
+import ssl
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -44,6 +50,9 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 MIB = 1 << 20
 GIB = 1 << 30
+
+# Fields in the output of `ferrozone bench`.
+CPU, RATE = "server_cpu_ms_per_operation", "operations_per_s"
 
 # Size of the volume. 64 connections can write 256 MiB each, together 16 GiB, before the first
 # object is committed. The rest is for the file system and containers.
@@ -57,12 +66,15 @@ BASELINE_BYTES = 2 * GIB
 DIGEST_BYTES = 512 * MIB
 START_SECONDS = 90
 STOP_SECONDS = 60
+# A new cluster adds voters and turns erasure coding on after its nodes are ready.
+CLUSTER_SETTLE_SECONDS = 15
 
 # Garage takes only keys of this form.
 ACCESS_KEY, SECRET_KEY = "GK" + "b" * 24, "c" * 64
 
 DURABILITY = {
     "ferrozone": "fdatasync of data and of the Raft log before every answer",
+    "previous": "as ferrozone",
     "nginx": "none: writes stay in the page cache, it never syncs",
     "minio": "fdatasync of an object's files before the answer, but not of their names",
     "seaweedfs": "none, as it comes",
@@ -70,8 +82,8 @@ DURABILITY = {
 }
 
 
-# Marks around the part of docs/benchmarks.md that this program writes.
-MARK_BEGIN = "<!-- written by dev/bench/compare.py from here -->"
+# Marks around a part of docs/benchmarks.md that this program writes.
+MARK_BEGIN = "<!-- written by dev/bench/compare.py --nodes {} from here -->"
 MARK_END = "<!-- to here -->"
 
 
@@ -144,6 +156,13 @@ class Volume:
         path.mkdir()
         return path
 
+    def clear(self):
+        """Removes the data of all servers."""
+        for path in self.path.iterdir():
+            if path.is_dir() and path.name != "lost+found":
+                shutil.rmtree(path, ignore_errors=True)
+        self.settle()
+
     def settle(self):
         """Writes out dirty pages and frees unused space of the image, so that they do not disturb
         the next cell.
@@ -194,6 +213,9 @@ class Server:
         with open(self.log.name, "rb") as file:
             return file.read()[-2000:].decode(errors="replace")
 
+    def endpoints(self):
+        return [f"http://127.0.0.1:{self.port}"]
+
     def pids(self):
         """Returns the ids of the process and its children."""
         pid = self.process.pid
@@ -220,6 +242,33 @@ class Server:
         self.log.close()
 
 
+class Cluster:
+    """Servers that form one store. Clients call them in turn."""
+
+    def __init__(self, name, servers, ready):
+        self.name, self.servers = name, servers
+        try:
+            for server in servers:
+                server.wait_until(functools.partial(ready, server))
+        except RuntimeError:
+            self.stop()
+            raise
+
+    def endpoints(self):
+        return [url for server in self.servers for url in server.endpoints()]
+
+    def pids(self):
+        return [pid for server in self.servers for pid in server.pids()]
+
+    def resident_mib(self):
+        """Returns the peak of the largest node."""
+        return max(server.resident_mib() for server in self.servers)
+
+    def stop(self):
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            list(pool.map(Server.stop, self.servers))
+
+
 def listens(port):
     try:
         socket.create_connection(("127.0.0.1", port), 1).close()
@@ -228,29 +277,66 @@ def listens(port):
         return False
 
 
-def answers(url):
+def answers(url, authority=None):
+    context = ssl.create_default_context(cafile=authority) if authority else None
     try:
-        with urllib.request.urlopen(url, timeout=2) as response:
+        with urllib.request.urlopen(url, timeout=2, context=context) as response:
             return response.status == 200
     except (OSError, urllib.error.URLError):
         return False
 
 
-def start_ferrozone(volume, binary):
+FERROZONE_ENVIRONMENT = {
+    "FERROZONE_ROOT_USER": ACCESS_KEY,
+    "FERROZONE_ROOT_PASSWORD": SECRET_KEY,
+    # Free the space of overwritten objects during the run, as nginx does.
+    "FERROZONE_OM__DELETE_GRACE": "1s",
+    "FERROZONE_OM__DELETION_INTERVAL": "1s",
+    "FERROZONE_LOG": "warn",
+}
+MINIO_ENVIRONMENT = {
+    "MINIO_ROOT_USER": ACCESS_KEY,
+    "MINIO_ROOT_PASSWORD": SECRET_KEY,
+    "MINIO_CI_CD": "on",
+}
+
+
+def start_ferrozone(volume, binary, certificates=None):
+    """Starts one node. It uses TLS if `certificates` is a directory like MinIO's."""
     directory = volume.directory("ferrozone")
     port, admin_port = free_port(), free_port()
     command = [str(binary), "server", str(directory)]
     command += ["--s3-addr", f"127.0.0.1:{port}", "--admin-addr", f"127.0.0.1:{admin_port}"]
-    environment = {
-        "FERROZONE_ROOT_USER": ACCESS_KEY,
-        "FERROZONE_ROOT_PASSWORD": SECRET_KEY,
-        # Free the space of overwritten objects during the run, as nginx does.
-        "FERROZONE_OM__DELETE_GRACE": "1s",
-        "FERROZONE_OM__DELETION_INTERVAL": "1s",
-        "FERROZONE_LOG": "warn",
-    }
+    environment = dict(FERROZONE_ENVIRONMENT)
+    if certificates:
+        environment["FERROZONE_S3__CERTIFICATE"] = str(certificates / "public.crt")
+        environment["FERROZONE_S3__KEY"] = str(certificates / "private.key")
     ready = lambda: answers(f"http://127.0.0.1:{admin_port}/healthz/ready")
     return Server("ferrozone", directory, command, port, ready, environment)
+
+
+def start_ferrozone_cluster(volume, binary, nodes):
+    """Starts joined nodes with one disk each. They use TLS between them."""
+    directory = volume.directory("ferrozone")
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(nodes)]
+    environment = {
+        **FERROZONE_ENVIRONMENT,
+        "FERROZONE_JOIN": os.urandom(32).hex(),
+        "FERROZONE_NODE__LISTEN": "127.0.0.1",
+    }
+    servers, admin_urls = [], {}
+    for number, peer in enumerate(peers):
+        port, admin_port = free_port(), free_port()
+        command = [str(binary), "server", str(directory / f"node{number}")]
+        command += ["--advertise", peer, "--peers", ",".join(peers)]
+        command += ["--s3-addr", f"127.0.0.1:{port}", "--admin-addr", f"127.0.0.1:{admin_port}"]
+        servers.append(Server("ferrozone", directory, command, port, lambda: True, environment))
+        admin_urls[port] = f"http://127.0.0.1:{admin_port}"
+
+    ready = lambda server: answers(f"{admin_urls[server.port]}/healthz/ready")
+    cluster = Cluster("ferrozone", servers, ready)
+    time.sleep(CLUSTER_SETTLE_SECONDS)
+    return cluster
 
 
 NGINX_CONF = """
@@ -296,24 +382,48 @@ def start_nginx(volume, binary):
     return Server("nginx", directory, command, port, lambda: listens(port))
 
 
-def start_minio(volume, binary):
+def start_minio(volume, binary, certificates=None):
     directory = volume.directory("minio")
     port = free_port()
     command = [str(binary), "server", str(directory), "--address", f"127.0.0.1:{port}"]
     command += ["--console-address", f"127.0.0.1:{free_port()}"]
-    environment = {
-        "MINIO_ROOT_USER": ACCESS_KEY,
-        "MINIO_ROOT_PASSWORD": SECRET_KEY,
-        "MINIO_CI_CD": "on",
-    }
-    return Server(
-        "minio",
-        directory,
-        command,
-        port,
-        lambda: answers(f"http://127.0.0.1:{port}/minio/health/cluster"),
-        environment,
-    )
+    scheme, authority = "http", None
+    if certificates:
+        command += ["--certs-dir", str(certificates)]
+        scheme, authority = "https", certificates / "public.crt"
+    ready = lambda: answers(f"{scheme}://127.0.0.1:{port}/minio/health/cluster", authority)
+    return Server("minio", directory, command, port, ready, MINIO_ENVIRONMENT)
+
+
+@functools.cache
+def isolate_network():
+    """Moves this process into a network namespace, and returns an address that it has there.
+    Inside a container, MinIO rejects peers with a loopback address.
+    """
+    address, new_network = "10.77.0.1", 0x40000000
+    if ctypes.CDLL(None, use_errno=True).unshare(new_network) != 0:
+        sys.exit(f"compare.py: no network namespace: {os.strerror(ctypes.get_errno())}")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
+    return address
+
+
+def start_minio_cluster(volume, binary, nodes):
+    """Starts nodes with one disk each. They do not use TLS."""
+    directory = volume.directory("minio")
+    address = isolate_network()
+    ports = [free_port() for _ in range(nodes)]
+    drives = [f"http://{address}:{port}{directory}/node{port}" for port in ports]
+    servers = []
+    for port in ports:
+        command = [str(binary), "server", *drives, "--address", f":{port}"]
+        command += ["--console-address", f"127.0.0.1:{free_port()}"]
+        servers.append(Server("minio", directory, command, port, lambda: True, MINIO_ENVIRONMENT))
+
+    ready = lambda server: answers(f"http://127.0.0.1:{server.port}/minio/health/cluster")
+    cluster = Cluster("minio", servers, ready)
+    time.sleep(CLUSTER_SETTLE_SECONDS)
+    return cluster
 
 
 def start_seaweedfs(volume, binary):
@@ -386,7 +496,17 @@ def start_garage(volume, binary):
 
 
 # Other stores, each measured if its program is given.
-STORES = {"minio": start_minio, "seaweedfs": start_seaweedfs, "garage": start_garage}
+STORES = {
+    "previous": start_ferrozone,
+    "minio": start_minio,
+    "seaweedfs": start_seaweedfs,
+    "garage": start_garage,
+}
+CLUSTERS = {
+    "ferrozone": start_ferrozone_cluster,
+    "previous": start_ferrozone_cluster,
+    "minio": start_minio_cluster,
+}
 
 
 def find_nginx():
@@ -463,7 +583,7 @@ def measure(arguments, server, operation, size, connections):
         "--duration",
         arguments.duration,
     ]
-    command += ["--endpoint", f"http://127.0.0.1:{server.port}", "--bucket", "compare"]
+    command += ["--endpoint", ",".join(server.endpoints()), "--bucket", "compare"]
     command += ["--payload", arguments.payload, "--server-pid", ",".join(map(str, server.pids()))]
     if operation == "put":
         command += ["--requests", str(requests)]
@@ -516,8 +636,7 @@ def run_cells(arguments, volume, starters):
                         except RuntimeError as error:
                             row = {"error": str(error)}
 
-                        shutil.rmtree(volume.path / name, ignore_errors=True)
-                        volume.settle()
+                        volume.clear()
                         if "error" in row:
                             say(f"  FAILED: {row['error']}")
                         results.setdefault((operation, size, connections), {}).setdefault(
@@ -531,11 +650,19 @@ def run_cells(arguments, volume, starters):
 
 
 def middle(rows):
-    """Returns the row with the median rate, or the first failed row if any round failed."""
+    """Returns the row with the median rate, or the first failed row if any round failed. It gets
+    the lowest and highest rate, the median CPU time and the peak memory of all rounds.
+    """
     failed = [row for row in rows if "error" in row]
     if failed:
         return failed[0]
-    return sorted(rows, key=lambda row: row["operations_per_s"])[(len(rows) - 1) // 2]
+    rows = sorted(rows, key=lambda row: row[RATE])
+    return {
+        **rows[(len(rows) - 1) // 2],
+        "spread": [rows[0][RATE], rows[-1][RATE]],
+        CPU: statistics.median_low(row[CPU] or 0 for row in rows),
+        "resident_mib": max(row["resident_mib"] for row in rows),
+    }
 
 
 # --- The report -----------------------------------------------------------------------------------
@@ -591,12 +718,13 @@ def ratio(row, other, field):
 
 def columns(row):
     if row is None:
-        return ["-"] * 4
+        return ["-"] * 5
     if "error" in row:
-        return ["FAILED", "-", "-", "-"]
-    latency = row["latency_ms"]
+        return ["FAILED", *["-"] * 4]
+    latency, digits = row["latency_ms"], 0 if row[RATE] >= 100 else 1
     return [
-        number(row["operations_per_s"], 0 if row["operations_per_s"] >= 100 else 1),
+        number(row[RATE], digits),
+        " to ".join(number(rate, digits) for rate in row["spread"]),
         number(row["mib_per_s"], 0 if row["mib_per_s"] >= 100 else 1),
         f"{latency['p50']:.2f} / {latency['p99']:.2f}",
         number(row["server_cpu_ms_per_operation"], 3),
@@ -604,7 +732,8 @@ def columns(row):
 
 
 def cell_table(results, names):
-    head = ["operation", "size", "clients", "server", "ops/s", "MiB/s", "p50 / p99 ms", "CPU ms/op"]
+    head = ["operation", "size", "clients", "server"]
+    head += ["ops/s", "spread", "MiB/s", "p50 / p99 ms", "CPU ms/op"]
     others = [name for name in names if name != "ferrozone"]
     if "ferrozone" in names and others:
         head += ["rate to ferrozone", "CPU to ferrozone"]
@@ -617,7 +746,7 @@ def cell_table(results, names):
         cell = [operation.upper(), show_size(size), str(connections)]
         for name in names:
             line = [*cell, name, *columns(by_name.get(name))]
-            if len(head) > 8:
+            if len(head) > 9:
                 fields = ("operations_per_s", "server_cpu_ms_per_operation")
                 line += [
                     ratio(by_name.get(name), by_name.get("ferrozone"), field) for field in fields
@@ -678,20 +807,28 @@ def plot(results, names):
     )
 
 
-CPU, RATE = "server_cpu_ms_per_operation", "operations_per_s"
 # Each has a cell, another server, a figure, and the wanted ratio of ours to that server's.
 AIMS = [
-    (("put", 4096, 64), "nginx", CPU, 2.0),
-    (("get", 4096, 64), "nginx", CPU, 2.0),
-    (("put", 4096, 1), "minio", RATE, 2.0),
-    (("put", 64 * MIB, 1), "minio", RATE, 1.2),
+    (("get", 4096, 64), "previous", CPU, 0.7),
+    (("put", 4096, 64), "previous", CPU, 0.8),
+    (("put", 4096, 1), "minio", RATE, 1.7),
+    *(
+        ((operation, mib * MIB, clients), "minio", RATE, 0.97)
+        for operation in ("put", "get")
+        for mib in (1, 8, 64)
+        for clients in (1, 64)
+    ),
+]
+CLUSTER_AIMS = [
+    (("put", 8 * MIB, 8), "minio", RATE, 0.9),
+    (("get", 8 * MIB, 8), "minio", RATE, 0.8),
 ]
 
 
-def aims(results):
+def aims(results, nodes):
     """Returns a table of the aims that this run has measured."""
     lines = ["| aim | wanted | measured | |", "| --- | ---: | ---: | --- |"]
-    for cell, other, field, wanted in AIMS:
+    for cell, other, field, wanted in AIMS if nodes == 1 else CLUSTER_AIMS:
         ours, theirs = (results.get(cell, {}).get(name, {}) for name in ("ferrozone", other))
         if any("error" in row or not row.get(field) for row in (ours, theirs)):
             continue
@@ -716,7 +853,7 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     lines += [f"- {name}: {versions[name]}; durability: {DURABILITY[name]}" for name in names]
     lines.append(
         f"- S3 requests are signed, payloads {arguments.payload}; nginx gets plain HTTP. "
-        f"{arguments.duration} a cell, {arguments.rounds} round(s); "
+        f"{arguments.duration} a cell, median of {arguments.rounds} alternating round(s); "
         "at least one object per connection. "
         "Objects read were just written and come from the page cache."
     )
@@ -733,7 +870,7 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     )
 
     lines += ["", *cell_table(results, names)]
-    table = aims(results)
+    table = aims(results, arguments.nodes)
     if table:
         lines += ["", *table]
 
@@ -761,12 +898,12 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     return "\n".join(lines) + "\n"
 
 
-def write_between_marks(path, text):
+def write_between_marks(path, text, nodes):
     """Writes the report between the marks of the file and keeps the rest. Without marks it replaces
     the whole file.
     """
     known = path.read_text() if path.exists() else ""
-    before, begin, rest = known.partition(MARK_BEGIN)
+    before, begin, rest = known.partition(MARK_BEGIN.format(nodes))
     _, end, after = rest.partition(MARK_END)
     if begin and end:
         text = f"{before}{begin}\n{text.strip()}\n{end}{after}"
@@ -775,7 +912,7 @@ def write_between_marks(path, text):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--binary", type=pathlib.Path, default=ROOT / "target/dist/ferrozone")
+    parser.add_argument("--binary", type=pathlib.Path, default=ROOT / "target/release/ferrozone")
     parser.add_argument("--bench-binary", type=pathlib.Path, help="load generator, if not --binary")
     parser.add_argument(
         "--servers",
@@ -789,6 +926,7 @@ def main():
     parser.add_argument("--plot", type=pathlib.Path, help="write a picture of the rates (SVG) here")
     parser.add_argument("--sizes", default="4KiB,64KiB,1MiB,64MiB")
     parser.add_argument("--connections", default="1,64")
+    parser.add_argument("--nodes", type=int, default=1, help="more than 1 measures clusters")
     parser.add_argument("--duration", default="10s")
     parser.add_argument("--rounds", type=int, default=1, help="repeat all cells; the median counts")
     parser.add_argument("--payload", choices=("signed", "unsigned"), default="signed")
@@ -809,6 +947,10 @@ def main():
     names = [name for name in ("ferrozone", "nginx") if name in arguments.servers.split(",")]
     if not names or set(arguments.servers.split(",")) - set(names):
         parser.error("--servers takes ferrozone, nginx or both")
+    if arguments.nodes > 1:
+        names = ["ferrozone"]
+        if arguments.seaweedfs or arguments.garage:
+            parser.error("--nodes compares only with --minio and --previous")
     if min(arguments.connections) < 1 or arguments.rounds < 1:
         parser.error("--connections and --rounds must be at least 1")
     if max(arguments.sizes) * max(arguments.connections) > CELL_BYTES_MAX:
@@ -819,7 +961,7 @@ def main():
         {arguments.binary} if "ferrozone" in names else set()
     ):
         if not os.access(binary, os.X_OK):
-            sys.exit(f"compare.py: {binary} is absent; run `cargo build --profile dist` first")
+            sys.exit(f"compare.py: {binary} is absent; run `cargo build --release` first")
 
     # Exit normally on SIGTERM, so that servers are stopped and the volume is unmounted.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -842,6 +984,11 @@ def main():
                 [str(binary), "version" if name == "seaweedfs" else "--version"]
             )
 
+    if arguments.nodes > 1:
+        for name in names:
+            binary = arguments.binary if name == "ferrozone" else getattr(arguments, name)
+            starters[name] = functools.partial(CLUSTERS[name], volume, binary, arguments.nodes)
+
     say("measuring the machine")
     baselines = {
         "md5": digest_rate("md5"),
@@ -853,7 +1000,7 @@ def main():
 
     text = report(arguments, machine_facts(volume), versions, baselines, results, names)
     if arguments.output:
-        write_between_marks(arguments.output, text)
+        write_between_marks(arguments.output, text, arguments.nodes)
     else:
         print(text)
 

@@ -534,10 +534,11 @@ def main():
     parser.add_argument("--minio", help="MinIO's program, which is then measured too")
     parser.add_argument("--dir", default="/dev/shm", help="where the data lies")
     parser.add_argument("--settle", type=float, default=8, help="seconds to wait after a start")
+    parser.add_argument("--rounds", type=int, default=1, help="repeat, with the stores in turn")
     arguments = parser.parse_args()
 
     ENVIRONMENT["MINIO_STORAGE_CLASS_STANDARD"] = "EC:2"
-    for kind in ["server", "minio"] if arguments.minio else ["server"]:
+    for kind in (["server", "minio"] if arguments.minio else ["server"]) * arguments.rounds:
         with tempfile.TemporaryDirectory(dir=arguments.dir) as base:
             RIGS[arguments.rig](arguments, kind, pathlib.Path(base))
 

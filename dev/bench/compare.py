@@ -66,8 +66,8 @@ BASELINE_BYTES = 2 * GIB
 DIGEST_BYTES = 512 * MIB
 START_SECONDS = 90
 STOP_SECONDS = 60
-# A new cluster adds voters and turns erasure coding on after its nodes are ready.
-CLUSTER_SETTLE_SECONDS = 15
+# A cluster with this many disks uses erasure coding.
+ERASURE_CODING_DISKS = 4
 
 # Garage takes only keys of this form.
 ACCESS_KEY, SECRET_KEY = "GK" + "b" * 24, "c" * 64
@@ -333,10 +333,23 @@ def start_ferrozone_cluster(volume, binary, nodes):
         servers.append(Server("ferrozone", directory, command, port, lambda: True, environment))
         admin_urls[port] = f"http://127.0.0.1:{admin_port}"
 
-    ready = lambda server: answers(f"{admin_urls[server.port]}/healthz/ready")
-    cluster = Cluster("ferrozone", servers, ready)
-    time.sleep(CLUSTER_SETTLE_SECONDS)
-    return cluster
+    def ready(server):
+        url = admin_urls[server.port]
+        if not answers(f"{url}/healthz/ready"):
+            return False
+        return nodes < ERASURE_CODING_DISKS or uses_erasure_coding(binary, url)
+
+    return Cluster("ferrozone", servers, ready)
+
+
+def uses_erasure_coding(binary, admin_url):
+    """Returns whether the cluster reports an erasure code for new data."""
+    command = [str(binary), "admin", "coding", "status", "--json", "--admin", admin_url]
+    keys = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+    result = subprocess.run(
+        command, env={**os.environ, **keys}, capture_output=True, text=True, check=False
+    )
+    return result.returncode == 0 and json.loads(result.stdout)["code"] is not None
 
 
 NGINX_CONF = """
@@ -421,9 +434,7 @@ def start_minio_cluster(volume, binary, nodes):
         servers.append(Server("minio", directory, command, port, lambda: True, MINIO_ENVIRONMENT))
 
     ready = lambda server: answers(f"http://127.0.0.1:{server.port}/minio/health/cluster")
-    cluster = Cluster("minio", servers, ready)
-    time.sleep(CLUSTER_SETTLE_SECONDS)
-    return cluster
+    return Cluster("minio", servers, ready)
 
 
 def start_seaweedfs(volume, binary):

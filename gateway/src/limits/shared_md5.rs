@@ -6,8 +6,8 @@
 //! alone is hashed batch by batch.
 //!
 //! MD5 is slower than the network, and the write of a block cannot begin before the block is full.
-//! So the hash may lag behind by some blocks, and catches up while the disks write. That takes no
-//! further memory, because the block and the hash share the bytes.
+//! So the hash may lag behind by some blocks, and catches up while the disks write. The bytes are
+//! not copied, but they stay in memory until they are hashed.
 //!
 //! Invariants:
 //! * No body waits for bytes of another one.
@@ -30,8 +30,8 @@ use tokio::sync::{Notify, Semaphore};
 use crate::limits::budget::guarded;
 use crate::protocol::error::S3Error;
 
-/// A thread takes no more of a body once it has this many bytes. They take it 2 ms, for which other
-/// bodies may have to wait.
+/// A thread takes no more of a body once it has this many bytes. Hashing them takes about 2 ms,
+/// during which other bodies may have to wait.
 const TURN_BYTES: usize = 1 << 20;
 
 /// The bodies whose MD5 is being computed.

@@ -39,8 +39,8 @@ impl fmt::Debug for Sha256 {
     }
 }
 
-/// An HMAC-SHA256 key whose two padded blocks are already hashed. That saves two of the five blocks
-/// of a SigV4 signature.
+/// An HMAC-SHA256 key whose two padded blocks are already hashed. That saves two SHA-256 blocks
+/// in each SigV4 signature.
 pub(crate) struct HmacKey(hmac::Key);
 
 impl HmacKey {

@@ -383,7 +383,7 @@ impl RowStore {
         self.health.as_ref().is_some_and(|health| health.has_damaged_rows())
     }
 
-    /// Reports a row that does not fit its checksum, before the caller can go on without that row.
+    /// Reports a row that fails its checksum, before the caller can continue without it.
     fn report(&self, error: &StoreError) {
         if let (Some(health), StoreError::Corrupt { .. }) = (&self.health, error) {
             health.found_damaged_rows(error);

@@ -27,7 +27,7 @@ use crate::resolver::Resolver;
 use crate::tls::{self, ClientTls};
 
 /// Maximum size of a connection's buffer in bytes. A node has dozens of connections, and each keeps
-/// its buffer. hyper's default is three times as large, and no faster.
+/// its buffer. hyper's default is three times as large.
 pub const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// Time between two keep-alive probes of TCP.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);

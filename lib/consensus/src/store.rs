@@ -32,7 +32,8 @@
 //!   the hash anew.
 //! * [`WriteBatch::rollback_entry`] leaves rows and hash as they were at
 //!   [`WriteBatch::begin_entry`].
-//! * Every redb transaction includes all committed batches, and the progress after the last one.
+//! * Every redb transaction includes all committed batches, and the progress after the last one. Only
+//!   the volatile transactions of [`RowStore::write_bulk`] hold a part of a batch.
 //!
 //! Not here: when a batch becomes durable (see `state`), what the rows mean (the state machine).
 
@@ -47,8 +48,8 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
-    WriteTransaction,
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, Savepoint,
+    TableDefinition, WriteTransaction,
 };
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
@@ -270,6 +271,39 @@ impl RowStore {
         Ok(WriteBatch::new(self, self.latest()?.layers, state_hash))
     }
 
+    /// Runs `change` in a batch of any size, commits it, and returns the new state hash. The batch
+    /// flushes itself to bound the memory of its writes, so the store must have no readers, and
+    /// `change` cannot roll back entries.
+    ///
+    /// It is still atomic. The flushes are volatile, so a crash loses them, and an error restores a
+    /// savepoint.
+    pub(crate) fn write_bulk(
+        &self,
+        state_hash: u128,
+        change: impl FnOnce(&mut WriteBatch<'_>) -> Result<(), StoreError>,
+    ) -> Result<u128, StoreError> {
+        self.flush()?;
+        let savepoint = self.begin_write(Persistence::Volatile)?.ephemeral_savepoint()?;
+
+        let mut batch = self.batch(state_hash)?.into_bulk();
+        if let Err(error) = change(&mut batch) {
+            drop(batch);
+            // This fails only if the file has failed, and then redb writes nothing more.
+            let _ = self.restore(&savepoint);
+            return Err(error);
+        }
+
+        let state_hash = batch.state_hash();
+        batch.commit(None);
+        Ok(state_hash)
+    }
+
+    fn restore(&self, savepoint: &Savepoint) -> Result<(), StoreError> {
+        let mut txn = self.begin_write(Persistence::Volatile)?;
+        txn.restore_savepoint(savepoint)?;
+        self.commit(txn)
+    }
+
     /// Begins a transaction that reads only what was flushed.
     pub(crate) fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
         Ok(self.db.read().as_ref().ok_or(StoreError::Closed)?.begin_read()?)
@@ -297,6 +331,11 @@ impl RowStore {
     ) -> Result<(), StoreError> {
         let txn = self.begin_flush(persistence)?;
         write(&txn)?;
+        self.commit(txn)
+    }
+
+    /// Commits a transaction, and starts an empty memtable on top of it.
+    fn commit(&self, txn: WriteTransaction) -> Result<(), StoreError> {
         txn.commit()?;
 
         // Until now, readers have seen the same rows in the old memtable.
@@ -307,8 +346,7 @@ impl RowStore {
         Ok(())
     }
 
-    /// Begins a transaction, and writes the memtable and the progress to it.
-    fn begin_flush(&self, persistence: Persistence) -> Result<WriteTransaction, StoreError> {
+    fn begin_write(&self, persistence: Persistence) -> Result<WriteTransaction, StoreError> {
         let mut txn = self.db.read().as_ref().ok_or(StoreError::Closed)?.begin_write()?;
         match persistence {
             Persistence::Durable => txn.set_quick_repair(true),
@@ -316,7 +354,12 @@ impl RowStore {
                 txn.set_durability(Durability::None).map_err(redb::Error::from)?;
             }
         }
+        Ok(txn)
+    }
 
+    /// Begins a transaction, and writes the memtable and the progress to it.
+    fn begin_flush(&self, persistence: Persistence) -> Result<WriteTransaction, StoreError> {
+        let txn = self.begin_write(persistence)?;
         let StoreVersion { layers, visible, progress } = self.latest()?;
         let memtable = layers.memtable.read();
         assert_eq!(memtable.writes().len(), visible, "no batch is open during a flush");

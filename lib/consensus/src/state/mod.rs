@@ -1,7 +1,7 @@
 //! The state file: the state machine's rows and the index up to which they are applied, in one redb
 //! database.
 //!
-//! Each transaction flushes whole apply batches (see `store`). It holds their rows, the applied index
+//! Each transaction of a running replica flushes whole apply batches (see `store`). It holds their rows, the applied index
 //! with its term, the state hash and the membership, so that these always match. Most transactions
 //! are not durable, because the log is. From time to time a *checkpoint* makes all of them durable.
 //! A start replays the log from there.
@@ -303,11 +303,10 @@ impl StateFile {
         progress: &mut AppliedProgress,
         change: impl FnOnce(&mut WriteBatch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut batch = self.batch(progress.state_hash)?;
-        batch.ignore_corrupt_keys();
-        change(&mut batch)?;
-        progress.state_hash = batch.state_hash();
-        batch.commit(None);
+        progress.state_hash = self.db.rows.write_bulk(progress.state_hash, |batch| {
+            batch.ignore_corrupt_keys();
+            change(batch)
+        })?;
 
         self.write_durably(|txn| {
             put_row(txn, IDENTITY, &identity_row(config, progress.level))?;
@@ -641,6 +640,7 @@ fn unusable(config: &StateConfig, error: StoreError) -> OpenError {
 
 #[cfg(test)]
 mod tests {
+    use redb::ReadableTableMetadata;
     use std::collections::BTreeMap;
     use std::ops::ControlFlow;
 
@@ -764,6 +764,61 @@ mod tests {
                 assert!(!view.contains(FRUIT, b"banana").unwrap());
             }
         }
+    }
+
+    /// Replaces "apple" with enough rows to flush the batch twice.
+    fn replace_apple(batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
+        batch.delete(FRUIT, b"apple")?;
+        (0..2500u32).try_for_each(|number| batch.put(FRUIT, &number.to_be_bytes(), &[7; 3500]))
+    }
+
+    fn assert_only_apple(state: StateFile, progress: AppliedProgress) {
+        let first = state.view().unwrap().seek(FRUIT, &[], None).unwrap();
+        assert_eq!(first.unwrap().0, b"apple");
+        assert_eq!(progress.state_hash, row_hash(FRUIT.name(), b"apple", b"value"));
+    }
+
+    #[test]
+    fn a_large_amendment_is_flushed_in_steps_and_committed_atomically() {
+        let disk = SimulatedDisk::new(64 << 20);
+        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        put(&state, "apple", 1);
+        state.checkpoint().unwrap();
+
+        let mut progress = get_progress(&state).unwrap();
+        let change = |batch: &mut WriteBatch<'_>| {
+            replace_apple(batch)?;
+            let flushed = state.db.rows.begin_read()?.open_table(FRUIT.definition())?.len()?;
+            assert!(flushed > 2000, "only {flushed} rows have left the memory");
+            assert!(batch.contains(FRUIT, &[0; 4])? && !batch.contains(FRUIT, b"apple")?);
+            after_crash(&disk, assert_only_apple);
+            Ok(())
+        };
+        state.amend(&config(&disk, TABLES), &mut progress, change).unwrap();
+        drop(state);
+
+        let mut rows = 0;
+        let state_hash = read_all_rows(&disk, &mut |_, _, _| rows += 1).unwrap();
+        assert_eq!((rows, state_hash), (2500, Some(progress.state_hash)));
+    }
+
+    #[test]
+    fn a_failed_amendment_changes_nothing() {
+        let disk = SimulatedDisk::new(64 << 20);
+        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        put(&state, "apple", 1);
+
+        let mut progress = get_progress(&state).unwrap();
+        let outcome = state.amend(&config(&disk, TABLES), &mut progress, |batch| {
+            replace_apple(batch)?;
+            Err(StoreError::Corrupt { table: FRUIT.name(), row_key: Vec::new() })
+        });
+        assert!(matches!(outcome, Err(StoreError::Corrupt { .. })));
+
+        // Closing makes all volatile transactions durable.
+        drop(state);
+        let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
+        assert_only_apple(state, progress);
     }
 
     #[test]

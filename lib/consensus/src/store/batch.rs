@@ -12,6 +12,9 @@ use crate::state::AppliedProgress;
 
 /// A batch sees all writes of the memtable, because it is the only writer.
 const ALL_WRITES: usize = usize::MAX;
+/// Memory of the memtable in bytes at which a bulk batch flushes it. Each flush copies pages that
+/// cannot be reused before the batch ends, so these flushes are larger than those of apply.
+const BULK_MEMORY_BYTES: usize = 4 << 20;
 
 /// The writes of an apply batch. Its reads see them. If it is dropped without a commit, they are
 /// rolled back.
@@ -26,6 +29,8 @@ pub struct WriteBatch<'s> {
     entry_start_hash: u128,
     /// Whether a row that is not found is also looked for under corrupt keys.
     checks_missing: bool,
+    /// Whether it flushes its own writes, to bound its memory. See [`RowStore::write_bulk`].
+    is_bulk: bool,
     scratch: Vec<u8>,
 }
 
@@ -40,8 +45,14 @@ impl<'s> WriteBatch<'s> {
             state_hash,
             entry_start_hash: state_hash,
             checks_missing: true,
+            is_bulk: false,
             scratch: Vec::with_capacity(512),
         }
+    }
+
+    pub(super) fn into_bulk(mut self) -> Self {
+        self.is_bulk = true;
+        self
     }
 
     /// Makes the batch treat a row with a corrupt key as missing. A recovery must not fail for it.
@@ -57,7 +68,7 @@ impl<'s> WriteBatch<'s> {
         self.subtract_row(table, row_key)?;
         self.state_hash = self.state_hash.wrapping_add(self.hash(table, row_key, value));
         self.layers.memtable.write().push(table, row_key, Change::Put(value.into()));
-        Ok(())
+        self.spill()
     }
 
     /// Deletes a row. Returns whether there was one.
@@ -68,6 +79,7 @@ impl<'s> WriteBatch<'s> {
         let exists = self.subtract_row(table, row_key)?;
         if exists {
             self.layers.memtable.write().push(table, row_key, Change::Delete);
+            self.spill()?;
         }
         Ok(exists)
     }
@@ -106,6 +118,7 @@ impl<'s> WriteBatch<'s> {
 
     /// Rolls back every write since [`WriteBatch::begin_entry`].
     pub fn rollback_entry(&mut self) {
+        assert!(!self.is_bulk, "a bulk batch may have flushed the entry's writes");
         self.layers.memtable.write().truncate(self.entry_start);
         self.state_hash = self.entry_start_hash;
     }
@@ -129,6 +142,20 @@ impl<'s> WriteBatch<'s> {
     pub(crate) fn commit(mut self, progress: Option<&AppliedProgress>) {
         self.batch_start = self.write_count();
         self.store.publish(self.batch_start, progress);
+    }
+
+    /// Flushes the writes of a bulk batch if they take too much memory.
+    fn spill(&mut self) -> Result<(), StoreError> {
+        if !self.is_bulk || self.layers.memtable.read().memory_bytes() < BULK_MEMORY_BYTES {
+            return Ok(());
+        }
+        self.batch_start = self.write_count();
+        self.store.publish(self.batch_start, None);
+        self.store.flush()?;
+
+        self.layers = self.store.latest()?.layers;
+        (self.batch_start, self.entry_start) = (0, 0);
+        Ok(())
     }
 
     fn write_count(&self) -> usize {

@@ -15,6 +15,8 @@ const WRITES_MAX: usize = 2048;
 const DELETIONS_MAX: usize = 256;
 /// Bytes of keys and values at which it is full.
 const BYTES_MAX: usize = 1 << 20;
+/// Approximate memory in bytes that a write takes in addition to its key and value.
+const WRITE_OVERHEAD_BYTES: usize = 150;
 
 /// What a write does to its row.
 #[derive(Clone)]
@@ -70,6 +72,11 @@ impl Memtable {
             || self.deletions >= DELETIONS_MAX
             || self.bytes >= BYTES_MAX
             || !self.discards.is_empty()
+    }
+
+    /// Returns approximately how many bytes of memory it takes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes + self.writes.len() * WRITE_OVERHEAD_BYTES
     }
 
     pub(super) fn push(&mut self, table: Table, row_key: &[u8], change: Change) {

@@ -30,8 +30,8 @@ pub(crate) struct BodyHasher {
 pub(crate) struct DigestValues {
     /// Number of bytes digested.
     pub(crate) length: u64,
-    /// MD5.
-    pub(crate) md5: [u8; 16],
+    /// MD5, if it is known yet. It must be if the request declares it or asks for it as a checksum.
+    pub(crate) md5: Option<[u8; 16]>,
     /// SHA-256, if it was computed.
     pub(crate) sha256: Option<[u8; 32]>,
     /// The checksums to store with the key: CRC64NVME, and that of the requested algorithm if it is
@@ -77,7 +77,7 @@ impl BodyHasher {
 
     /// Returns the digests with the body's MD5. SHA-256 becomes a stored checksum only if
     /// `plan.algorithm` names it.
-    pub(crate) fn finish(self, plan: DigestPlan, md5: [u8; 16]) -> DigestValues {
+    pub(crate) fn finish(self, plan: DigestPlan, md5: Option<[u8; 16]>) -> DigestValues {
         let sha256 = self.sha256.map(Sha256::finish);
         let mut checksums =
             vec![Checksum::full(ChecksumAlgorithm::Crc64Nvme, self.crc64.finalize().to_be_bytes())];
@@ -85,7 +85,7 @@ impl BodyHasher {
         let asked = plan.algorithm.filter(|algorithm| *algorithm != ChecksumAlgorithm::Crc64Nvme);
         checksums.extend(asked.map(|algorithm| {
             let value = match algorithm {
-                ChecksumAlgorithm::Md5 => Some(md5.to_vec()),
+                ChecksumAlgorithm::Md5 => md5.map(Vec::from),
                 ChecksumAlgorithm::Sha256 => sha256.map(Vec::from),
                 _ => self.other.map(Hasher::finish),
             };
@@ -110,7 +110,7 @@ mod tests {
 
             let md5: [u8; 16] =
                 Hasher::hash(ChecksumAlgorithm::Md5, b"123456789").try_into().unwrap();
-            let values = digests.finish(plan, md5);
+            let values = digests.finish(plan, Some(md5));
             let expected = Hasher::hash(algorithm, b"123456789");
             assert_eq!(values.checksum(algorithm).unwrap().value, expected, "{algorithm:?}");
         }

@@ -150,7 +150,7 @@ pub(crate) async fn store(
         OverwriteTarget::Part(upload, _) => Some(upload),
     };
     let options = StorageOptions { replication, data_key, upload };
-    let (blocks, values) = match body.length() {
+    let (blocks, md5, values) = match body.length() {
         Some(length) if length <= SMALL_BODY_BYTES => {
             store_small(context, &mut body, length as usize, declared, plan, options).await?
         }
@@ -161,7 +161,7 @@ pub(crate) async fn store(
         }
     };
 
-    let DigestValues { length: size, md5, checksums, .. } = values;
+    let DigestValues { length: size, checksums, .. } = values;
     context.update_log_fields(|log| log.size = Some(size));
     Ok(StoredBody { blocks, size, md5, checksums, algorithm: plan.algorithm })
 }
@@ -183,7 +183,7 @@ async fn store_small(
     declared: &DeclaredDigests,
     plan: DigestPlan,
     options: StorageOptions<'_>,
-) -> Result<(WrittenBlocks, DigestValues), S3Error> {
+) -> Result<(WrittenBlocks, [u8; 16], DigestValues), S3Error> {
     let memory = if options.data_key.is_some() { 2 * length } else { length };
     let _memory =
         context.gateway.upload_memory.short.reserve(&context.payer(), memory, memory).await?;
@@ -191,7 +191,8 @@ async fn store_small(
 
     let mut digests = BodyHasher::new(plan);
     digests.update(&data);
-    let values = digests.finish(plan, Md5::digest(&data).into());
+    let md5 = Md5::digest(&data).into();
+    let values = digests.finish(plan, Some(md5));
     verify_digests(context.caller.payload(), declared, &values, body)?;
 
     let data = options.data_key.map(|key| Encryptor::new(key).encrypt(&data)).unwrap_or(data);
@@ -206,7 +207,7 @@ async fn store_small(
         .writer
         .write_small(bucket, options.replication, ChunkRun::new(data))
         .await?;
-    Ok((blocks, values))
+    Ok((blocks, md5, values))
 }
 
 /// Waits for memory, and begins to store a body that is streamed. `source_bytes` is the memory that
@@ -247,7 +248,7 @@ async fn stream(
     declared: &DeclaredDigests,
     plan: DigestPlan,
     options: StorageOptions<'_>,
-) -> Result<(WrittenBlocks, DigestValues), S3Error> {
+) -> Result<(WrittenBlocks, [u8; 16], DigestValues), S3Error> {
     let mut sink = begin(context, length, 0, options).await?;
     let (mut digests, mut received) = (BodyHasher::new(plan), 0);
     while let Some(data) = sink.receive(body.next()).await? {
@@ -261,12 +262,12 @@ async fn stream(
 
     // Unless the request declares the MD5, it is completed while the last block is written.
     let declares_md5 = declared.md5.is_some() || plan.algorithm == Some(ChecksumAlgorithm::Md5);
-    let early_md5 = if declares_md5 { sink.md5().await? } else { [0; 16] };
+    let early_md5 = if declares_md5 { Some(sink.md5().await?) } else { None };
     let values = digests.finish(plan, early_md5);
     verify_digests(context.caller.payload(), declared, &values, body)?;
 
     let (blocks, md5) = sink.finish().await?;
-    Ok((blocks, DigestValues { md5, ..values }))
+    Ok((blocks, md5, values))
 }
 
 /// Stores bytes of another object. Computes new digests, because the copy has its own ETag and
@@ -290,7 +291,7 @@ pub(crate) async fn store_copy(
     drop(bytes);
 
     let (blocks, md5) = sink.finish().await?;
-    let DigestValues { length: size, checksums, .. } = digests.finish(plan, md5);
+    let DigestValues { length: size, checksums, .. } = digests.finish(plan, Some(md5));
     Ok(StoredBody { blocks, size, md5, checksums, algorithm })
 }
 
@@ -303,7 +304,7 @@ fn verify_digests(
     body: &RequestBody,
 ) -> Result<(), S3Error> {
     if let Some(claimed) = &declared.md5 {
-        declared.check_md5(claimed, &values.md5)?;
+        declared.check_md5(claimed, &values.md5.expect("a declared MD5 is awaited"))?;
     }
 
     if let (Some(hash), Some(sha256)) = (signed_hash(payload), &values.sha256) {

@@ -13,6 +13,7 @@ use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Policy,
     RequestProperties, Requester, UserIdentity, VerdictReason, WriteArguments, authorize, explain,
 };
+use http::header::{HeaderMap, HeaderValue, REFERER, USER_AGENT};
 use wire::om::{KeySettings, PolicyDialect};
 
 use crate::input::{SEPARATOR, split};
@@ -67,6 +68,10 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         principal: None,
     };
     let acl = auth::AclArguments { canned: Some("private"), ..Default::default() };
+    let headers: HeaderMap = [REFERER, USER_AGENT]
+        .into_iter()
+        .filter_map(|name| Some((name, HeaderValue::from_bytes(value).ok()?)))
+        .collect();
     let base = AccessQuery {
         requester: Requester::Anonymous,
         action: Action::GetObject,
@@ -80,8 +85,7 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         conditions: RequestProperties {
             address: Some(Ipv4Addr::new(192, 0, 2, 1).into()),
             time_ms: NOW_MS,
-            referer: Some(value),
-            user_agent: Some(value),
+            headers: Some(&headers),
             ..RequestProperties::default()
         },
     };

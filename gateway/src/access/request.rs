@@ -327,8 +327,7 @@ impl RequestContext {
             signature,
             payload: (signature.is_some() || *payload != PayloadMode::Unsigned)
                 .then(|| payload.text()),
-            referer: self.headers().get(REFERER).map(HeaderValue::as_bytes),
-            user_agent: self.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
+            headers: Some(self.headers()),
             region: Some(&self.gateway.config.region),
             head: Some(&self.parts),
         }

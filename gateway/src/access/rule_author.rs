@@ -121,8 +121,7 @@ impl AuthorRights {
             is_secure: self.author.is_secure,
             signature: Some(signature),
             payload: None,
-            referer: None,
-            user_agent: None,
+            headers: None,
             region: Some(&self.region),
             head: None,
         };

@@ -231,7 +231,14 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
 
 /// Sets `ETag`.
 pub(crate) fn set_etag(headers: &mut HeaderMap, etag: Etag) {
-    headers.insert(ETAG, ascii_value(format_args!("\"{etag}\"")));
+    let value = if etag.parts == 0 {
+        let mut quoted = [b'"'; 34];
+        quoted[1..33].copy_from_slice(&etag.hex_digits());
+        HeaderValue::from_bytes(&quoted).expect("hex digits are printable ASCII")
+    } else {
+        ascii_value(format_args!("\"{etag}\""))
+    };
+    headers.insert(ETAG, value);
 }
 
 /// Sets `Last-Modified`.

@@ -1,8 +1,9 @@
 //! A question to the authorizer: who wants to do what, and the facts that rules can refer to.
 //!
 //! A question has the parsed values that the operation acts on, so the authorizer cannot read a
-//! request differently than its handler does. Nothing is allowed because of the raw headers or the
-//! query. Only MinIO's reading of a policy sees them, and that only takes away.
+//! request differently than its handler does. Of the raw headers, only `Referer` and `User-Agent`
+//! can grant access. MinIO's reading of a policy also sees the others and the query, but it can only
+//! deny.
 //!
 //! Not here: the rules and the answer (see `authorize`).
 
@@ -188,10 +189,9 @@ pub struct RequestProperties<'a> {
     pub signature: Option<SignatureInfo>,
     /// How its body is protected, as [`PayloadMode::text`](crate::PayloadMode::text) says it.
     pub payload: Option<&'a str>,
-    /// The `Referer` header.
-    pub referer: Option<&'a [u8]>,
-    /// The `User-Agent` header.
-    pub user_agent: Option<&'a [u8]>,
+    /// The headers, for `aws:Referer` and `aws:UserAgent` only. Few policies use these keys, so they
+    /// are looked up on demand.
+    pub headers: Option<&'a http::HeaderMap>,
     /// The server's region. It is not that of the signature, which the client chooses.
     pub region: Option<&'a str>,
     /// The request as it was sent. Only MinIO's reading of a policy looks at it.

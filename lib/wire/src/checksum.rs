@@ -276,11 +276,9 @@ impl Etag {
         hex::decode_to_slice(digits, &mut md5).ok()?;
         Some(Self { md5, parts })
     }
-}
 
-impl fmt::Display for Etag {
-    /// Writes the ETag without quotes.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Returns the MD5 as lower-case hex digits in ASCII.
+    pub fn hex_digits(&self) -> [u8; 32] {
         const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
         let mut digits = [0; 32];
@@ -288,7 +286,14 @@ impl fmt::Display for Etag {
         for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(&self.md5) {
             *pair = [HEX_DIGITS[usize::from(byte >> 4)], HEX_DIGITS[usize::from(byte & 15)]];
         }
-        f.write_str(std::str::from_utf8(&digits).expect("hex digits are ASCII"))?;
+        digits
+    }
+}
+
+impl fmt::Display for Etag {
+    /// Writes the ETag without quotes.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(std::str::from_utf8(&self.hex_digits()).expect("hex digits are ASCII"))?;
         if self.parts > 0 { write!(f, "-{}", self.parts) } else { Ok(()) }
     }
 }

@@ -18,6 +18,7 @@
 //!
 //! Not here: how values are compared (see `condition`).
 
+use http::header::{REFERER, USER_AGENT};
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, DataKeyHolder, EntityKind, Permission, PrincipalKind, RetentionMode,
     WebIdentity, WriteCondition, account_id,
@@ -765,8 +766,8 @@ impl ConditionKey {
             RequestAttribute::EpochTime => {
                 ConditionValue::Number(seconds(conditions.time_ms) as f64)
             }
-            RequestAttribute::Referer => text(conditions.referer?),
-            RequestAttribute::UserAgent => text(conditions.user_agent?),
+            RequestAttribute::Referer => text(conditions.headers?.get(REFERER)?.as_bytes()),
+            RequestAttribute::UserAgent => text(conditions.headers?.get(USER_AGENT)?.as_bytes()),
             RequestAttribute::IfMatch => match writing.condition? {
                 WriteCondition::IfMatch(etag) => ConditionValue::Text(etag.to_string().into()),
                 WriteCondition::IfPresent

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use http::header::{HeaderMap, HeaderValue, REFERER, USER_AGENT};
 use wire::om::{
     DataKeyHolder, KeySettings, Permission, Retention, RetentionMode, StorageClass, WriteCondition,
 };
@@ -79,8 +80,10 @@ pub(crate) fn question(action: Action) -> AccessQuery<'static> {
                 signed_ms: Some(NOW_MS - 5_000),
             }),
             payload: Some("UNSIGNED-PAYLOAD"),
-            referer: Some(b"http://example.org/"),
-            user_agent: Some(b"curl"),
+            headers: Some(leak(HeaderMap::from_iter([
+                (REFERER, HeaderValue::from_static("http://example.org/")),
+                (USER_AGENT, HeaderValue::from_static("curl")),
+            ]))),
             region: Some("eu-west-1"),
             head: None,
         },

@@ -377,6 +377,9 @@ impl Case {
         };
         let canned = self.sent.get("s3:x-amz-acl").copied();
         let acl = auth::AclArguments { canned, ..Default::default() };
+        let referer =
+            self.sent.get("aws:Referer").map(|text| text.parse().expect("a header value"));
+        let headers = referer.map(|value| (http::header::REFERER, value)).into_iter().collect();
         let question = AccessQuery {
             requester: self.identity.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: self.action,
@@ -406,7 +409,7 @@ impl Case {
                 address: Some(self.address),
                 time_ms: self.time_ms,
                 is_secure: self.is_secure,
-                referer: self.sent.get("aws:Referer").map(|text| text.as_bytes()),
+                headers: Some(&headers),
                 ..RequestProperties::default()
             },
         };

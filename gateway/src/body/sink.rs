@@ -6,8 +6,12 @@
 //!
 //! A block gets its memory before it is read. If it has waited 100 ms for its client, it gives that
 //! back and is *parked*: it pays only for what has arrived, until it is full. If its payer may park
-//! no more, it is written early. While no other payer waits, a client that keeps up with the disks
-//! is not parked.
+//! no more, it is written early.
+//!
+//! Parking admits another upload, which helps only if the client is the bottleneck. If the disks or
+//! the CPUs are, all uploads become slower, more are parked, and memory grows for nothing. So while
+//! no other payer waits, a client that keeps up with the disks is not parked, and the time that an
+//! upload waits for a CPU is forgiven after each run.
 //!
 //! Invariants:
 //! * Only the first block can fail for lack of memory, so nothing has been written by then. It fails
@@ -22,6 +26,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use client::key_writer::{Block, BodyTarget, KeySink, WrittenBlocks};
+use futures_util::future::{Either, select};
+use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::block::Replication;
 use wire::chunk::ChunkRun;
@@ -97,7 +103,10 @@ struct OpenBlock {
 enum OpenMemory {
     Reserved {
         memory: BlockMemory,
+        /// How long it has waited for bytes, less what its client could afford.
         waited: Duration,
+        /// The part of that wait since the last run in which the bytes were only waiting for a CPU.
+        scheduling_delay: Duration,
     },
     /// The grant covers the runs.
     Parked(BudgetGrant),
@@ -159,15 +168,24 @@ impl<'a> BodySink<'a> {
     /// Waits for `next`, which receives the next bytes of the body.
     pub(crate) async fn receive<T>(&mut self, next: impl Future<Output = T>) -> T {
         let mut next = pin!(next);
-        if let Some(OpenBlock { memory: OpenMemory::Reserved { waited, .. }, .. }) = &mut self.block
+        if let Some(block) = &mut self.block
+            && let OpenMemory::Reserved { waited, scheduling_delay, .. } = &mut block.memory
         {
             // A client that always has one more byte ready would never meet the timeout.
             let (begun, left) = (Instant::now(), CLIENT_WAIT_MAX.saturating_sub(*waited));
-            if !left.is_zero()
-                && let Ok(received) = timeout(left, &mut next).await
-            {
-                *waited += begun.elapsed();
-                return received;
+            if !left.is_zero() {
+                // The connection reads its socket only between two polls of this future. So even
+                // bytes that have arrived wait until all other tasks have had their turn.
+                if let Either::Left((received, _)) = select(&mut next, pin!(yield_now())).await {
+                    let delay = begun.elapsed();
+                    *waited += delay;
+                    *scheduling_delay += delay;
+                    return received;
+                }
+                if let Ok(received) = timeout_at(begun + left, &mut next).await {
+                    *waited += begun.elapsed();
+                    return received;
+                }
             }
             self.park();
         }
@@ -254,7 +272,11 @@ impl<'a> BodySink<'a> {
         let left = if rest <= (usual + usual / 8) as u64 { rest as usize } else { usual };
 
         let (uploads, bytes) = (&gateway.upload_memory, with_parity(left, code));
-        let reserved = |memory| OpenMemory::Reserved { memory, waited: Duration::ZERO };
+        let reserved = |memory| OpenMemory::Reserved {
+            memory,
+            waited: Duration::ZERO,
+            scheduling_delay: Duration::ZERO,
+        };
         let (memory, admission) = if !is_first {
             (reserved(uploads.reserve(&self.payer, bytes).await), None)
         } else if self.rest.is_some() {
@@ -282,9 +304,11 @@ impl<'a> BodySink<'a> {
 
         let stored = self.encryptor.as_mut().map(|it| it.encrypt(&run)).unwrap_or(run);
         let is_paid = match &mut block.memory {
-            OpenMemory::Reserved { memory, waited } => {
-                // Parking a client that keeps up with the disks would only admit more uploads.
-                *waited = waited.saturating_sub(memory.affordable_wait(stored.len()));
+            OpenMemory::Reserved { memory, waited, scheduling_delay } => {
+                let scheduling_delay = std::mem::take(scheduling_delay);
+                if let Some(affordable) = memory.affordable_wait(stored.len()) {
+                    *waited = waited.saturating_sub(affordable + scheduling_delay);
+                }
                 true
             }
             OpenMemory::Parked(grant) => {
@@ -454,6 +478,28 @@ mod tests {
         let mut send = async || {
             for _ in 0..8 {
                 sink.receive(sleep(Duration::from_millis(20))).await;
+                sink.push(vec![0; RUN_CHUNKS * CHUNK_BYTES].into()).await.unwrap();
+            }
+            matches!(sink.block.as_ref().unwrap().memory, OpenMemory::Reserved { .. })
+        };
+        assert!(send().await);
+
+        let other = Payer::user("other");
+        let (_, has_kept) = tokio::join!(gateway.upload_memory.reserve(&other, 4 * BLOCK), send());
+        assert!(!has_kept);
+    }
+
+    #[tokio::test]
+    async fn waiting_for_a_cpu_parks_a_block_only_for_another_payer() {
+        let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
+        let (gateway, _) = gateway_with(config).await;
+        let mut sink = begin(&gateway, "fast").await.unwrap();
+        tokio::time::pause();
+
+        // Each run is ready at the next poll, which comes after other tasks have run for 70 ms.
+        let mut send = async || {
+            for _ in 0..8 {
+                sink.receive(tokio::time::advance(Duration::from_millis(70))).await;
                 sink.push(vec![0; RUN_CHUNKS * CHUNK_BYTES].into()).await.unwrap();
             }
             matches!(sink.block.as_ref().unwrap().memory, OpenMemory::Reserved { .. })

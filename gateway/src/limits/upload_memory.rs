@@ -248,17 +248,17 @@ impl LongUsage {
 impl BlockMemory {
     /// Returns how long a client may take for `bytes` of this block without keeping the disks
     /// waiting. If all clients are that fast, blocks spend at most half of their time arriving.
-    /// It is zero while another payer waits for memory.
-    pub(crate) fn affordable_wait(&self, bytes: usize) -> Duration {
-        let Self::Long(grant) = self else { return Duration::ZERO };
+    /// Returns None for a short block, and while another payer waits for memory.
+    pub(crate) fn affordable_wait(&self, bytes: usize) -> Option<Duration> {
+        let Self::Long(grant) = self else { return None };
         let is_other_payer = |(name, turn): (&QueueName, &Weak<_>)| {
             matches!(name.1, Queue::Group(_)) && *name != grant.queue && turn.strong_count() > 0
         };
         if grant.blocks.turns.lock().iter().any(is_other_payer) {
-            return Duration::ZERO;
+            return None;
         }
         let drain_time = grant.blocks.usage.lock().drain_time.min(ASSUMED_DRAIN_TIME);
-        drain_time.mul_f64(bytes.min(grant.bytes) as f64 / (2 * grant.bytes) as f64)
+        Some(drain_time.mul_f64(bytes.min(grant.bytes) as f64 / (2 * grant.bytes) as f64))
     }
 
     /// Records that a block of `bytes` is written from now on, until this is dropped.

@@ -354,13 +354,19 @@ def seconds_until(is_reached):
 
 
 class Hosts:
-    """Servers and their clients, each in a network namespace."""
+    """Servers and their clients, each in a network namespace.
 
-    def __init__(self, arguments, kind, base, stack, hosts=HOSTS):
+    `delay_ms` is the one-way delay between servers. It applies before they start, because TCP
+    remembers a connection's shortest round trip, and treats a longer one as congestion.
+    """
+
+    def __init__(self, arguments, kind, base, stack, hosts=HOSTS, delay_ms=0):
         self.arguments = arguments
         self.rig = base / base.name
         self.tell("up", len(hosts))
         stack.callback(self.tell, "down")
+        numbers = ",".join(map(str, hosts))
+        self.tell("delay", numbers, numbers, delay_ms)
 
         if kind == "server":
             voters, nodes = (",".join(map(address, part)) for part in (hosts[:3], hosts[3:]))
@@ -486,8 +492,7 @@ def measure_network(arguments, kind, base):
 def measure_distance(arguments, kind, base):
     """This has hosts of its own, because TCP would remember the losses of `measure_network`."""
     with contextlib.ExitStack() as stack:
-        hosts = Hosts(arguments, kind, base, stack)
-        hosts.tell("delay", ALL_HOSTS, ALL_HOSTS, 10)
+        hosts = Hosts(arguments, kind, base, stack, delay_ms=10)
         for operation in "put", "get":
             rate = hosts.bench(operation, 64, 1, "--duration", "6s", "--objects", 2)
             print(f"{kind}: {operation.upper()}, round trip 20 ms: {rate}", flush=True)

@@ -316,6 +316,38 @@ async fn users_sign_and_a_change_makes_old_knowledge_stale() {
     fixture.om.shutdown().await;
 }
 
+#[tokio::test]
+async fn repeated_lookups_notice_each_change_of_their_bucket() {
+    let dir = TempDir::new().unwrap();
+    let mut fixture = OmFixture::open(&dir, Arc::default()).await;
+    let first = fixture.create_bucket("first").await;
+    // The second lookup finds the bucket in the leader's cache.
+    let look_twice = async |fixture: &OmFixture, bucket: &BucketRef| {
+        let uncached = rejected(fixture.call(OmFixture::lookup(bucket, "x")).await);
+        assert_eq!(rejected(fixture.call(OmFixture::lookup(bucket, "x")).await), uncached);
+        uncached
+    };
+    assert_eq!(look_twice(&fixture, &first).await, Rejection::NoSuchKey);
+
+    let (context, kind) = (fixture.context(), ConfigKind::from_static("example"));
+    let put = PutBucketConfig { context, bucket: first.clone(), kind, document: ByteBuf::new() };
+    fixture.call(put).await.unwrap();
+    let Rejection::StaleBucket(changed) = look_twice(&fixture, &first).await else {
+        panic!("the old configuration was accepted")
+    };
+
+    // A lookup with the new configuration must not let the old one through.
+    let changed = bucket_ref(*changed);
+    assert_eq!(look_twice(&fixture, &changed).await, Rejection::NoSuchKey);
+    assert!(matches!(look_twice(&fixture, &first).await, Rejection::StaleBucket(_)));
+
+    let context = fixture.context();
+    let delete = DeleteBucket { context, bucket: changed.clone(), may_delete_snapshots: false };
+    fixture.call(delete).await.unwrap();
+    assert_eq!(look_twice(&fixture, &changed).await, Rejection::NoSuchBucket);
+    fixture.om.shutdown().await;
+}
+
 fn put_user(id: &str, access_key: &str, origin: KeyOrigin) -> PutUser {
     PutUser {
         user: user(id),

@@ -91,7 +91,8 @@ pub struct GatewayConfig {
     /// 30 s, so this is less.
     pub shutdown_deadline: Duration,
     /// Maximum size in bytes of the long blocks in memory. Short blocks may use half as much again,
-    /// and so may downloads, their read-ahead, and documents such as XML bodies and listings.
+    /// and so may downloads, and documents such as XML bodies and listings. Read-ahead may use the
+    /// same amount again.
     pub body_memory_bytes: usize,
     /// Maximum number of bytes that slow clients have sent and that wait until their blocks are full.
     pub slow_upload_bytes: usize,

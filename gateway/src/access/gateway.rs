@@ -115,7 +115,7 @@ impl Gateway {
 
         let upload_memory = UploadMemory::new(config.body_memory_bytes, config.slow_upload_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
-        let read_ahead_memory = Budget::new(config.body_memory_bytes / 2);
+        let read_ahead_memory = Budget::new(config.body_memory_bytes);
         let document_memory = Budget::new(config.body_memory_bytes / 2);
 
         // Start at a random number, so that request ids do not repeat after a restart.

@@ -26,6 +26,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use wire::limits::CHUNK_BYTES;
+use wire::segments::stored_bytes;
 use wire::status::{Failure, Status};
 
 use crate::access::gateway::Gateway;
@@ -57,7 +58,8 @@ pub(super) async fn open(
 ) -> Result<ResponseBody, S3Error> {
     let length = bytes.end - bytes.start;
     // The memory for a tiny object is part of the cost of its connection.
-    if length == size && size <= UNCHARGED_BYTES as u64 && reader.stored.known_blocks() == 1 {
+    let is_tiny = |block_bytes| block_bytes <= stored_bytes(UNCHARGED_BYTES as u64);
+    if length == size && reader.stored.sole_block_bytes().is_some_and(is_tiny) {
         let first = reader.next().await.map_err(CallError::Failed)?.unwrap_or_default();
         if first.len() as u64 == length {
             return Ok(ResponseBody::Whole(first));
@@ -69,7 +71,6 @@ pub(super) async fn open(
         gateway: context.gateway.clone(),
         payer: context.payer(),
         reader,
-        size,
         left: bytes,
         memory: None,
         list_memory: None,
@@ -86,11 +87,7 @@ pub(super) async fn open(
     let first = download.read().await.map_err(CallError::Failed)?;
     if download.left.is_empty() && first.len() <= UNCHARGED_BYTES {
         // A short range would keep the chunks around it in memory.
-        return Ok(ResponseBody::Whole(if length < size {
-            Bytes::copy_from_slice(&first)
-        } else {
-            first
-        }));
+        return Ok(ResponseBody::Whole(Bytes::copy_from_slice(&first)));
     }
 
     // The body is not polled while the client delays the head of the response, so no turn may be
@@ -111,8 +108,6 @@ struct Download {
     gateway: Arc<Gateway>,
     payer: Payer,
     reader: Box<ObjectReader>,
-    /// The size of the whole object in bytes.
-    size: u64,
     /// The bytes that have not been passed on.
     left: Range<u64>,
     /// The memory of a fast download. None for a slow one.
@@ -168,8 +163,10 @@ impl Download {
 
     /// Changes to the fast mode if there is memory for it.
     fn speed_up(&mut self) {
-        // Datanodes read whole chunks.
-        let wanted = (self.left.end - self.left.start + 2 * CHUNK_BYTES as u64).min(self.size);
+        // Datanodes read whole chunks, so a frame can keep more of its block in memory than it sends.
+        let chunks = self.left.end - self.left.start + 2 * CHUNK_BYTES as u64;
+        let wanted =
+            self.reader.stored.sole_block_bytes().map_or(chunks, |block| block.min(chunks));
         let [preferred, minimum] =
             [READ_AHEAD_BYTES, PIECES_BYTES].map(|most| wanted.min(most as u64) as usize);
         if let Some(memory) =

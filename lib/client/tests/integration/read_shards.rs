@@ -2,15 +2,19 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat};
+use client::key_reader::{KeyCursor, KeyReader};
 use client::stripe::{Descriptor, Stripe};
+use wire::block::{BlockEntry, ContainerLocation};
 use wire::chunk::ChunkRun;
 use wire::erasure::CodedContainer;
-use wire::ids::{BlockId, ContainerId, LocalId};
+use wire::ids::{BlockId, ContainerId, LocalId, WriteId};
+use wire::om::LayoutPage;
 use wire::status::{Failure, Status};
 
-use crate::cluster::{Cluster, Mode, location_of, read_token};
+use crate::cluster::{Cluster, Mode, bucket, location_of, page_of, read_token};
 
 /// A block on seven datanodes, of which three have parity.
 struct CodedBlock {
@@ -46,15 +50,35 @@ impl CodedBlock {
         blocks.get_mut(&self.block).unwrap().0[9] ^= piece + 1;
     }
 
-    /// Reads a range, and checks its bytes.
-    async fn read(&self, range: Range<u64>, decode_bytes: u64) -> Result<(), Failure> {
-        let BlockId { container, local } = self.block;
+    fn location(&self) -> ContainerLocation {
+        let container = self.block.container;
         let mut location = location_of(container, self.cluster.ids());
         location.coded = Some(CodedContainer { container, code: self.stripe.code });
         location.replicas.iter_mut().zip(0..).for_each(|(replica, index)| replica.index = index);
+        location
+    }
+
+    /// Returns a cursor over an object that consists of `count` times the bytes `range` of the block.
+    fn cursor(&self, range: Range<u64>, count: usize) -> KeyCursor {
+        let entry = BlockEntry {
+            block: self.block,
+            offset: range.start,
+            length: range.end - range.start,
+            block_length: self.stripe.length,
+            digest: self.descriptor.digest,
+        };
+        let page = page_of(&vec![entry; count], &[], u64::MAX);
+        let page = LayoutPage { locations: vec![self.location()], ..page };
+        let reader = KeyReader::new(self.cluster.session.clone(), self.cluster.datanodes.clone());
+        reader.cursor(bucket(), WriteId::default(), page, 0..entry.length * count as u64)
+    }
+
+    /// Reads a range, and checks its bytes.
+    async fn read(&self, range: Range<u64>, decode_bytes: u64) -> Result<(), Failure> {
+        let local = self.block.local;
         let sources = BlockSources {
             datanodes: self.cluster.datanodes.clone(),
-            location: Arc::new(location),
+            location: Arc::new(self.location()),
             token: read_token(self.block, self.stripe.length, u64::MAX),
         };
 
@@ -83,6 +107,35 @@ async fn any_range_is_read_with_up_to_three_shards_away() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_asks_for_more_memory_only_if_most_shards_are_distant() {
+    const LENGTH: u64 = 4 << 20;
+    let block = CodedBlock::new(LOCALS[1], LENGTH).await;
+    let delay = Duration::from_millis(20);
+
+    for (distant_count, should_grow) in [(0, false), (1, false), (6, true)] {
+        for (number, node) in block.cluster.nodes.iter().enumerate() {
+            node.set(if number < distant_count { Mode::Distant(delay) } else { Mode::Busy(delay) });
+        }
+        let mut cursor = block.cursor(0..LENGTH, 10);
+        cursor.set_memory(cursor.useful_memory());
+
+        let (mut read_bytes, mut has_asked) = (0, false);
+        while let Some(data) = cursor.next().await.unwrap() {
+            read_bytes += data.len() as u64;
+            has_asked |= cursor.missing_memory() > 0;
+        }
+        assert_eq!((read_bytes, has_asked), (10 * LENGTH, should_grow), "{distant_count} distant");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_part_of_a_block_reports_the_length_of_that_block() {
+    let block = CodedBlock::new(LOCALS[1], 900_001).await;
+    assert_eq!(block.cursor(65_000..66_000, 1).sole_block_bytes(), Some(900_001));
+    assert_eq!(block.cursor(65_000..66_000, 2).sole_block_bytes(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -83,7 +83,7 @@ DURABILITY = {
 
 
 # Marks around a part of docs/benchmarks.md that this program writes.
-MARK_BEGIN = "<!-- written by dev/bench/compare.py --nodes {} from here -->"
+MARK_BEGIN = "<!-- written by dev/bench/compare.py --section {} from here -->"
 MARK_END = "<!-- to here -->"
 
 
@@ -626,13 +626,11 @@ def run_cells(arguments, volume, starters):
     row}}.
     """
     results = {}
-    turn = 0
     for round_number in range(arguments.rounds):
+        names = list(starters)[:: -1 if round_number % 2 else 1]
         for size in arguments.sizes:
             for connections in arguments.connections:
                 for operation in ("put", "get"):
-                    names = list(starters) if turn % 2 == 0 else list(reversed(starters))
-                    turn += 1
                     for name in names:
                         say(
                             f"round {round_number + 1}: "
@@ -909,16 +907,14 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     return "\n".join(lines) + "\n"
 
 
-def write_between_marks(path, text, nodes):
-    """Writes the report between the marks of the file and keeps the rest. Without marks it replaces
-    the whole file.
+def write_between_marks(path, text, section):
+    """Writes the report between the marks of a section, and keeps the rest of the file. If the file
+    has no such section, it is appended.
     """
-    known = path.read_text() if path.exists() else ""
-    before, begin, rest = known.partition(MARK_BEGIN.format(nodes))
-    _, end, after = rest.partition(MARK_END)
-    if begin and end:
-        text = f"{before}{begin}\n{text.strip()}\n{end}{after}"
-    path.write_text(text)
+    known, begin = path.read_text() if path.exists() else "", MARK_BEGIN.format(section)
+    before, _, rest = known.partition(begin)
+    after = rest.partition(MARK_END)[2] or "\n"
+    path.write_text(f"{before}{begin}\n{text.strip()}\n{MARK_END}{after}")
 
 
 def main():
@@ -947,6 +943,7 @@ def main():
     parser.add_argument(
         "--output", type=pathlib.Path, help="write the Markdown here instead of to standard output"
     )
+    parser.add_argument("--section", default="results", help="the part of --output to replace")
     parser.add_argument("--json", type=pathlib.Path, help="write the raw rows here too")
     arguments = parser.parse_args()
 
@@ -1011,7 +1008,7 @@ def main():
 
     text = report(arguments, machine_facts(volume), versions, baselines, results, names)
     if arguments.output:
-        write_between_marks(arguments.output, text, arguments.nodes)
+        write_between_marks(arguments.output, text, arguments.section)
     else:
         print(text)
 

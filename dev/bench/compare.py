@@ -861,7 +861,8 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     lines += [f"- {fact}" for fact in volume_facts]
     lines += [f"- {name}: {versions[name]}; durability: {DURABILITY[name]}" for name in names]
     lines.append(
-        f"- S3 requests are signed, payloads {arguments.payload}; nginx gets plain HTTP. "
+        f"- S3 requests are signed, payloads {arguments.payload}"
+        f"{'; nginx gets plain HTTP' if 'nginx' in names else ''}. "
         f"{arguments.duration} a cell, median of {arguments.rounds} alternating round(s); "
         "at least one object per connection. "
         "Objects read were just written and come from the page cache."

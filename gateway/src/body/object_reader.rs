@@ -76,16 +76,6 @@ impl ObjectReader {
         self.stored.set_memory(READ_AHEAD_BYTES + granted);
     }
 
-    /// Enlarges the grant for read-ahead while more would be useful and its budget allows it.
-    fn grow_read_ahead(&mut self) {
-        let Some(grant) = &mut self.read_ahead else { return };
-        while let missing @ 1.. = self.stored.missing_memory()
-            && grant.try_grow(missing, 0)
-        {
-            self.stored.set_memory(READ_AHEAD_BYTES + grant.amount);
-        }
-    }
-
     /// Reads one small piece at a time from now on. Nothing may be under way (see [`Self::rewind`]).
     pub(crate) fn read_in_pieces(&mut self) {
         self.read_ahead = None;
@@ -94,7 +84,6 @@ impl ObjectReader {
 
     /// Returns the next bytes, or None at the end of the range.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
-        self.grow_read_ahead();
         let Some(decryptor) = &mut self.decryptor else { return self.stored.next().await };
         while let Some(data) = self.stored.next().await? {
             let plain = decryptor.add(data)?;

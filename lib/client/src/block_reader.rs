@@ -23,7 +23,6 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -257,17 +256,6 @@ impl BlockReader {
     pub(crate) fn is_local(&self) -> bool {
         let is_local = |at: &usize| self.sources.datanodes.is_local(self.replica(*at).datanode.id);
         self.stripe().is_none() && self.order.first().is_some_and(is_local)
-    }
-
-    /// Returns the median round-trip time to the shards, which one slow or dead node cannot move.
-    /// Returns None if the block is not erasure-coded.
-    pub(crate) fn shard_round_trip(&self) -> Option<Duration> {
-        self.stripe()?;
-        let BlockSources { datanodes, location, .. } = &self.sources;
-        let services = location.replicas.iter().filter_map(|it| datanodes.get(&it.datanode).ok());
-        let mut round_trips: Vec<Duration> = services.map(|it| it.round_trip()).collect();
-        round_trips.sort_unstable();
-        round_trips.get(round_trips.len() / 2).copied()
     }
 
     /// Returns the bytes `range` in parts. The range must be inside the block and not empty.

@@ -37,7 +37,6 @@ use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
 use smallvec::SmallVec;
-use tokio::time::Instant;
 use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
 use wire::datanode::READ_AHEAD_BYTES_MAX;
@@ -52,7 +51,6 @@ use wire::status::{Failure, Status};
 use crate::block_reader::{BlockReader, BlockSources, ReadOptions, recoverability};
 use crate::error::failure_of;
 use crate::metrics;
-use crate::read_ahead::{self, ReadAheadDepth};
 use crate::service::Datanodes;
 use crate::session::Session;
 
@@ -71,7 +69,7 @@ const WINDOW_BYTES: u64 = 8 * CHUNK;
 /// Size in bytes of the longest window of a replica. Nothing of a window is sent before its end.
 const REPLICA_WINDOW_BYTES: u64 = 4 * WINDOW_BYTES;
 /// The maximum number of windows under way.
-const WINDOWS_MAX: usize = read_ahead::DEPTH_MAX as usize;
+const WINDOWS_MAX: usize = 8;
 /// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
 /// slow.
 const TOKEN_RENEW_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS;
@@ -85,23 +83,12 @@ pub struct KeyReader {
     datanodes: Arc<Datanodes>,
     /// The containers whose locations were doubted lately.
     doubted: Mutex<BTreeSet<ContainerId>>,
-    depth: ReadAheadDepth,
 }
 
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        Arc::new(Self {
-            session,
-            datanodes,
-            doubted: Mutex::default(),
-            depth: ReadAheadDepth::new(),
-        })
-    }
-
-    /// Returns how many bytes of coded blocks a download should read at the same time.
-    fn coded_bytes_in_flight(&self) -> u64 {
-        self.depth.blocks() * READ_AHEAD_BYTES_MAX
+        Arc::new(Self { session, datanodes, doubted: Mutex::default() })
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -200,16 +187,6 @@ impl Window {
     async fn read(self) -> WindowOutcome {
         self.block.read(self.range, self.options).await
     }
-
-    /// Reads the window as one of several, and adjusts the depth of read-ahead by how long it took.
-    async fn read_ahead(self, reader: Arc<KeyReader>) -> WindowOutcome {
-        let (started, bytes) = (Instant::now(), self.range.end - self.range.start);
-        let parts = self.block.read(self.range, self.options).await?;
-        if let Some(round_trip) = self.block.shard_round_trip() {
-            reader.depth.record(bytes, started.elapsed(), round_trip);
-        }
-        Ok(parts)
-    }
 }
 
 /// A block entry and what is needed to read it.
@@ -259,29 +236,18 @@ impl KeyCursor {
         self.memory_bytes = bytes as u64;
     }
 
-    /// Returns how many bytes of memory would speed up the rest of the read if the datanodes are
-    /// close. That is at most three coded blocks, and 0 for replicas in this process.
+    /// Returns how many bytes of memory would speed up the rest of the read. That is at most three
+    /// coded blocks, and 0 for replicas in this process.
     pub fn useful_memory(&self) -> usize {
         let rest = self.end - self.position;
         let is_local =
             |replica: &ReplicaLocation| self.reader.datanodes.is_local(replica.datanode.id);
         let useful = |slice: &BlockSlice| match slice.location.coded {
-            Some(_) => rest.min(read_ahead::DEPTH_MIN * READ_AHEAD_BYTES_MAX),
+            Some(_) => rest.min(3 * READ_AHEAD_BYTES_MAX),
             None if slice.location.replicas.iter().any(is_local) => 0,
             None => rest.min(READ_AHEAD_BYTES_MAX),
         };
         self.slices.iter().map(useful).max().unwrap_or(0) as usize
-    }
-
-    /// Returns how many more bytes of memory the next windows could use, in steps of at most one
-    /// block. The need grows during a read of coded blocks if latency is its limit (see `read_ahead`).
-    pub fn missing_memory(&self) -> usize {
-        let is_coded = self.slices.front().is_some_and(|slice| slice.location.coded.is_some());
-        if !is_coded || !self.ready.is_empty() {
-            return 0;
-        }
-        let useful = self.reader.coded_bytes_in_flight().min(self.end - self.position);
-        useful.saturating_sub(self.memory_bytes).min(READ_AHEAD_BYTES_MAX) as usize
     }
 
     /// Ends the calls to datanodes, and frees what was read ahead. The next read begins at `position`.
@@ -355,8 +321,7 @@ impl KeyCursor {
             if self.windows.is_empty() && (start == self.end || !self.reads_ahead()) {
                 return window.read().await;
             }
-            let read = task::spawn(window.read_ahead(self.reader.clone()));
-            self.windows.push_back((start, AbortOnDropHandle::new(read)));
+            self.windows.push_back((start, AbortOnDropHandle::new(task::spawn(window.read()))));
         }
 
         // A caller that stops waiting must not lose the window.
@@ -391,12 +356,10 @@ impl KeyCursor {
         let third = (self.memory_bytes / 3 / CHUNK * CHUNK).max(WINDOW_BYTES);
         let (usual, memory_bytes) = match slice.location.coded {
             _ if !reads_ahead => (PIECE_BYTES, 0),
-            Some(_) => {
-                let fits = self.end - self.position <= self.memory_bytes;
-                let usual = if fits { self.memory_bytes } else { third };
-                let in_flight = self.memory_bytes.min(self.reader.coded_bytes_in_flight());
-                (usual.min(READ_AHEAD_BYTES_MAX), in_flight)
+            Some(_) if self.end - self.position <= self.memory_bytes => {
+                (READ_AHEAD_BYTES_MAX.min(self.memory_bytes), self.memory_bytes)
             }
+            Some(_) => (third.min(READ_AHEAD_BYTES_MAX), self.memory_bytes),
             None if block.is_local() => (WINDOW_BYTES, READ_AHEAD_BYTES as u64),
             None => (third.min(REPLICA_WINDOW_BYTES), self.memory_bytes),
         };

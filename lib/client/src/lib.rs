@@ -8,7 +8,6 @@
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all members of a pipeline.
 //!   `block_reader`: reads a range of one block, from replicas or shards.
-//!   `read_ahead`: how many coded blocks a download reads at the same time.
 //! * `health`: what this process knows of the health of datanodes.
 //! * `stripe`: the pieces of an erasure-coded block.
 //! * `load`: the work under way on each datanode.
@@ -31,7 +30,6 @@ pub mod key_writer;
 mod load;
 mod loans;
 mod metrics;
-mod read_ahead;
 pub mod relay;
 pub mod router;
 pub mod service;

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{FutureExt, Stream};
@@ -109,12 +108,6 @@ pub trait DatanodeService: Send + Sync + 'static {
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
         let message = format!("container {} cannot be copied from here yet", request.container);
         Err(Failure::new(Status::Internal, message))
-    }
-
-    /// Returns the recent round-trip time to this datanode. It is zero within a process, and before
-    /// the first call.
-    fn round_trip(&self) -> Duration {
-        Duration::ZERO
     }
 }
 

@@ -20,7 +20,6 @@
 //! replicas (`replica_stream`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
@@ -146,10 +145,6 @@ impl DatanodeStub {
 
 #[async_trait]
 impl DatanodeService for DatanodeStub {
-    fn round_trip(&self) -> Duration {
-        self.transport.round_trip(&self.peer)
-    }
-
     async fn write_block(
         &self,
         request: WriteBlock,

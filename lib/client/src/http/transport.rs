@@ -26,7 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 use platform::disk::is_process_error;
 use platform::task::{AbortOnDropHandle, Spawner};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::rustls;
 use wire::clock::{Clock, SystemClock, UnixMs};
 use wire::cluster_key::{ClusterKey, body_digest};
@@ -41,7 +41,6 @@ use super::frame::FrameReader;
 use super::tls::Tls;
 use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PROBE_PATH, RPC_DEADLINE, WRITE_DEADLINE};
 use crate::health::PROBES_MAX;
-use crate::read_ahead::RoundTrip;
 
 /// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
@@ -100,7 +99,6 @@ struct TransportPeer {
     probes: Semaphore,
     clock_off: metrics::Gauge,
     warned_ms: Mutex<UnixMs>,
-    round_trip: Mutex<RoundTrip>,
 }
 
 impl Transport {
@@ -176,7 +174,6 @@ impl Transport {
         *request.uri_mut() = uri;
         request.headers_mut().extend(signature);
 
-        let started = Instant::now();
         let response = self.pool().0.send(request);
         let response = match self.spawner.as_ref().filter(|_| platform::bulkhead::is_inside()) {
             None => response.await,
@@ -190,7 +187,6 @@ impl Transport {
             verify_response(&self.key, &nonce, response.status().as_u16(), response.headers());
         if let Some(head) = &head {
             self.compare_clocks(peer, &state, sent_ms, head.time_ms);
-            state.round_trip.lock().record(started, Instant::now());
         }
 
         match (response.status(), head) {
@@ -203,11 +199,6 @@ impl Transport {
             (StatusCode::OK, None) => Err(unsigned_response(peer)),
             (status, head) => Err(refused(peer, status, head.is_some(), response).await),
         }
-    }
-
-    /// Returns the recent round-trip time to `peer`, or zero if it has not answered a call yet.
-    pub(super) fn round_trip(&self, peer: &HostPort) -> Duration {
-        self.peer(peer).round_trip.lock().estimate()
     }
 
     fn pool(&self) -> MutexGuard<'_, (Pool, usize)> {
@@ -241,8 +232,7 @@ impl Transport {
         let clock_off = crate::metrics::peer_clock_off(peer);
         let (calls, probes) =
             (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PROBES_MAX as usize));
-        let (warned_ms, round_trip) = Default::default();
-        let state = Arc::new(TransportPeer { calls, probes, clock_off, warned_ms, round_trip });
+        let state = Arc::new(TransportPeer { calls, probes, clock_off, warned_ms: Mutex::new(0) });
         peers.insert(peer.clone(), state.clone());
         state
     }

@@ -292,18 +292,6 @@ async fn block_streams_both_ways() {
 }
 
 #[tokio::test]
-async fn a_stub_measures_its_round_trip() {
-    let server = Server::start(Arc::default()).await;
-    let datanode = server.datanode();
-    assert!(datanode.round_trip().is_zero());
-
-    let started = tokio::time::Instant::now();
-    assert!(datanode.read_block(read_request(2, 1)).await.is_err());
-    assert!(!datanode.round_trip().is_zero() && datanode.round_trip() <= started.elapsed());
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn small_block_takes_the_short_path() {
     let fake = Arc::new(FakeDatanode::default());
     let server = Server::start(fake.clone()).await;

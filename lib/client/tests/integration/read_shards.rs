@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat};
 use client::key_reader::{KeyCursor, KeyReader};
@@ -106,28 +105,6 @@ async fn any_range_is_read_with_up_to_three_shards_away() {
                 block.read(range, 8 << 20).await.unwrap();
             }
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_download_asks_for_more_memory_only_if_most_shards_are_distant() {
-    const LENGTH: u64 = 4 << 20;
-    let block = CodedBlock::new(LOCALS[1], LENGTH).await;
-    let delay = Duration::from_millis(20);
-
-    for (distant_count, should_grow) in [(0, false), (1, false), (6, true)] {
-        for (number, node) in block.cluster.nodes.iter().enumerate() {
-            node.set(if number < distant_count { Mode::Distant(delay) } else { Mode::Busy(delay) });
-        }
-        let mut cursor = block.cursor(0..LENGTH, 10);
-        cursor.set_memory(cursor.useful_memory());
-
-        let (mut read_bytes, mut has_asked) = (0, false);
-        while let Some(data) = cursor.next().await.unwrap() {
-            read_bytes += data.len() as u64;
-            has_asked |= cursor.missing_memory() > 0;
-        }
-        assert_eq!((read_bytes, has_asked), (10 * LENGTH, should_grow), "{distant_count} distant");
     }
 }
 

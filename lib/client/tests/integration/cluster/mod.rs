@@ -55,8 +55,6 @@ pub(crate) enum Mode {
     Busy(Duration),
     /// Like `Busy`, but its disk is twenty times slower than it was.
     Sick(Duration),
-    /// Is healthy, but each call takes a round trip of this length.
-    Distant(Duration),
     /// Refuses every write at once with this status.
     Refuses(Status),
     /// Acknowledges with a wrong digest.
@@ -94,7 +92,7 @@ impl MemoryDatanode {
     }
 
     async fn wait_in_queue(&self) {
-        if let Mode::Busy(wait) | Mode::Sick(wait) | Mode::Distant(wait) = self.mode() {
+        if let Mode::Busy(wait) | Mode::Sick(wait) = self.mode() {
             sleep(wait).await;
         }
     }
@@ -182,13 +180,6 @@ impl DatanodeService for MemoryDatanode {
         body: ChunkRun,
     ) -> Result<BlockReceipt, Failure> {
         self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await
-    }
-
-    fn round_trip(&self) -> Duration {
-        match self.mode() {
-            Mode::Distant(round_trip) => round_trip,
-            _ => Duration::ZERO,
-        }
     }
 
     async fn probe(&self) -> Result<ProbedDisks, Failure> {

@@ -90,9 +90,6 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// Hints that exactly this range will be read soon, so that the system may fetch it at once.
     fn start_reading(&self, _range: Range<u64>) {}
 
-    /// Hints that this synced range will not be read soon, so that the system may reuse its memory.
-    fn release_cache(&self, _range: Range<u64>) {}
-
     /// Returns whether the file has no name any more, so that closing it destroys it.
     fn is_unlinked(&self) -> io::Result<bool> {
         Ok(false)
@@ -511,10 +508,6 @@ impl BlockFile for SystemFile {
 
     fn sync_all(&self) -> io::Result<()> {
         system::sync_all(&self.file)
-    }
-
-    fn release_cache(&self, range: Range<u64>) {
-        return_on_linux!(linux::release_cache(&self.file, range));
     }
 
     fn drop_cached(&self, end: u64) -> io::Result<()> {

@@ -308,10 +308,6 @@ impl BlockFile for Handle<dyn BlockFile> {
         self.sync(BlockFile::sync_all)
     }
 
-    fn release_cache(&self, range: Range<u64>) {
-        self.hint(|file| file.release_cache(range));
-    }
-
     fn drop_cached(&self, end: u64) -> io::Result<()> {
         self.call(|file| file.drop_cached(end))
     }

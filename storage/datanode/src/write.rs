@@ -20,13 +20,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::service::ChunkStream;
-use client::stripe::{Stripe, length_of};
+use client::stripe::length_of;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wire::chunk::{BlockDigest, ChunkRun, chunk_crc};
 use wire::datanode::{BlockReceipt, WriteBlock};
-use wire::erasure::Shard;
 use wire::health::{PROBE_INTERVAL, PROGRESS_TIMEOUT};
 use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::status::{Failure, Status};
@@ -161,22 +160,8 @@ pub(crate) async fn write_stream(
             }
         };
         let (wait, _client) = (Arc::new(disk.load.begin_wait()), disk.share.begin_client_wait(0));
-        let extent = writer.reservation.offset..writer.reservation.offset + writer.reservation.size;
-        let receipt = commit(writer.reservation, request.length, digest, permits, wait).await?;
-        if is_parity(&request) {
-            // It is read only after a failure, and would displace data from the page cache.
-            platform::task::spawn_blocking(move || writer.file.release_cache(extent));
-        }
-        return Ok(receipt);
+        return commit(writer.reservation, request.length, digest, permits, wait).await;
     }
-}
-
-/// Returns whether a write is a parity piece of an erasure-coded block.
-fn is_parity(request: &WriteBlock) -> bool {
-    request.shard.is_some_and(|Shard { code, index, .. }| {
-        let stripe = Stripe { code, local: request.block.local, length: request.length };
-        stripe.piece_in(index) >= code.data()
-    })
 }
 
 /// Adds runs until they have at least `bytes`. It can be cancelled.

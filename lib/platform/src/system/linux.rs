@@ -149,14 +149,6 @@ pub(crate) fn start_writeback(file: &File, offset: u64, length: u64) {
     let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::DontNeed);
 }
 
-/// Like [`drop_cached`], but keeps all pages outside the range, and so some inside it.
-pub(crate) fn release_cache(file: &File, range: Range<u64>) {
-    if let Some(length) = NonZeroU64::new(range.end - range.start) {
-        // It is only a hint.
-        let _ = fadvise(file, range.start, Some(length), Advice::DontNeed);
-    }
-}
-
 /// Drops the clean pages of a range from the cache. A file system that lives in memory keeps them.
 pub(crate) fn drop_cached(file: &File, range: Range<u64>) -> io::Result<()> {
     // Only folios that lie wholly in the range are dropped. A length of None means all the rest.

@@ -50,7 +50,7 @@ use super::frame::{
 };
 use super::replica_stream::{pieces_of, replica_of};
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
-use super::transport::{Transport, VerifiedResponse, in_parts};
+use super::transport::{Traffic, Transport, VerifiedResponse, in_parts};
 use super::upload::{UploadTarget, next_run};
 use super::{
     BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PROBE_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,
@@ -96,11 +96,16 @@ impl DatanodeStub {
 
     /// Sends a request and returns the streamed response. Reads have no effect, so any failed one
     /// may be tried again.
-    async fn send_request(&self, path: &str, message: Bytes) -> Result<VerifiedResponse, Failure> {
+    async fn send_request(
+        &self,
+        traffic: Traffic,
+        path: &str,
+        message: Bytes,
+    ) -> Result<VerifiedResponse, Failure> {
         let body = http_client::full(encode_head(&message));
         let digest = body_digest(&message);
         let target = self.target(path);
-        let sent = self.transport.send(&self.peer, Method::POST, &target, &digest, body);
+        let sent = self.transport.send(&self.peer, traffic, Method::POST, &target, &digest, body);
         let reply = timeout(READ_IDLE_DEADLINE, sent)
             .await
             .map_err(|_| self.timed_out())
@@ -130,8 +135,10 @@ impl DatanodeStub {
         let digest = body_digest(&message);
         let exchange = async {
             let (target, body) = (self.target(WRITE_PATH), in_parts(body));
-            let reply =
-                self.transport.send(&self.peer, Method::PUT, &target, &digest, body).await?;
+            let reply = self
+                .transport
+                .send(&self.peer, Traffic::Calls, Method::PUT, &target, &digest, body)
+                .await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
         let bytes = timeout(WRITE_DEADLINE, exchange).await.map_err(|_| self.timed_out())??;
@@ -183,7 +190,10 @@ impl DatanodeService for DatanodeStub {
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        let mut frames = self.send_request(READ_PATH, request.encode().into()).await?.frames();
+        let is_long = request.length > CHUNK_RUN_BYTES_MAX as u64;
+        let traffic = if is_long { Traffic::BulkDownload } else { Traffic::Calls };
+        let response = self.send_request(traffic, READ_PATH, request.encode().into()).await?;
+        let mut frames = response.frames();
         let first = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
         let rest = stream::try_unfold(frames, |mut frames| async move {
             let run = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
@@ -196,15 +206,17 @@ impl DatanodeService for DatanodeStub {
     }
 
     async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        let reply = self.send_request(PROBE_PATH, Probe::default().encode().into()).await?;
+        let probe = Probe::default().encode().into();
+        let reply = self.send_request(Traffic::Calls, PROBE_PATH, probe).await?;
         let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
         let reply = decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??);
         only_failure(reply).map(|reply: ProbeReply| reply.disks)
     }
 
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let frames = self.send_request(REPLICA_PATH, request.encode().into()).await?.frames();
-        replica_of(request.container, frames).await
+        let message = request.encode().into();
+        let response = self.send_request(Traffic::BulkDownload, REPLICA_PATH, message).await?;
+        replica_of(request.container, response.frames()).await
     }
 }
 

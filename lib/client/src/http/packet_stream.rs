@@ -43,7 +43,7 @@ use super::frame::{
     put_signed,
 };
 use super::serve::ListenerStop;
-use super::transport::Transport;
+use super::transport::{Traffic, Transport};
 use super::upload::{BodyPiece, channel_body};
 use super::{BODY_IDLE_DEADLINE, CONNECT_DEADLINE, IDLE_TIMEOUT};
 
@@ -139,7 +139,8 @@ impl Transport {
         let sent = AtomicU64::new(signer.count);
         let watch = async {
             let (begun, digest) = (Instant::now(), body_digest(&stream_id));
-            let opened = self.send(peer, Method::POST, path, &digest, channel_body(body));
+            let opened =
+                self.send(peer, Traffic::Calls, Method::POST, path, &digest, channel_body(body));
             let response = timeout(OPEN_DEADLINE, opened).await.map_err(|_| silent(peer))??;
             let checker = FrameSigner::new(self.key(), ACKNOWLEDGEMENT, &stream_id);
 

@@ -29,7 +29,7 @@ use wire::status::{Failure, Status};
 
 use super::auth::Verifier;
 use super::exchange::RpcExchange;
-use super::transport::Transport;
+use super::transport::{Traffic, Transport};
 use super::{
     GATEWAY_PATH, NODE_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH,
 };
@@ -272,7 +272,14 @@ async fn exchange(
     let exchange = async {
         let digest = body_digest(&request);
         let response = transport
-            .send(peer, Method::POST, path, &digest, http_client::full(Bytes::from(request)))
+            .send(
+                peer,
+                Traffic::Calls,
+                Method::POST,
+                path,
+                &digest,
+                http_client::full(Bytes::from(request)),
+            )
             .await?;
         response.collect(RPC_BYTES_MAX).await
     };

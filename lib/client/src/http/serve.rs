@@ -39,7 +39,7 @@ use super::user_slots::{UserSlot, UserSlots};
 
 /// Maximum number of authenticated connections of an internal listener when its pending list is
 /// full.
-const CONNECTIONS_MAX: usize = 1024;
+const CONNECTIONS_MAX: usize = 2048;
 /// Maximum number of connections in the pending list of an internal listener. That is twice as many
 /// calls as one process makes to another at once (`CALLS_PER_PEER_MAX`).
 const PENDING_MAX: usize = 1024;

@@ -1,6 +1,11 @@
 //! The calling side of a call: pools connections and limits their number, signs calls, checks
 //! answers and classifies failures.
 //!
+//! Each [`Traffic`] class has its own connections. TCP sizes its windows per connection and direction
+//! by past use, and shrinks them during a pause. In a shared pool, a block would often get a
+//! connection that has carried only short calls or data in the other direction, and would need many
+//! round trips to open its window. At 20 ms per round trip, that cost a third of a download's rate.
+//!
 //! Invariants:
 //! * A reply without a valid signature is never accepted. The call then fails with `Unknown`.
 //! * A peer that does not answer delays only the calls to itself.
@@ -45,9 +50,11 @@ use crate::health::PROBES_MAX;
 /// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
 const CALLS_PER_PEER_MAX: usize = 512;
-/// Maximum number of idle connections kept per peer. Each one takes a place at the peer's listener,
-/// which all processes share.
+/// Maximum number of idle connections kept per peer for [`Traffic::Calls`]. Each one takes a place at
+/// the peer's listener, which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
+/// The same for each direction of bulk transfers, whose concurrency is limited by their memory.
+const IDLE_BULK_PER_PEER_MAX: usize = 16;
 /// How long sent data may stay unacknowledged, and a connection silent before it is probed. Without
 /// this, a connection to a dead host would wait forever. It also ends a connection whose receiver
 /// does not read, so it must be as long as a block may wait for a busy disk.
@@ -79,11 +86,47 @@ impl TransportConfig {
     }
 }
 
+/// The class of a call, which selects its pool of connections.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Traffic {
+    /// Messages, and blocks of up to 1 MiB.
+    Calls,
+    /// Long request bodies.
+    BulkUpload,
+    /// Long response bodies.
+    BulkDownload,
+}
+
+/// The connections of a [`Transport`].
+struct Pools {
+    calls: Pool,
+    uploads: Pool,
+    downloads: Pool,
+    /// The number of retired cluster keys when the pools were created.
+    retired_keys: usize,
+}
+
+impl Pools {
+    fn new(config: &PoolConfig, retired_keys: usize) -> Self {
+        let bulk = || {
+            Pool::new(PoolConfig { idle_per_host_max: IDLE_BULK_PER_PEER_MAX, ..config.clone() })
+        };
+        Self { calls: Pool::new(config.clone()), uploads: bulk(), downloads: bulk(), retired_keys }
+    }
+
+    fn of(&self, traffic: Traffic) -> &Pool {
+        match traffic {
+            Traffic::Calls => &self.calls,
+            Traffic::BulkUpload => &self.uploads,
+            Traffic::BulkDownload => &self.downloads,
+        }
+    }
+}
+
 /// Makes calls to other processes of the cluster. A process has only one, which all stubs share.
 pub struct Transport {
     pool_config: PoolConfig,
-    /// The connections, and the number of retired cluster keys when they were begun.
-    pool: Mutex<(Pool, usize)>,
+    pools: Mutex<Pools>,
     /// Where it was made. Calls from a bulkhead use their connections there.
     spawner: Option<Spawner>,
     scheme: Scheme,
@@ -120,7 +163,7 @@ impl Transport {
 
         let node = auth::name_in_header(&config.node);
         Arc::new(Self {
-            pool: Mutex::new((Pool::new(pool_config.clone()), config.key.retired_count())),
+            pools: Mutex::new(Pools::new(&pool_config, config.key.retired_count())),
             pool_config,
             spawner: Spawner::try_current(),
             scheme,
@@ -136,6 +179,7 @@ impl Transport {
     pub(crate) async fn send(
         &self,
         peer: &HostPort,
+        traffic: Traffic,
         method: Method,
         target: &str,
         digest: &BodyDigest,
@@ -174,7 +218,7 @@ impl Transport {
         *request.uri_mut() = uri;
         request.headers_mut().extend(signature);
 
-        let response = self.pool().0.send(request);
+        let response = self.pools().of(traffic).send(request);
         let response = match self.spawner.as_ref().filter(|_| platform::bulkhead::is_inside()) {
             None => response.await,
             Some(spawner) => {
@@ -201,13 +245,13 @@ impl Transport {
         }
     }
 
-    fn pool(&self) -> MutexGuard<'_, (Pool, usize)> {
+    fn pools(&self) -> MutexGuard<'_, Pools> {
         // A node that was locked out by a rotation would read the calls on its old connections.
-        let (retired, mut pool) = (self.key.retired_count(), self.pool.lock());
-        if pool.1 < retired {
-            *pool = (Pool::new(self.pool_config.clone()), retired);
+        let (retired_keys, mut pools) = (self.key.retired_count(), self.pools.lock());
+        if pools.retired_keys < retired_keys {
+            *pools = Pools::new(&self.pool_config, retired_keys);
         }
-        pool
+        pools
     }
 
     pub(super) fn key(&self) -> &ClusterKey {

@@ -45,7 +45,7 @@ use super::frame::{
     Frame, FrameReader, MESSAGE_BYTES_MAX, encode_end, encode_head, encode_receipt, encode_run_head,
 };
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
-use super::transport::Transport;
+use super::transport::{Traffic, Transport};
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE, WRITE_DEADLINE};
 use crate::service::{CallError, ChunkStream};
 
@@ -113,8 +113,14 @@ impl Transport {
         let (pieces, received) = mpsc::channel(PIECES_MAX);
         let digest = body_digest(&head);
         pieces.try_send(Ok(encode_head(&head))).expect("the channel is empty");
-        let sent =
-            self.send(peer, target.method.clone(), target.path, &digest, channel_body(received));
+        let sent = self.send(
+            peer,
+            Traffic::BulkUpload,
+            target.method.clone(),
+            target.path,
+            &digest,
+            channel_body(received),
+        );
         let mut sent = pin!(maybe_done(sent));
         if !target.is_eager {
             timeout(WRITE_DEADLINE, &mut sent).await.map_err(|_| late())?;

@@ -292,6 +292,42 @@ async fn block_streams_both_ways() {
 }
 
 #[tokio::test]
+async fn uploads_downloads_and_short_calls_each_reuse_their_own_connection() {
+    let server = Server::start(Arc::default()).await;
+
+    // A proxy counts the connections.
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let datanode = DatanodeStub::new(Transport::new(key(1)), proxy.local_addr().unwrap().into());
+    let (connections, target) = (Arc::new(AtomicU64::new(0)), server.peer.to_string());
+    let accepted = connections.clone();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = proxy.accept().await {
+            accepted.fetch_add(1, Ordering::SeqCst);
+            let mut server = TcpStream::connect(&target).await.unwrap();
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut server).await },
+            );
+        }
+    });
+
+    // A connection returns to its pool shortly after its response has ended.
+    let settled_count = async || {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        connections.load(Ordering::SeqCst)
+    };
+    let length = total(&runs());
+    for expected in [[1, 2, 3], [3, 3, 3]] {
+        let source = body(runs().into_iter().map(Ok).collect());
+        datanode.write_block(write_request(length), source).await.unwrap();
+        let after_upload = settled_count().await;
+        datanode.read_block(read_request(1, length)).await.unwrap().count().await;
+        let after_download = settled_count().await;
+        datanode.read_block(read_request(1, 1000)).await.unwrap().count().await;
+        assert_eq!([after_upload, after_download, settled_count().await], expected);
+    }
+}
+
+#[tokio::test]
 async fn small_block_takes_the_short_path() {
     let fake = Arc::new(FakeDatanode::default());
     let server = Server::start(fake.clone()).await;

@@ -9,6 +9,8 @@
 //!   a chunk has another CRC than the block had --> again, without each shard that it came from
 //! ```
 //!
+//! A read of a whole block uses parity in this process instead of fetching as much remote data.
+//!
 //! Invariant: every byte that is returned has the CRC that the gateway computed when it wrote the
 //! block. A replica's datanode checks the list of these CRCs against the block's digest. For pieces,
 //! that list is the descriptor, which is checked here.
@@ -16,7 +18,7 @@
 //! Not here: the layout of pieces (`stripe`), reading ahead and asking OM for new locations
 //! (`key_reader`), who is suspected (`health`).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
@@ -254,8 +256,11 @@ impl BlockReader {
 
     /// Whether the block is read from a replica in this process.
     pub(crate) fn is_local(&self) -> bool {
-        let is_local = |at: &usize| self.sources.datanodes.is_local(self.replica(*at).datanode.id);
-        self.stripe().is_none() && self.order.first().is_some_and(is_local)
+        self.stripe().is_none() && self.order.first().is_some_and(|at| self.is_local_replica(*at))
+    }
+
+    fn is_local_replica(&self, replica: usize) -> bool {
+        self.sources.datanodes.is_local(self.replica(replica).datanode.id)
     }
 
     /// Returns the bytes `range` in parts. The range must be inside the block and not empty.
@@ -309,15 +314,26 @@ impl BlockReader {
         retries_damaged: bool,
     ) -> Result<Vec<Bytes>, ReadError> {
         let (mut left_out, mut untried) = (Vec::new(), VecDeque::new());
-        for _ in 0..SEARCH_READS_MAX {
+        for attempt in 0..SEARCH_READS_MAX {
             let mut read = RangeRead::new(self, chunks.clone(), options, retries_damaged);
             read.candidates.retain(|(replica, _)| !left_out.contains(replica));
+            if attempt == 0 {
+                read.replaced = read.pieces_replaced_by_local_parity();
+            }
+            let uses_local_parity = !read.replaced.is_empty();
+
             match read.run().await {
                 Ok(Ok(parts)) => {
                     for replica in left_out {
                         self.note_failure(replica, self.sources.wrong_bytes(self.local));
                     }
                     return Ok(parts);
+                }
+                // Every input of a decoded chunk is a suspect, so the search is shorter without it.
+                Ok(Err(_)) if uses_local_parity => {
+                    let block = self.sources.block(self.local);
+                    tracing::warn!(%block, "checksum mismatch; retrying without local parity");
+                    untried.push_back(Vec::new());
                 }
                 Ok(Err(suspects)) => {
                     untried.extend(suspects.iter().map(|it| [&left_out[..], &[*it]].concat()));
@@ -474,6 +490,8 @@ struct RangeRead<'a> {
     chunks: Range<u64>,
     /// The rows that hold them, in order.
     wanted: SmallVec<[PieceRows; 1]>,
+    /// The data pieces that are decoded from local parity, even if they could be fetched.
+    replaced: Vec<u8>,
     /// The replicas that may be asked, with their health.
     candidates: SmallVec<[(usize, Health); 3]>,
     pending: SmallVec<[PendingFetch<'a>; 1]>,
@@ -518,6 +536,7 @@ impl<'a> RangeRead<'a> {
             options,
             chunks,
             wanted,
+            replaced: Vec::new(),
             candidates,
             pending: SmallVec::new(),
             fetched: SmallVec::new(),
@@ -617,7 +636,7 @@ impl<'a> RangeRead<'a> {
         let mut indirect = Vec::new();
         for at in 0..self.wanted.len() {
             let part = self.wanted[at].clone();
-            if !self.ask(&part, Health::Failing) {
+            if self.replaced.contains(&part.piece) || !self.ask(&part, Health::Failing) {
                 indirect.push(part);
             }
         }
@@ -652,6 +671,34 @@ impl<'a> RangeRead<'a> {
             }
         }
         if self.pending.is_empty() { Err(self.failure()) } else { Ok(()) }
+    }
+
+    /// Returns the remote data pieces that are decoded instead of fetched, one for each healthy
+    /// parity piece in this process. Decoding costs less CPU time than a transfer, and no bandwidth.
+    /// This applies only to whole blocks, whose other inputs are fetched anyway.
+    fn pieces_replaced_by_local_parity(&self) -> Vec<u8> {
+        let (reader, data_pieces) = (self.reader, self.reader.data_pieces());
+        let is_whole = self.chunks == (0..reader.length) && self.damaged.is_none();
+        if reader.stripe().is_none() || !is_whole || reader.piece_bytes(0) > self.decode_rows_max()
+        {
+            return Vec::new();
+        }
+
+        let healthy = self.candidates.iter().filter(|(_, health)| *health == Health::Healthy);
+        let local = healthy.map(|it| it.0).filter(|replica| reader.is_local_replica(*replica));
+        let local: BTreeSet<u8> = local.map(|replica| reader.piece_of(replica)).collect();
+
+        // Unavailable pieces come first, because they need parity in any case.
+        let mut remote: Vec<_> =
+            self.wanted.iter().filter(|part| !local.contains(&part.piece)).collect();
+        remote.sort_by_key(|part| self.source_of(part, Health::Failing).is_some());
+        let local_parity = local.range(data_pieces..).count();
+        remote.iter().take(local_parity).map(|part| part.piece).collect()
+    }
+
+    /// Returns how many rows can be decoded at once within the memory limit.
+    fn decode_rows_max(&self) -> u64 {
+        chunk_start(self.options.decode_bytes / u64::from(self.reader.data_pieces())).max(CHUNK)
     }
 
     /// Returns who should still be asked for rows: nobody (`Some(None)`) if they are here or on
@@ -701,12 +748,13 @@ impl<'a> RangeRead<'a> {
         if inputs.len() < needed {
             return Ok(false);
         }
-        let rows_max = chunk_start(self.options.decode_bytes / needed as u64).max(CHUNK);
+        let rows_max = self.decode_rows_max();
         if (part.rows.end - part.rows.start).min(self.chunks.end - self.chunks.start) > rows_max {
             return Err(ReadError::TooWide(rows_max));
         }
 
-        inputs.sort_by_key(|(source, _)| source.is_some());
+        // Rows that were already requested are the cheapest, followed by local ones.
+        inputs.sort_by_key(|(source, _)| source.map(|it| !self.reader.is_local_replica(it)));
         inputs.truncate(if worst == Health::Dead { usize::MAX } else { needed });
         for (source, other) in inputs {
             source.into_iter().for_each(|replica| self.send(replica, other.clone()));
@@ -795,7 +843,10 @@ impl<'a> RangeRead<'a> {
         let (known, inputs): (Vec<_>, Vec<_>) =
             inputs.iter().map(|it| (it.piece, runs_of(it))).unzip();
         let length = part.rows.end - part.rows.start;
-        metrics::bytes_decoded(length);
+        // The metric reports degraded reads, so decoding by choice does not count.
+        if !self.replaced.contains(&part.piece) || self.source_of(part, Health::Failing).is_none() {
+            metrics::bytes_decoded(length);
+        }
         combine(&reed_solomon::decoding_factors(&known, part.piece), &inputs, length)
     }
 

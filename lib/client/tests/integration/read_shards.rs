@@ -26,12 +26,21 @@ struct CodedBlock {
 
 impl CodedBlock {
     async fn new(local: LocalId, length: u64) -> Self {
-        let (cluster, block) = (Cluster::of(7).await, BlockId { container: ContainerId(1), local });
+        Self::with_local_pieces(local, length, &[0, 1, 2, 3, 4, 5, 6]).await
+    }
+
+    /// Stores a block of which only `pieces` are in the reader's process.
+    async fn with_local_pieces(local: LocalId, length: u64, pieces: &[u8]) -> Self {
+        let stripe = Stripe { code: "rs-4-3".parse().unwrap(), local, length };
+        let is_local = |shard: &u8| pieces.contains(&stripe.piece_in(*shard));
+        let local_nodes: Vec<usize> = (0..7).filter(is_local).map(usize::from).collect();
+        let cluster = Cluster::partly_local(7, &local_nodes).await;
+
+        let block = BlockId { container: ContainerId(1), local };
         let data: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
         let run = ChunkRun::new(data.clone().into());
         let descriptor = Descriptor::new(block, length, run.crcs.clone());
 
-        let stripe = Stripe { code: "rs-4-3".parse().unwrap(), local, length };
         let shards = stripe.shards(&stripe.pieces(&[run]), &descriptor);
         for (node, runs) in cluster.nodes.iter().zip(shards) {
             let stored = runs.into_iter().flat_map(|run| run.data).collect();
@@ -42,6 +51,13 @@ impl CodedBlock {
 
     fn shard_of(&self, piece: u8) -> usize {
         (0..7).position(|shard| self.stripe.piece_in(shard) == piece).unwrap()
+    }
+
+    /// Returns the pieces that were requested since the last call.
+    fn take_requested_pieces(&self) -> Vec<u8> {
+        let take_reads =
+            |piece| std::mem::take(&mut *self.cluster.nodes[self.shard_of(piece)].reads.lock());
+        (0..7).filter(|piece| take_reads(*piece) > 0).collect()
     }
 
     fn falsify(&self, piece: u8) {
@@ -109,6 +125,50 @@ async fn any_range_is_read_with_up_to_three_shards_away() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn local_parity_replaces_remote_data_in_reads_of_whole_blocks() {
+    const LENGTH: u64 = 900_001;
+    let cases: [(&[u8], [u8; 4]); 6] = [
+        (&[], [0, 1, 2, 3]),
+        (&[2], [0, 1, 2, 3]),
+        (&[6], [1, 2, 3, 6]),
+        (&[0, 5], [0, 2, 3, 5]),
+        (&[5, 6], [2, 3, 5, 6]),
+        (&[0, 1, 2, 3, 4, 5, 6], [0, 1, 2, 3]),
+    ];
+    for (local_pieces, expected) in cases {
+        let block = CodedBlock::with_local_pieces(LOCALS[1], LENGTH, local_pieces).await;
+        block.read(0..LENGTH, 8 << 20).await.unwrap();
+        assert_eq!(block.take_requested_pieces(), expected, "{local_pieces:?} are local");
+
+        // Decoding a part of the block would fetch more than it saves.
+        block.read(0..1000, 8 << 20).await.unwrap();
+        assert_eq!(block.take_requested_pieces(), [0]);
+
+        // Without the memory to decode, the data pieces are fetched.
+        block.read(0..LENGTH, 1).await.unwrap();
+        assert_eq!(block.take_requested_pieces(), [0, 1, 2, 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn faulty_local_parity_does_not_fail_a_read() {
+    const LENGTH: u64 = 900_001;
+    let faults = [None, Some(Mode::Dead), Some(Mode::Hangs), Some(Mode::HasDamagedChunks(0))];
+    for fault in faults {
+        let block = CodedBlock::with_local_pieces(LOCALS[1], LENGTH, &[4]).await;
+        match fault {
+            Some(mode) => block.cluster.nodes[block.shard_of(4)].set(mode),
+            None => block.falsify(4),
+        }
+        // The read must fall back on the data piece that it had skipped.
+        for piece in [5, 6] {
+            block.cluster.nodes[block.shard_of(piece)].set(Mode::Dead);
+        }
+        block.read(0..LENGTH, 8 << 20).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_that_is_part_of_a_block_reports_the_length_of_that_block() {
     let block = CodedBlock::new(LOCALS[1], 900_001).await;
     assert_eq!(block.cursor(65_000..66_000, 1).sole_block_bytes(), Some(900_001));
@@ -118,13 +178,15 @@ async fn a_key_that_is_part_of_a_block_reports_the_length_of_that_block() {
 #[tokio::test(start_paused = true)]
 async fn wrong_pieces_are_left_out_and_never_returned() {
     for (local, wrong) in LOCALS.iter().flat_map(|it| [[0, 4, 2], [1, 5, 4]].map(|n| (*it, n))) {
-        let block = CodedBlock::new(local, 600_000).await;
-        for piece in wrong {
-            block.falsify(piece);
-            block.read(0..600_000, 8 << 20).await.unwrap();
+        for local_pieces in [&[][..], &[4], &[5, 6]] {
+            let block = CodedBlock::with_local_pieces(local, 600_000, local_pieces).await;
+            for piece in wrong {
+                block.falsify(piece);
+                block.read(0..600_000, 8 << 20).await.unwrap();
+            }
+            block.falsify(3);
+            assert_eq!(block.read(0..600_000, 8 << 20).await.unwrap_err().status, Status::Corrupt);
         }
-        block.falsify(3);
-        assert_eq!(block.read(0..600_000, 8 << 20).await.unwrap_err().status, Status::Corrupt);
     }
 }
 

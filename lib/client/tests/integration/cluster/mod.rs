@@ -526,6 +526,20 @@ impl Cluster {
         Self::with(nodes, datanodes, BTreeMap::new()).await
     }
 
+    /// Like `of`, but only the datanodes numbered in `local` count as part of the gateway's process.
+    pub(crate) async fn partly_local(count: usize, local: &[usize]) -> Self {
+        let nodes = nodes(count);
+        let remote = nodes.clone();
+        let datanodes = Datanodes::new(Box::new(move |address| {
+            let node = remote.iter().find(|node| node.id == address.id).ok_or_else(dead)?;
+            Ok(node.clone())
+        }));
+        for number in local {
+            datanodes.insert(nodes[*number].id, nodes[*number].clone());
+        }
+        Self::with(nodes, datanodes, BTreeMap::new()).await
+    }
+
     /// Starts `count` datanodes that listen on loopback. Needs the real clock.
     pub(crate) async fn over_http(count: usize) -> Self {
         let key = ClusterKey::new(ClusterId::default(), [1; 32]);

@@ -188,7 +188,7 @@ impl Default for GatewayConfig {
             body_rate_min: 1024,
             body_rate_window: Duration::from_secs(30),
             shutdown_deadline: Duration::from_secs(25),
-            body_memory_bytes: 96 << 20,
+            body_memory_bytes: 80 << 20,
             slow_upload_bytes: 1 << 30,
             block_bytes: BLOCK_BYTES_DEFAULT as usize,
             writer: WriterConfig { coded_bytes_min: 1 << 20, commit_blocks_max: COMMIT_BLOCKS_MAX },

@@ -423,8 +423,8 @@ mod tests {
         let (gateway, _) = gateway_with(config).await;
         tokio::time::pause();
 
-        // Eight begin at once. At one block a second, 48 more follow before the rest is refused.
-        for (write_ms, expected) in [(4000, 56), (80, 200)] {
+        // Four begin immediately. At one block a second, 48 more follow before the rest time out.
+        for (write_ms, expected) in [(4000, 52), (80, 200)] {
             for _ in 0..4 {
                 let mut memory = gateway.upload_memory.reserve(&Payer::user("a"), 4 * BLOCK).await;
                 memory.begin_write(4 * BLOCK);

@@ -11,6 +11,7 @@
 //!
 //! The disks notice a slow client only when its first block is full. Until then, any number of them
 //! could pass the queue. So a payer's new bodies are also paced, at about twice the rate of writes.
+//! This also keeps a brief stall of fast clients from admitting many more of them.
 //!
 //! Not here: when a block moves between them (`body::sink`).
 
@@ -82,7 +83,7 @@ struct LongUsage {
     measured_at: Instant,
 }
 
-/// Counts a body among the new ones of its payer, whose first blocks may have twice the memory's
+/// Counts a body among the new ones of its payer, whose first blocks may add up to the memory's
 /// size. It is dropped when the write of that block begins, or if it expires before the block is full.
 pub(crate) struct Admission {
     _permit: OwnedSemaphorePermit,
@@ -159,7 +160,7 @@ impl UploadMemory {
         let (blocks, _waiting) = (&self.long, self.unread.enter());
         let unread = blocks.turn_of((payer.account(), Queue::Unread(payer.group)));
         let (kib, kib_max) = (bytes.min(blocks.bytes_max) >> 10, blocks.bytes_max >> 10);
-        let permits = shared(&blocks.admissions, payer.clone(), || Semaphore::new(2 * kib_max));
+        let permits = shared(&blocks.admissions, payer.clone(), || Semaphore::new(kib_max));
 
         // Bodies under way must not wait behind one that waits for its admission.
         let turn = unread.lock().await;
@@ -173,7 +174,7 @@ impl UploadMemory {
         };
 
         let memory = self.reserve_for_parked(payer, bytes).await;
-        let expires_at = Instant::now() + blocks.usage.lock().current_drain_time();
+        let expires_at = Instant::now() + blocks.usage.lock().current_drain_time() / 2;
         (memory, Some(Admission { _permit, expires_at }))
     }
 

@@ -25,6 +25,7 @@ use crate::access::watch_polls::WatchPolls;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
 use crate::limits::budget::Budget;
+use crate::limits::cohort::Cohort;
 use crate::limits::occupancy::Occupancy;
 use crate::limits::rate::RateLimiters;
 use crate::limits::shared_md5::SharedMd5;
@@ -86,6 +87,10 @@ pub struct Gateway {
     pub(crate) rate_limits: Arc<RateLimiters>,
     /// The requests that are being performed, and the downloads under way.
     pub(crate) open_requests: Occupancy,
+    /// The reads of objects that have not started to fetch data.
+    pub(crate) object_reads: Cohort,
+    /// The uploads of objects that have not started to read their body.
+    pub(crate) object_writes: Cohort,
     /// The requests that wait for their client to send or to read.
     pub(crate) client_waits: Arc<Occupancy>,
     /// Wakes the delivery to targets when a client has changed a bucket's rules.
@@ -151,6 +156,8 @@ impl Gateway {
             metrics: RequestMetrics::default(),
             rate_limits: Arc::default(),
             open_requests: Occupancy::default(),
+            object_reads: Cohort::default(),
+            object_writes: Cohort::default(),
             client_waits: Arc::default(),
             rules_changed: Arc::default(),
             event_origin: OnceLock::new(),

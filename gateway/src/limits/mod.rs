@@ -4,6 +4,7 @@
 //! Not here: what a caller is permitted to do (`access`).
 
 pub(crate) mod budget;
+pub(crate) mod cohort;
 pub(crate) mod connection_slot;
 pub(crate) mod occupancy;
 pub(crate) mod payer;

@@ -1,5 +1,4 @@
-//! Counts the requests that are in some state now. The counts are sampled only while an operator
-//! asks why the store is slow.
+//! Counts the requests that are currently in some state, for diagnostics and for scheduling.
 
 use std::sync::Arc;
 

@@ -80,6 +80,9 @@ pub(crate) async fn read(
     has_body: bool,
     instead: fn(&KeyInfo) -> Option<Response>,
 ) -> HandlerResult {
+    let cohort = context.gateway.object_reads.join();
+    cohort.end_stage().await;
+
     let requested = RequestedRange::of(context)?;
     let (bucket, found) = look_up(context, has_body.then(|| requested.first_byte())).await?;
     let info = &found.info;
@@ -121,6 +124,7 @@ pub(crate) async fn read(
             resolved.bytes.clone(),
             data_key.as_ref(),
         );
+        cohort.leave().await;
         *response.body_mut() = download::open(context, reader, resolved.bytes, size).await?;
     }
     Ok(response)

@@ -77,6 +77,9 @@ pub(crate) async fn store_object(
     source: BodySource,
     acl: Option<NewAcl>,
 ) -> Result<CommittedObject, S3Error> {
+    let cohort = context.gateway.object_writes.join();
+    cohort.end_stage().await;
+
     let declared = DeclaredDigests::of(context.headers())?;
     let mut attributes = headers::attributes(
         context.headers(),
@@ -98,6 +101,7 @@ pub(crate) async fn store_object(
     let (data_key, encryption) = encryption::new_key(context, requested.as_ref()).await?.unzip();
     attributes.encryption = encryption;
 
+    cohort.leave().await;
     let (data_key, key) = (data_key.as_ref(), context.key()?);
     let body = store::store(
         context,

@@ -25,15 +25,19 @@ that it started.
 
 import argparse
 import atexit
+import collections
 import concurrent.futures
+import contextlib
 import ctypes
 import datetime
 import functools
 import hashlib
+import itertools
 import json
 import os
 import pathlib
 import platform
+import random
 import re
 import shutil
 import signal
@@ -68,9 +72,15 @@ START_SECONDS = 90
 STOP_SECONDS = 60
 # A cluster with this many disks uses erasure coding.
 ERASURE_CODING_DISKS = 4
+# A measurement is repeated if the hypervisor took more than this share of the CPU time.
+STEAL_MAX, ATTEMPTS_MAX = 0.05, 3
 
 # Garage takes only keys of this form.
 ACCESS_KEY, SECRET_KEY = "GK" + "b" * 24, "c" * 64
+SIGNED_CURL = [
+    *["curl", "--fail", "--aws-sigv4", "aws:amz:us-east-1:s3"],
+    *["--user", f"{ACCESS_KEY}:{SECRET_KEY}", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"],
+]
 
 DURABILITY = {
     "ferrozone": "fdatasync of data and of the Raft log before every answer",
@@ -91,6 +101,30 @@ def say(text):
     print(text, file=sys.stderr, flush=True)
 
 
+def cpu_ticks():
+    """Returns the machine's total CPU time and its steal time, in clock ticks."""
+    with open("/proc/stat") as file:
+        ticks = [int(field) for field in file.readline().split()[1:9]]
+    return sum(ticks), ticks[-1]
+
+
+def least_disturbed(measure, *arguments):
+    """Calls `measure` until the hypervisor leaves it alone, and returns the result of the attempt
+    with the least steal time. Other virtual machines on the host can halve a rate for seconds.
+
+    The choice never depends on the result. An exception ends all attempts.
+    """
+    attempts = []
+    for _ in range(ATTEMPTS_MAX):
+        before, result, after = cpu_ticks(), measure(*arguments), cpu_ticks()
+        steal = (after[1] - before[1]) / max(after[0] - before[0], 1)
+        attempts.append((steal, result))
+        if steal <= STEAL_MAX:
+            break
+        say(f"  disturbed: {steal:.0%} steal time")
+    return min(attempts, key=lambda attempt: attempt[0])[1]
+
+
 def parse_size(text):
     match = re.fullmatch(r"(\d+)\s*(B|KiB|MiB|GiB)?", text)
     if not match:
@@ -105,10 +139,14 @@ def show_size(size):
     return f"{size} B"
 
 
+# These are below Linux's ephemeral ports, which an outgoing connection could take before the server
+# listens. Each leaves room for the neighbouring ports that a cluster node derives from it.
+PORTS = itertools.cycle(random.sample(range(10_000, 30_000, 5), 4000))
+
+
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    """Returns a port that is free, as are the two after it."""
+    return next(port for port in PORTS if not any(listens(port + step) for step in range(3)))
 
 
 # --- Where the bytes go ---------------------------------------------------------------------------
@@ -199,15 +237,16 @@ class Server:
     def wait_until(self, ready):
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
-            if self.process.poll() is not None:
-                raise RuntimeError(
-                    f"{self.name} ended with code {self.process.returncode}:\n{self.tail()}"
-                )
+            self.check_running()
             if ready():
                 return
             time.sleep(0.05)
         self.stop()
         raise RuntimeError(f"{self.name} was not ready within {START_SECONDS} s:\n{self.tail()}")
+
+    def check_running(self):
+        if (code := self.process.poll()) is not None:
+            raise RuntimeError(f"{self.name} exited with code {code}:\n{self.tail()}")
 
     def tail(self):
         with open(self.log.name, "rb") as file:
@@ -247,9 +286,15 @@ class Cluster:
 
     def __init__(self, name, servers, ready):
         self.name, self.servers = name, servers
+
+        def is_ready(server):
+            for peer in servers:
+                peer.check_running()
+            return ready(server)
+
         try:
             for server in servers:
-                server.wait_until(functools.partial(ready, server))
+                server.wait_until(functools.partial(is_ready, server))
         except RuntimeError:
             self.stop()
             raise
@@ -433,7 +478,15 @@ def start_minio_cluster(volume, binary, nodes):
         command += ["--console-address", f"127.0.0.1:{free_port()}"]
         servers.append(Server("minio", directory, command, port, lambda: True, MINIO_ENVIRONMENT))
 
-    ready = lambda server: answers(f"http://127.0.0.1:{server.port}/minio/health/cluster")
+    def ready(server):
+        """MinIO reports health before each node is connected to all drives, so try a write."""
+        bucket = f"http://127.0.0.1:{server.port}/probe"
+        for url in bucket, f"{bucket}/{server.port}":
+            subprocess.run(
+                [*SIGNED_CURL, "--request", "PUT", "--data", "", url], capture_output=True
+            )
+        return len(list(directory.glob(f"node*/probe/{server.port}"))) == nodes
+
     return Cluster("minio", servers, ready)
 
 
@@ -625,7 +678,20 @@ def run_cells(arguments, volume, starters):
     """Runs all cells, with the servers in turn. Returns {(operation, size, connections): {server:
     row}}.
     """
-    results = {}
+    results, peaks = {}, collections.defaultdict(float)
+
+    def run_cell(name, *cell):
+        with contextlib.ExitStack() as stack:
+            stack.callback(volume.clear)
+            server = starters[name]()
+            stack.callback(server.stop)
+            row = measure(arguments, server, *cell)
+        if "error" in row:
+            raise RuntimeError(row["error"])
+        # The memory of discarded attempts counts too.
+        peaks[name, cell] = max(peaks[name, cell], row["resident_mib"])
+        return row
+
     for round_number in range(arguments.rounds):
         names = list(starters)[:: -1 if round_number % 2 else 1]
         for size in arguments.sizes:
@@ -637,30 +703,26 @@ def run_cells(arguments, volume, starters):
                             f"{operation} {show_size(size)} x{connections} on {name}"
                         )
                         try:
-                            server = starters[name]()
-                            try:
-                                row = measure(arguments, server, operation, size, connections)
-                            finally:
-                                server.stop()
+                            row = least_disturbed(run_cell, name, operation, size, connections)
                         except RuntimeError as error:
                             row = {"error": str(error)}
-
-                        volume.clear()
-                        if "error" in row:
-                            say(f"  FAILED: {row['error']}")
+                            say(f"  FAILED: {error}")
                         results.setdefault((operation, size, connections), {}).setdefault(
                             name, []
                         ).append(row)
 
     return {
-        cell: {name: middle(rows) for name, rows in by_name.items()}
+        cell: {
+            name: {**middle(rows), "resident_mib": peaks[name, cell]}
+            for name, rows in by_name.items()
+        }
         for cell, by_name in results.items()
     }
 
 
 def middle(rows):
     """Returns the row with the median rate, or the first failed row if any round failed. It gets
-    the lowest and highest rate, the median CPU time and the peak memory of all rounds.
+    the lowest and highest rate and the median CPU time of all rounds.
     """
     failed = [row for row in rows if "error" in row]
     if failed:
@@ -670,7 +732,6 @@ def middle(rows):
         **rows[(len(rows) - 1) // 2],
         "spread": [rows[0][RATE], rows[-1][RATE]],
         CPU: statistics.median_low(row[CPU] or 0 for row in rows),
-        "resident_mib": max(row["resident_mib"] for row in rows),
     }
 
 

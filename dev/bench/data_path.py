@@ -32,7 +32,7 @@ import threading
 import time
 
 from coding import used_mib
-from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server
+from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, SIGNED_CURL, Server, least_disturbed
 from disks import CLUSTER_FILES, DISKS, ENVIRONMENT, STARTERS, device_mib
 
 NETWORK = ROOT / "dev/bench/slow-network/network"
@@ -41,10 +41,6 @@ HOSTS = range(1, 7)
 ALL_HOSTS = ",".join(map(str, HOSTS))
 # The number of clients, the size of their objects in MiB, and how many of those are stored.
 COLD_LOADS = [(16, 8, 256), (1, 64, 32)]
-SIGNED_CURL = [
-    *["curl", "--fail", "--aws-sigv4", "aws:amz:us-east-1:s3"],
-    *["--user", f"{ACCESS_KEY}:{SECRET_KEY}", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"],
-]
 PUBLIC = json.dumps(
     {
         "Version": "2012-10-17",
@@ -491,12 +487,20 @@ def measure_network(arguments, kind, base):
 
 def measure_distance(arguments, kind, base):
     """This has hosts of its own, because TCP would remember the losses of `measure_network`."""
-    with contextlib.ExitStack() as stack:
-        hosts = Hosts(arguments, kind, base, stack, delay_ms=10)
-        for operation in "put", "get":
-            rate = hosts.bench(operation, 64, 1, "--duration", "6s", "--objects", 2)
-            print(f"{kind}: {operation.upper()}, round trip 20 ms: {rate}", flush=True)
-        print(f"{kind}: GET without a node: {hosts.rates_without_node(base / 'body')}", flush=True)
+
+    def run_once():
+        with contextlib.ExitStack() as stack:
+            folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=base)))
+            hosts = Hosts(arguments, kind, folder, stack, delay_ms=10)
+            limit = ["--duration", "6s", "--objects", 2]
+            return {
+                "PUT, round trip 20 ms": hosts.bench("put", 64, 1, *limit),
+                "GET, round trip 20 ms": hosts.bench("get", 64, 1, *limit),
+                "GET without a node": hosts.rates_without_node(folder / "body"),
+            }
+
+    for what, result in least_disturbed(run_once).items():
+        print(f"{kind}: {what}: {result}", flush=True)
 
 
 def measure_three_nodes(arguments, kind, base):

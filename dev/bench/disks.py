@@ -37,7 +37,7 @@ import tempfile
 import threading
 import urllib.request
 
-from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server, answers, free_port, listens, say
+from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server, answers, free_port, say
 
 OBJECT_MIB = 8
 DISKS = ROOT / "dev/bench/slow-disks/disks"
@@ -123,19 +123,11 @@ def evicting(disks):
         thread.join()
 
 
-def three_ports():
-    """Returns the first of three free ports in a row, below the range of outgoing connections."""
-    while True:
-        first = 10_000 + free_port() % 6000 * 3
-        if not any(listens(first + offset) for offset in range(3)):
-            return first
-
-
 def start_cluster(arguments, base, disks, stack):
     """Starts the processes, and returns the gateways with the ports of their metrics."""
     ports = set()
     while len(ports) < len(disks) + 3:
-        ports.add(three_ports())
+        ports.add(free_port())
     meta, *others = ports
     gateways, datanodes = others[:2], others[2:]
 
@@ -157,7 +149,7 @@ def start_cluster(arguments, base, disks, stack):
 
 
 def start_server(arguments, base, disks, stack):
-    port = three_ports()
+    port = free_port()
     command = [arguments.binary, "server", *disks]
     command += ["--s3-addr", f"127.0.0.1:{port}", "--admin-addr", f"127.0.0.1:{port + 1}"]
     ready = lambda: answers(f"http://127.0.0.1:{port + 1}/healthz/ready")
@@ -167,7 +159,7 @@ def start_server(arguments, base, disks, stack):
 
 
 def start_minio(arguments, base, disks, stack):
-    port = three_ports()
+    port = free_port()
     command = [arguments.minio, "server", *disks, "--address", f"127.0.0.1:{port}"]
     command += ["--console-address", f"127.0.0.1:{port + 1}"]
     ready = lambda: answers(f"http://127.0.0.1:{port}/minio/health/cluster")

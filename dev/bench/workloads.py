@@ -22,7 +22,17 @@ import sys
 import tempfile
 import time
 
-from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Volume, say, start_ferrozone, start_minio
+from compare import (
+    ACCESS_KEY,
+    MIB,
+    ROOT,
+    SECRET_KEY,
+    Volume,
+    least_disturbed,
+    say,
+    start_ferrozone,
+    start_minio,
+)
 
 KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
 # The sizes of the objects in the mixed load, each with its number of clients.
@@ -72,21 +82,24 @@ def measure_copies(arguments, volume, files):
     with open(files / "sent", "wb") as file:
         file.writelines(os.urandom(MIB) for _ in range(arguments.mib))
 
+    def run_once(start, binary, scheme):
+        server = start(volume, binary, files if scheme == "https" else None)
+        say(f"{scheme} on {server.name}")
+        try:
+            return server.name, copy_up_and_down(arguments, server, scheme, files)
+        finally:
+            server.stop()
+            volume.clear()
+
     stores = [(start_ferrozone, arguments.binary)]
     stores += [(start_minio, arguments.minio)] if arguments.minio else []
     results = collections.defaultdict(list)
     for number in range(arguments.rounds):
         for scheme in "http", "https":
             for start, binary in stores[:: -1 if number % 2 else 1]:
-                server = start(volume, binary, files if scheme == "https" else None)
-                say(f"round {number + 1}: {scheme} on {server.name}")
-                try:
-                    figures = copy_up_and_down(arguments, server, scheme, files)
-                finally:
-                    server.stop()
-                volume.clear()
+                name, figures = least_disturbed(run_once, start, binary, scheme)
                 for direction, seconds in figures.items():
-                    results[scheme, direction, server.name].append(seconds)
+                    results[scheme, direction, name].append(seconds)
 
     print(f"| `aws s3 cp`, {arguments.mib} MiB | server | MiB/s | spread | server's CPU, s |")
     print("| --- | --- | ---: | ---: | ---: |")

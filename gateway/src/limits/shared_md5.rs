@@ -1,9 +1,9 @@
 //! Computes the MD5 of all bodies that are being read, several at once.
 //!
-//! A core hashes eight bodies in the time of one (`md5-lanes`). So bytes wait until some body has a
-//! whole batch of them or has ended. Then a thread of low priority hashes them together with what
-//! waits of other bodies. Bodies that arrive equally fast thus share each batch. A body that is
-//! alone is hashed batch by batch.
+//! A core hashes eight bodies in less than the time of two (`md5-lanes`). So bytes wait until some
+//! body has a whole batch of them or has ended. Then a thread of low priority hashes them together
+//! with what waits of other bodies. Bodies that arrive equally fast thus share each batch. A body
+//! that is alone is hashed batch by batch.
 //!
 //! MD5 is slower than the network, and the write of a block cannot begin before the block is full.
 //! So the hash may lag behind by some blocks, and catches up while the disks write. The bytes are

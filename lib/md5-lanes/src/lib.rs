@@ -2,17 +2,19 @@
 //!
 //! Each step of MD5 needs the result of the one before, so one message cannot use more than a small
 //! part of a core. Several messages can, because each is one lane of the core's vectors: eight with
-//! AVX2, sixteen with AVX-512, four elsewhere. All of them together take as long as one message
-//! alone.
+//! AVX2, sixteen with AVX-512, four elsewhere. All of them together take one to two times as long
+//! as one message alone.
 //!
 //! Not here: which messages are hashed together (`gateway::limits::shared_md5`).
 
-mod compress;
+mod rounds;
+mod scalar;
+mod vector;
 
 use std::slice::Iter;
 
-use compress::{LANES_MAX, compress_together, lanes};
-use md5::block_api::compress;
+use scalar::compress;
+use vector::{LANES_MAX, compress_together, lanes};
 
 /// What MD5 compresses at once.
 type Block = [u8; 64];
@@ -76,7 +78,7 @@ impl Md5 {
     }
 }
 
-/// Returns how many messages this machine hashes in the time of one.
+/// Returns how many messages this machine hashes at once.
 pub fn messages_at_once() -> usize {
     lanes()
 }

@@ -440,14 +440,19 @@ mod tests {
         let (gateway, _) = gateway_with(config).await;
         tokio::time::pause();
 
+        // The burst is admitted in waves. Others wait for one wave at most, whenever they arrive.
+        // Timers are rounded up to the next millisecond.
+        let longest_wait = CLIENT_WAIT_MAX + Duration::from_millis(1);
         let others = async {
-            sleep(Duration::from_secs(1)).await;
-            let begun = Instant::now();
-            begin(&gateway, "other").await.unwrap();
-            gateway.upload_memory.reserve(&Payer::user("burst"), BLOCK).await;
-            begun.elapsed()
+            for _ in 0..200 {
+                let begun = Instant::now();
+                begin(&gateway, "other").await.unwrap();
+                gateway.upload_memory.reserve(&Payer::user("burst"), BLOCK).await;
+                assert!(begun.elapsed() <= longest_wait, "{:?}", begun.elapsed());
+                sleep(Duration::from_millis(7)).await;
+            }
         };
-        assert!(tokio::join!(admitted_of_burst(&gateway), others).1 <= CLIENT_WAIT_MAX);
+        tokio::join!(admitted_of_burst(&gateway), others);
     }
 
     #[tokio::test]

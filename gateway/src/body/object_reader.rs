@@ -17,8 +17,8 @@ use crate::body::encryption::Decryptor;
 use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;
 
-/// The bytes that a reader reads ahead if there is too little memory for all that it could use.
-const READ_AHEAD_BYTES_SCARCE: usize = 4 << 20;
+/// The steps in which a reader gets memory if there is too little for all that it could use.
+const READ_AHEAD_STEP_BYTES: usize = 4 << 20;
 
 /// A range of an object that is being read.
 pub(crate) struct ObjectReader {
@@ -26,7 +26,7 @@ pub(crate) struct ObjectReader {
     pub(crate) stored: KeyCursor,
     decryptor: Option<Box<Decryptor>>,
     /// The memory that it may use beyond [`READ_AHEAD_BYTES`].
-    read_ahead: Option<BudgetGrant>,
+    read_ahead: Option<ReadAheadMemory>,
 }
 
 impl ObjectReader {
@@ -68,11 +68,9 @@ impl ObjectReader {
     pub(crate) fn read_ahead(&mut self, budget: &Arc<Budget>, payer: &Payer) {
         let wanted = self.stored.useful_memory().saturating_sub(READ_AHEAD_BYTES);
         if self.read_ahead.is_none() && wanted > 0 {
-            let reserve = |bytes| budget.try_reserve(payer, bytes, bytes);
-            self.read_ahead =
-                reserve(wanted).or_else(|| reserve(wanted.min(READ_AHEAD_BYTES_SCARCE)));
+            self.read_ahead = Some(ReadAheadMemory::reserve(budget, payer, wanted));
         }
-        let granted = self.read_ahead.as_ref().map_or(0, |grant| grant.amount);
+        let granted = self.read_ahead.as_ref().map_or(0, |memory| memory.grant.amount);
         self.stored.set_memory(READ_AHEAD_BYTES + granted);
     }
 
@@ -84,6 +82,12 @@ impl ObjectReader {
 
     /// Returns the next bytes, or None at the end of the range.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        if let Some(memory) = &mut self.read_ahead
+            && memory.try_grow()
+        {
+            self.stored.set_memory(READ_AHEAD_BYTES + memory.grant.amount);
+        }
+
         let Some(decryptor) = &mut self.decryptor else { return self.stored.next().await };
         while let Some(data) = self.stored.next().await? {
             let plain = decryptor.add(data)?;
@@ -99,5 +103,51 @@ impl ObjectReader {
     pub(crate) fn rewind(&mut self, position: u64) {
         self.stored
             .seek(self.decryptor.as_mut().map_or(position, |decryptor| decryptor.rewind(position)));
+    }
+}
+
+/// A grant for read-ahead. It grows, so that a long download that starts on a busy gateway speeds
+/// up when others finish.
+struct ReadAheadMemory {
+    grant: BudgetGrant,
+    wanted_bytes: usize,
+}
+
+impl ReadAheadMemory {
+    /// Takes all of `wanted_bytes`, or else one step, or else nothing.
+    fn reserve(budget: &Arc<Budget>, payer: &Payer, wanted_bytes: usize) -> Self {
+        let reserve = |bytes| budget.try_reserve(payer, bytes, bytes);
+        let grant = reserve(wanted_bytes)
+            .or_else(|| reserve(wanted_bytes.min(READ_AHEAD_STEP_BYTES)))
+            .unwrap_or_else(|| budget.empty_grant(payer));
+        Self { grant, wanted_bytes }
+    }
+
+    /// Takes one more step if it is wanted and available. Returns whether it did.
+    fn try_grow(&mut self) -> bool {
+        let missing = self.wanted_bytes - self.grant.amount;
+        missing > 0 && self.grant.try_grow(missing.min(READ_AHEAD_STEP_BYTES), 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_ahead_grows_when_other_downloads_finish() {
+        const WANTED: usize = 23 << 20;
+        let (budget, payer) = (Budget::new(80 << 20), Payer::user("alice"));
+        let reserve = || ReadAheadMemory::reserve(&budget, &payer, WANTED);
+        let others = [reserve(), reserve()];
+
+        let mut late: Vec<_> = (0..10).map(|_| reserve()).collect();
+        let (mut first, mut last) = (late.remove(0), late.pop().unwrap());
+        assert_eq!([first.grant.amount, last.grant.amount], [READ_AHEAD_STEP_BYTES, 0]);
+        assert!(!first.try_grow() && !last.try_grow());
+
+        drop((others, late));
+        while first.try_grow() | last.try_grow() {}
+        assert_eq!([first.grant.amount, last.grant.amount], [WANTED, WANTED]);
     }
 }

@@ -314,6 +314,7 @@ impl BlockReader {
         retries_damaged: bool,
     ) -> Result<Vec<Bytes>, ReadError> {
         let (mut left_out, mut untried) = (Vec::new(), VecDeque::new());
+        let mut suspect_parity = Vec::new();
         for attempt in 0..SEARCH_READS_MAX {
             let mut read = RangeRead::new(self, chunks.clone(), options, retries_damaged);
             read.candidates.retain(|(replica, _)| !left_out.contains(replica));
@@ -324,13 +325,19 @@ impl BlockReader {
 
             match read.run().await {
                 Ok(Ok(parts)) => {
+                    // If all other inputs are right, the parity was wrong.
+                    if left_out.is_empty() && suspect_parity.len() == 1 {
+                        left_out = suspect_parity;
+                    }
                     for replica in left_out {
                         self.note_failure(replica, self.sources.wrong_bytes(self.local));
                     }
                     return Ok(parts);
                 }
                 // Every input of a decoded chunk is a suspect, so the search is shorter without it.
-                Ok(Err(_)) if uses_local_parity => {
+                Ok(Err(suspects)) if uses_local_parity => {
+                    let is_parity = |it: &usize| self.piece_of(*it) >= self.data_pieces();
+                    suspect_parity.extend(suspects.into_iter().filter(is_parity));
                     let block = self.sources.block(self.local);
                     tracing::warn!(%block, "checksum mismatch; retrying without local parity");
                     untried.push_back(Vec::new());

@@ -88,8 +88,8 @@ impl CodedBlock {
         reader.cursor(bucket(), WriteId::default(), page, 0..entry.length * count as u64)
     }
 
-    /// Reads a range, and checks its bytes.
-    async fn read(&self, range: Range<u64>, decode_bytes: u64) -> Result<(), Failure> {
+    /// Reads a range, and checks its bytes. Returns the reader, which remembers failed shards.
+    async fn read(&self, range: Range<u64>, decode_bytes: u64) -> Result<BlockReader, Failure> {
         let local = self.block.local;
         let sources = BlockSources {
             datanodes: self.cluster.datanodes.clone(),
@@ -101,7 +101,7 @@ impl CodedBlock {
         let options = ReadOptions { ahead_bytes: 0, decode_bytes, is_patient: false };
         let read = concat(reader.read(range.clone(), options).await?);
         assert!(read == self.data[range.start as usize..range.end as usize], "{range:?}");
-        Ok(())
+        Ok(reader)
     }
 }
 
@@ -164,7 +164,12 @@ async fn faulty_local_parity_does_not_fail_a_read() {
         for piece in [5, 6] {
             block.cluster.nodes[block.shard_of(piece)].set(Mode::Dead);
         }
-        block.read(0..LENGTH, 8 << 20).await.unwrap();
+        let reader = block.read(0..LENGTH, 8 << 20).await.unwrap();
+
+        // A shard with wrong bytes is reported, and is not used again.
+        if fault.is_none() {
+            assert_eq!(reader.read_parity(4, 0..1).await, None);
+        }
     }
 }
 
@@ -185,7 +190,10 @@ async fn wrong_pieces_are_left_out_and_never_returned() {
                 block.read(0..600_000, 8 << 20).await.unwrap();
             }
             block.falsify(3);
-            assert_eq!(block.read(0..600_000, 8 << 20).await.unwrap_err().status, Status::Corrupt);
+            assert_eq!(
+                block.read(0..600_000, 8 << 20).await.err().unwrap().status,
+                Status::Corrupt
+            );
         }
     }
 }
@@ -200,6 +208,6 @@ async fn damage_in_all_shards_is_decoded_if_no_chunk_has_more_than_three() {
         block.read(0..length, 8 << 20).await.unwrap();
 
         block.cluster.nodes[1].set(Mode::HasDamagedChunks(0));
-        assert_eq!(block.read(0..length, 8 << 20).await.unwrap_err().status, Status::Corrupt);
+        assert_eq!(block.read(0..length, 8 << 20).await.err().unwrap().status, Status::Corrupt);
     }
 }

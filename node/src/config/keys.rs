@@ -87,9 +87,9 @@ pub(super) const KEYS: &[(&str, &str)] = &[
     (
         "s3.body_memory",
         "memory for the blocks of long uploads, in which accounts take turns; default: 32MiB for \
-         each data disk and at least 80MiB, but at most an eighth of the memory. Short uploads \
-         may take half as much besides, and so may downloads, and XML bodies and listings. \
-         Read-ahead may take the same amount again",
+         each data disk, at least 80MiB and four blocks, but at most an eighth of the memory. \
+         Short uploads may take half as much besides, and so may downloads, and XML bodies and \
+         listings. Read-ahead may take the same amount again",
     ),
     (
         "s3.block_size",

@@ -17,7 +17,8 @@ const BODY_MEMORY_BYTES_MIN: u64 = 8 << 20;
 impl Config {
     /// Returns the memory for the blocks of long uploads in bytes.
     pub(crate) fn body_memory_bytes(&self) -> u64 {
-        let wanted = ((32 << 20) * self.data_disk_count() as u64).max(80 << 20);
+        let for_disks = (32 << 20) * self.data_disk_count() as u64;
+        let wanted = for_disks.max(80 << 20).max(self.s3.block_size.0.saturating_mul(4));
         let default = wanted.min(platform::memory::limit_bytes() / 8).max(BODY_MEMORY_BYTES_MIN);
         self.s3.body_memory.map_or(default, |size| size.0)
     }

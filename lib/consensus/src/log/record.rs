@@ -149,9 +149,8 @@ impl<'a> LogRecord<'a> {
 
 /// Decodes the record at the start of `bytes`. Returns `None` if there is none with this stamp.
 pub(crate) fn decode(bytes: &[u8], stamp: SegmentStamp) -> Option<DecodedRecord<'_>> {
-    // The epoch comes first, so that a scan over a recycled or zero-filled tail costs one
-    // comparison per position.
-    if bytes.len() < RECORD_HEADER_SIZE || word(bytes, 8) != stamp.epoch {
+    // The epoch comes first, so that a scan over a recycled or zero-filled tail computes no CRCs.
+    if !has_epoch(bytes, stamp.epoch) {
         return None;
     }
 
@@ -172,11 +171,16 @@ pub(crate) fn decode(bytes: &[u8], stamp: SegmentStamp) -> Option<DecodedRecord<
 /// Returns the salt under which the bytes are a record of this epoch, or `None` if they cannot be
 /// one.
 pub(crate) fn salt_of(bytes: &[u8], epoch: u64) -> Option<u32> {
-    if bytes.len() < RECORD_HEADER_SIZE || word(bytes, 8) != epoch {
+    if !has_epoch(bytes, epoch) {
         return None;
     }
     let checked = bytes.get(4..RECORD_HEADER_SIZE + u32_at(bytes, 4) as usize)?;
     Some(crc::crc32c(checked) ^ u32_at(bytes, 0))
+}
+
+/// Returns whether `bytes` start with the unverified header of a record of this epoch.
+pub(crate) fn has_epoch(bytes: &[u8], epoch: u64) -> bool {
+    bytes.len() >= RECORD_HEADER_SIZE && word(bytes, 8) == epoch
 }
 
 /// Returns the size of the whole record at the start of `bytes`, according to its unverified

@@ -33,6 +33,8 @@
 //!
 //! Not here: bytes of records and headers (see `record`, `files`).
 
+mod reader;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::ControlFlow;
@@ -44,6 +46,7 @@ use platform::disk::{BlockFile, DiskIo};
 use platform::{actor, machine};
 use raft::eraftpb::{Entry, HardState};
 
+use self::reader::SegmentReader;
 use super::files::{
     LOG_FORMAT, PREPARING, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
     SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
@@ -71,7 +74,10 @@ const SPARES_MAX: usize = 2;
 const GROWTH_FREE_FACTOR: u64 = 16;
 
 /// Bytes that are read at once when entries are read back.
-const READ_WINDOW: u64 = 256 << 10;
+const READ_WINDOW: usize = 256 << 10;
+
+/// A segment is replayed in this many reads.
+const READS_PER_SEGMENT: usize = 32;
 
 /// Nanoseconds to wait after a spare could not be made. The disk is full then, and each attempt
 /// costs system calls.
@@ -358,38 +364,32 @@ impl SegmentedLog {
 
     /// Replays the records of the last segment. Returns the seal at its end, if there is one.
     fn replay_last(&mut self) -> Result<Option<SegmentStamp>, LogError> {
-        let bytes = self.read_last()?;
-        let stamp = self.last_segment().stamp;
+        let mut reader =
+            SegmentReader::new(self.last_segment().capacity as usize / READS_PER_SEGMENT);
 
-        let mut position = SEGMENT_HEADER_SIZE as usize;
+        let mut position = SEGMENT_HEADER_SIZE;
         let mut seal = None;
         while seal.is_none() {
-            match bytes.get(position..).and_then(|rest| decode(rest, stamp)) {
+            let segment = self.last_segment();
+            match reader.record(segment, position).map_err(|it| self.read_error(segment, it))? {
                 Some(found) if self.continues(&found) => {
                     self.next_number = found.number + 1;
                     seal = self.replay_record(&found, position)?;
-                    position += found.size;
+                    position += found.size as u64;
                 }
                 _ => break,
             }
         }
 
         if seal.is_none() {
-            self.check_never_synced(&bytes, position, stamp)?;
+            self.check_never_synced(&mut reader, position)?;
         }
-        self.position = position as u64;
+        self.position = position;
         Ok(seal)
     }
 
-    fn read_last(&self) -> Result<Vec<u8>, LogError> {
-        let segment = self.last_segment();
-        let mut bytes = vec![0; segment.capacity as usize];
-        segment.file.read_into(0, &mut bytes).map_err(io_error(
-            "read",
-            &*self.config.disk,
-            &segment.name,
-        ))?;
-        Ok(bytes)
+    fn read_error(&self, segment: &LogSegment, error: io::Error) -> LogError {
+        io_error("read", &*self.config.disk, &segment.name)(error)
     }
 
     /// Returns whether this is the next record. Numbers jump when the log is opened, and only then.
@@ -405,7 +405,7 @@ impl SegmentedLog {
     fn replay_record(
         &mut self,
         found: &DecodedRecord<'_>,
-        position: usize,
+        position: u64,
     ) -> Result<Option<SegmentStamp>, LogError> {
         match found.record {
             LogRecord::Entry { index, term, data, .. } => {
@@ -417,7 +417,7 @@ impl SegmentedLog {
                         self.terms.last()
                     )));
                 }
-                self.note_entry(index, term, data, position as u64);
+                self.note_entry(index, term, data, position);
             }
             LogRecord::HardState { term, vote, commit } => {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
@@ -447,24 +447,25 @@ impl SegmentedLog {
     /// that it was.
     fn check_never_synced(
         &self,
-        bytes: &[u8],
-        position: usize,
-        stamp: SegmentStamp,
+        reader: &mut SegmentReader,
+        position: u64,
     ) -> Result<(), LogError> {
-        // Most of a new segment is still zeros, and no record can start there.
-        let written = without_zero_pages_at_end(bytes).len();
-        for at in (position..written.min(bytes.len().saturating_sub(RECORD_HEADER_SIZE))).step_by(8)
-        {
-            let Some(found) = decode(&bytes[at..], stamp) else { continue };
-            if found.number >= self.next_number && found.synced >= self.next_number {
+        let segment = self.last_segment();
+        let read_error = |error| self.read_error(segment, error);
+
+        let mut at = position;
+        while at < segment.capacity {
+            if let Some(found) = reader.record(segment, at).map_err(read_error)?
+                && found.number >= self.next_number
+                && found.synced >= self.next_number
+            {
                 return Err(self.damaged(format!(
                     "record {} at byte {position} of {} is unreadable, and record {} says that \
                      it was durable",
-                    self.next_number,
-                    self.last_segment().name,
-                    found.number
+                    self.next_number, segment.name, found.number
                 )));
             }
+            at = reader.next_candidate(segment, at).map_err(read_error)?;
         }
         Ok(())
     }
@@ -806,18 +807,15 @@ impl Log for SegmentedLog {
 
         let mut entries = Vec::new();
         let mut size = 0;
-        let mut window = ReadAheadBuffer::default();
+        let mut reader = SegmentReader::new(READ_WINDOW);
         for index in low..high {
             let (segment, offset) = self
                 .segment_of(index)
                 .ok_or_else(|| self.damaged(format!("entry {index} is in no segment")))?;
-            let bytes = window.record(segment, offset).map_err(io_error(
-                "read",
-                &*self.config.disk,
-                &segment.name,
-            ))?;
+            let found =
+                reader.record(segment, offset).map_err(|it| self.read_error(segment, it))?;
 
-            let entry = match decode(bytes, segment.stamp).map(|found| found.record) {
+            let entry = match found.map(|found| found.record) {
                 Some(LogRecord::Entry { kind, index: found, term, context, data })
                     if found == index =>
                 {
@@ -965,7 +963,7 @@ impl Log for SegmentedLog {
                 segment.file.read_uncached(start, size.min(segment.capacity - start) as usize);
             bytes.map_err(io_error("read", &*self.config.disk, &segment.name))
         };
-        let mut bytes = read(READ_WINDOW)?;
+        let mut bytes = read(READ_WINDOW as u64)?;
         if bytes.len() >= RECORD_HEADER_SIZE && claimed_size(&bytes) > bytes.len() {
             bytes = read(claimed_size(&bytes) as u64)?;
         }
@@ -1108,54 +1106,6 @@ impl TermIndex {
             self.runs.pop_front();
         }
     }
-}
-
-/// Bytes of a segment that were read ahead, because entries are mostly read in order.
-#[derive(Default)]
-struct ReadAheadBuffer {
-    epoch: u64,
-    start: u64,
-    bytes: Vec<u8>,
-}
-
-impl ReadAheadBuffer {
-    /// Returns bytes from the start of a record on. They hold at least the whole record, as far as
-    /// the file reaches.
-    fn record(&mut self, segment: &LogSegment, offset: u64) -> io::Result<&[u8]> {
-        let held = self.epoch == segment.stamp.epoch && offset >= self.start;
-        let at = (offset - self.start.min(offset)) as usize;
-        let whole = held
-            && self.bytes.len() >= at + RECORD_HEADER_SIZE
-            && self.bytes.len() >= at + claimed_size(&self.bytes[at..]);
-        if whole {
-            return Ok(&self.bytes[at..]);
-        }
-
-        self.fill(segment, offset, READ_WINDOW)?;
-        if self.bytes.len() >= RECORD_HEADER_SIZE && claimed_size(&self.bytes) > self.bytes.len() {
-            self.fill(segment, offset, claimed_size(&self.bytes) as u64)?;
-        }
-        Ok(&self.bytes)
-    }
-
-    fn fill(&mut self, segment: &LogSegment, offset: u64, size: u64) -> io::Result<()> {
-        let size = size.min(segment.capacity - offset) as usize;
-        self.bytes = segment.file.read_at(offset, size)?;
-        if self.bytes.len() < size {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.epoch = segment.stamp.epoch;
-        self.start = offset;
-        Ok(())
-    }
-}
-
-fn without_zero_pages_at_end(mut bytes: &[u8]) -> &[u8] {
-    static ZERO_PAGE: [u8; 4096] = [0; 4096];
-    while let Some(rest) = bytes.strip_suffix(&ZERO_PAGE) {
-        bytes = rest;
-    }
-    bytes
 }
 
 #[cfg(test)]

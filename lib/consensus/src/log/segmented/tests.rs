@@ -298,6 +298,31 @@ fn damage_below_a_synced_record_is_refused() {
 }
 
 #[test]
+fn lost_pages_below_a_synced_record_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = LogConfig {
+        first_segment_bytes: 4 * SEGMENT_BYTES,
+        segment_bytes: 4 * SEGMENT_BYTES,
+        ..config(dir.path())
+    };
+    let mut log = SegmentedLog::create(config.clone()).unwrap();
+    for _ in 0..3 {
+        fill(&mut log, 1, 10_000);
+    }
+
+    // The only evidence lies behind several pages of zeros.
+    let path = dir.path().join(&log.last_segment().name);
+    let [from, to] = [1, 3].map(|index| log.segment_of(index).unwrap().1 as usize);
+    drop(log);
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[from..to].fill(0);
+    std::fs::write(&path, &bytes).unwrap();
+
+    let Err(error) = SegmentedLog::open(config) else { panic!("opened a damaged log") };
+    assert!(error.to_string().contains("says that it was durable"), "{error}");
+}
+
+#[test]
 fn missing_or_foreign_segments_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = SegmentedLog::create(config(dir.path())).unwrap();

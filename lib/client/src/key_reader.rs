@@ -127,6 +127,7 @@ impl KeyReader {
             ready: VecDeque::new(),
             windows: VecDeque::new(),
             announced: 0..0,
+            sequential_from: range.start,
         };
         cursor.take_page(first);
         cursor
@@ -170,6 +171,8 @@ pub struct KeyCursor {
     windows: VecDeque<(u64, AbortOnDropHandle<WindowOutcome>)>,
     /// The bytes of the object that a disk was last told to fetch.
     announced: Range<u64>,
+    /// The position at the start or at the last seek.
+    sequential_from: u64,
 }
 
 type WindowOutcome = Result<Vec<Bytes>, Failure>;
@@ -257,7 +260,7 @@ impl KeyCursor {
             self.slices.clear();
             self.page_end = 0;
         }
-        self.position = position;
+        (self.position, self.sequential_from) = (position, position);
     }
 
     /// Returns the number of entries of the block list that are in memory.
@@ -376,11 +379,16 @@ impl KeyCursor {
             return None;
         }
 
-        // A disk learns of a longer range at once, so that it seeks once for it.
+        // A disk learns of a longer range at once, so that it seeks once for it. Without memory for
+        // read-ahead, the range grows only while the client keeps up.
         let mut ahead_bytes = 0;
         if start < self.announced.start || end > self.announced.end {
             let in_piece = block.piece_range(offset + length - 1).end - offset;
-            let longest = if reads_ahead { READ_AHEAD_BYTES_MAX } else { READ_AHEAD_BYTES as u64 };
+            let longest = match reads_ahead {
+                true => READ_AHEAD_BYTES_MAX,
+                false => (start - self.sequential_from)
+                    .clamp(READ_AHEAD_BYTES as u64, READ_AHEAD_BYTES_MAX),
+            };
             ahead_bytes = rest.min(in_piece).min(longest).saturating_sub(length);
             self.announced = start..end + ahead_bytes;
         }

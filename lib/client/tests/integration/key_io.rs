@@ -67,6 +67,30 @@ async fn bodies_come_back_where_memory_is_scarce() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn disks_fetch_longer_ranges_only_for_clients_that_keep_up() {
+    const MIB: u64 = 1 << 20;
+    let cluster = Cluster::of(3).await;
+    let entries = cluster.put(Three, &pattern(3 * BLOCK_MAX as usize)).await.0.unwrap();
+    let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());
+
+    for (is_slow, expected) in [(false, BLOCK_MAX), (true, MIB)] {
+        let page = page_of(&entries, &cluster.ids(), u64::MAX);
+        let mut cursor = reader.cursor(bucket(), WriteId::default(), page, 0..3 * BLOCK_MAX);
+        cursor.set_memory(client::key_reader::PIECES_BYTES);
+        let mut position = 0;
+        while let Some(piece) = cursor.next().await.unwrap() {
+            position += piece.len() as u64;
+            if is_slow {
+                cursor.seek(position);
+            }
+        }
+
+        let sweeps = cluster.nodes.iter().flat_map(|node| std::mem::take(&mut *node.sweeps.lock()));
+        assert_eq!(sweeps.max(), Some(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_container_is_left_for_another() {
     let cluster = Cluster::of(1).await;
     let open = cluster.put(One, &pattern(5)).await.0.unwrap()[0].block.container;

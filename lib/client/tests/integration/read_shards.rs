@@ -169,6 +169,8 @@ async fn faulty_local_parity_does_not_fail_a_read() {
         // A shard with wrong bytes is reported, and is not used again.
         if fault.is_none() {
             assert_eq!(reader.read_parity(4, 0..1).await, None);
+            let unaware = block.read(0..1, 1).await.unwrap();
+            assert!(unaware.read_parity(4, 0..1).await.is_some());
         }
     }
 }

@@ -74,6 +74,8 @@ pub(crate) struct MemoryDatanode {
     pub closed: Mutex<BTreeSet<ContainerId>>,
     /// Number of reads it was asked for.
     pub reads: Mutex<u32>,
+    /// The lengths of the ranges that reads have announced beyond their own bytes.
+    pub sweeps: Mutex<Vec<u64>>,
     /// When its disk last began a pause, in which it completes nothing.
     paused_at: Arc<Mutex<Instant>>,
 }
@@ -207,6 +209,9 @@ impl DatanodeService for MemoryDatanode {
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
         *self.reads.lock() += 1;
+        if request.ahead_bytes > 0 {
+            self.sweeps.lock().push(request.length + request.ahead_bytes);
+        }
         match self.mode() {
             Mode::Dead => return Err(dead()),
             Mode::Hangs => std::future::pending().await,
@@ -660,6 +665,7 @@ fn nodes(count: usize) -> Vec<Arc<MemoryDatanode>> {
         blocks: Mutex::default(),
         closed: Mutex::default(),
         reads: Mutex::default(),
+        sweeps: Mutex::default(),
         paused_at: Arc::new(Mutex::new(Instant::now())),
     };
     (0..count).map(|number| Arc::new(node(number))).collect()

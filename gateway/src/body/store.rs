@@ -23,7 +23,7 @@ use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BodyTarget, WrittenBlocks};
 use futures_util::future::try_join;
 use http::header::EXPECT;
-use md5::{Digest, Md5};
+use md5_lanes::Md5;
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
 use wire::chunk::ChunkRun;
@@ -191,7 +191,7 @@ async fn store_small(
 
     let mut digests = BodyHasher::new(plan);
     digests.update(&data);
-    let md5 = Md5::digest(&data).into();
+    let md5 = Md5::digest(&data);
     let values = digests.finish(plan, Some(md5));
     verify_digests(context.caller.payload(), declared, &values, body)?;
 

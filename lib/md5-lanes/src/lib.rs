@@ -36,6 +36,13 @@ impl Default for Md5 {
 }
 
 impl Md5 {
+    /// Returns the digest of a whole message.
+    pub fn digest(message: &[u8]) -> [u8; 16] {
+        let mut md5 = Self::default();
+        md5.update(message);
+        md5.finish()
+    }
+
     /// Adds the next bytes of the message.
     pub fn update(&mut self, data: &[u8]) {
         let blocks = self.split(data);

@@ -2,7 +2,7 @@
 """Measures erasure coding beside MinIO's with the same parity, on six slow disks that also hold the
 metadata. Prints a Markdown table.
 
-    dev/bench/coding.py --minio PATH --plot docs/coding.svg       about fifteen minutes
+    dev/bench/coding.py --minio PATH --plot coding.svg       about fifteen minutes
 
 Each store gets fresh disks and the same objects from the same client, which is curl. It stores
 each object once, and reads it once after the files were evicted from the page cache. Then one disk

@@ -3,7 +3,7 @@
 are the limit and not the processors. Prints a Markdown table.
 
     dev/bench/disks.py                                     all cells, about twenty minutes
-    dev/bench/disks.py --minio PATH --plot docs/disks.svg
+    dev/bench/disks.py --minio PATH --plot disks.svg
     dev/bench/disks.py cluster:6:16:0:32 server:6:150:8:128
 
 A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from slow-disks/disks.

@@ -4,7 +4,7 @@ turn.
 
     dev/bench/sync.py FERROZONE --aws AWS --rclone RCLONE [--files 3000] [--large 4] [--rounds 5]
 
-Prints a table for docs/benchmarks.md: the median time of each, and the processor time that the
+Prints a Markdown table: the median time of each, and the processor time that the
 client took.
 """
 

@@ -1,4 +1,4 @@
-//! Measurements of a cluster of real processes for `docs/benchmarks.md`: `bench-om`,
+//! Measurements of a cluster of real processes: `bench-om`,
 //! `bench-cluster`, `bench-keys`.
 //!
 //! Each one makes a volume, starts a cluster on it, loads it, and prints Markdown rows. The load
@@ -62,7 +62,7 @@ pub(crate) fn optimised(
     process::succeeds(Command::new(tool).args(std::env::args_os().skip(1)))
 }
 
-/// Prints the beginning of a section of `docs/benchmarks.md`: what was run, on which machine, and
+/// Prints the beginning of a report: what was run, on which machine, and
 /// what was durable.
 fn print_heading(workspace: &Workspace, binary: &Path, title: &str, volume: &Volume) -> Result<()> {
     let asked: Vec<String> = std::env::args().skip(1).collect();

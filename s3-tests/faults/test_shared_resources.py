@@ -15,6 +15,7 @@ from harness import attacks
 from harness.attacks import Attacks
 from harness.clients import client_of, pattern
 from harness.iam import with_alt
+from harness.metrics import scrape, values
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
     ALT_ACCESS_KEY,
@@ -207,6 +208,23 @@ def test_a_download_without_memory_gets_the_right_bytes(attacked, encryption):
         wait_for_events(running, "unread_objects", [200], 400)
         for first, last in [(0, len(whole) - 1), (5 * MIB - 3, 5 * MIB + 3), (70_001, 300_000)]:
             check(first, last, 0)
+
+
+def test_a_download_speeds_up_when_another_one_ends(make_server):
+    # This is enough for one download to read 512 KiB at a time. Others read 128 KiB.
+    server = make_server({"s3": {"body_memory": "12MiB"}}).start()
+    s3, body = client_of(server), pattern(64 * MIB)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="long", Body=body)
+
+    def reads():
+        return sum(values(scrape(server.admin), "ferrozone_datanode_blocks_read_total"))
+
+    first, second = (s3.get_object(Bucket="box", Key="long")["Body"] for _ in range(2))
+    first.close()
+    before = reads()
+    assert sha256(second.read()) == sha256(body)
+    assert 0 < reads() - before < len(body) // (256 << 10)
 
 
 def test_strangers_behind_a_proxy_leave_connections_to_users(make_server):

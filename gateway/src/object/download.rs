@@ -144,10 +144,15 @@ impl Download {
     /// Waits until the client is ready for the frame after this one, and chooses the mode for it.
     async fn follow_client(&mut self, mut frame: SentFrame) {
         // hyper asks for more when it has nearly sent a large frame.
-        if self.memory.is_some() {
-            if self.speed.is_fast(frame.bytes, frame.at.elapsed()) == Some(false) {
-                self.slow_down();
-                let _ = frame.written.await;
+        if let Some(memory) = &self.memory {
+            match self.speed.is_fast(frame.bytes, frame.at.elapsed()) {
+                Some(false) => {
+                    self.slow_down();
+                    let _ = frame.written.await;
+                }
+                // Other downloads may have freed memory since this one got its grant.
+                Some(true) if !memory.is_preferred => self.speed_up(),
+                _ => {}
             }
             return;
         }
@@ -161,7 +166,7 @@ impl Download {
         }
     }
 
-    /// Changes to the fast mode if there is memory for it.
+    /// Changes to the fast mode, or to a larger grant, if there is memory for it.
     fn speed_up(&mut self) {
         // Datanodes read whole chunks, so a frame can keep more of its block in memory than it sends.
         let chunks = self.left.end - self.left.start + 2 * CHUNK_BYTES as u64;

@@ -214,7 +214,7 @@ def main():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("stores", nargs="*", metavar="STORE", help="[default: all]")
-    parser.add_argument("--binary", default=ROOT / "target/dist/ferrozone", help="the server")
+    parser.add_argument("--binary", default=ROOT / "target/release/ferrozone", help="the server")
     parser.add_argument("--minio", help="MinIO's program")
     parser.add_argument("--rate", type=int, default=16, help="of a disk, in MiB/s")
     parser.add_argument("--seek", type=int, default=0, help="of a disk, in ms")

@@ -366,7 +366,7 @@ def main():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("cells", nargs="*", type=Cell.parse, metavar="CELL")
-    parser.add_argument("--binary", default=ROOT / "target/dist/ferrozone", help="the server")
+    parser.add_argument("--binary", default=ROOT / "target/release/ferrozone", help="the server")
     parser.add_argument("--bench-binary", help="the load generator [default: the server]")
     parser.add_argument("--minio", help="MinIO's program")
     parser.add_argument("--duration", default="30s", help="of the PUTs, and of the GETs")

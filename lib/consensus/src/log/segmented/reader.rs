@@ -1,7 +1,7 @@
 //! Reads the records of segments through a buffer.
 //!
-//! A segment can have 64 MiB, and a server with many disks opens ten logs concurrently. So memory
-//! use must depend on the size of a record, and not on that of a segment.
+//! A segment can have 64 MiB, and a server with many disks opens ten logs concurrently. Reading
+//! their segments whole would take hundreds of MiB.
 
 use std::io;
 

@@ -13,6 +13,7 @@ from harness.admin import admin
 from harness.clients import body_of, client_of, pattern
 from harness.disk_set import QUICK_REPAIR, unmounted
 from harness.server import binary, merged
+from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.other_systems, pytest.mark.timeout(600)]
 
@@ -38,6 +39,13 @@ def test_a_coded_and_encrypted_store_reads_without_two_disks(
     admin(server, "encryption-key", "create", "named")
     s3, bodies = client_of(server), {}
     s3.create_bucket(Bucket="box")
+
+    # A new store writes replicas until its gateway has learned the code.
+    def is_upload_coded():
+        s3.put_object(Bucket="box", Key="first", Body=pattern(SIZES[2]))
+        return "rs-4-2" in admin(server, "where", "s3://box/first")
+
+    wait_until("a coded upload", is_upload_coded)
     for name, encryption in ENCRYPTIONS.items():
         for size in SIZES:
             key = f"{name}-{size}"

@@ -21,8 +21,6 @@ use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BodyTarget, WrittenBlocks};
-use futures_util::future::try_join;
-use http::header::EXPECT;
 use md5_lanes::Md5;
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -134,11 +132,9 @@ pub(crate) async fn store(
     if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
         return Err(S3Error::entity_too_large(length, PUT_BYTES_MAX));
     }
-    // Only a client that waits for `100 Continue` gains from a check before the body is read.
-    let waits = context.headers().contains_key(EXPECT);
-    let length = body.length().unwrap_or(0);
-    let (checked_before, checked_beside) = if waits { (length, 0) } else { (0, length) };
-    check_quota(context, replaced, checked_before).await?;
+    // This must precede taking upload memory. Otherwise uploads to an OM group that is down would
+    // hold that memory while they wait, and block the uploads to other groups.
+    check_quota(context, replaced, body.length().unwrap_or(0)).await?;
 
     let payload = context.caller.payload();
     let plan = DigestPlan {
@@ -154,11 +150,7 @@ pub(crate) async fn store(
         Some(length) if length <= SMALL_BODY_BYTES => {
             store_small(context, &mut body, length as usize, declared, plan, options).await?
         }
-        length => {
-            let checked = check_quota(context, replaced, checked_beside);
-            let stored = stream(context, &mut body, length, declared, plan, options);
-            Box::pin(try_join(checked, stored)).await?.1
-        }
+        length => Box::pin(stream(context, &mut body, length, declared, plan, options)).await?,
     };
 
     let DigestValues { length: size, checksums, .. } = values;

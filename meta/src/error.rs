@@ -22,7 +22,10 @@ pub enum OmError {
 pub(crate) fn of_propose(error: &ProposeError) -> CallError {
     let status = match error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
-        ProposeError::Overloaded | ProposeError::Yielding | ProposeError::Conflict => Status::Retry,
+        ProposeError::Overloaded
+        | ProposeError::Yielding
+        | ProposeError::LogFaulted
+        | ProposeError::Conflict => Status::Retry,
         ProposeError::TooLarge { .. } | ProposeError::UnknownLevel(_) => Status::Invalid,
         ProposeError::Unknown => Status::Unknown,
         ProposeError::Full => Status::DiskFull,

@@ -730,8 +730,13 @@ impl<R: Send + 'static> Driver<R> {
             };
             if !passes || !self.node.mut_store().log_mut().admit(log_bytes + record_size, keep) {
                 self.shared.metrics.proposals_full.increment(1);
-                let refusal =
-                    if is_for_another { ProposeError::Yielding } else { ProposeError::Full };
+                let refusal = if is_for_another {
+                    ProposeError::Yielding
+                } else if self.is_log_faulted() {
+                    ProposeError::LogFaulted
+                } else {
+                    ProposeError::Full
+                };
                 proposal.reply.send(Err(refusal));
                 continue;
             }

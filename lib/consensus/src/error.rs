@@ -491,6 +491,10 @@ pub enum ProposeError {
     /// pass.
     #[error("the disk is full")]
     Full,
+    /// The log needs a new segment, which cannot be created although the disk is not full. The
+    /// command was not taken. Try again: the error may be transient, or another replica will lead.
+    #[error("the leader cannot create a Raft log segment (see the server's log)")]
+    LogFaulted,
     /// This program does not support the feature level; nothing was logged.
     #[error("the leader's program does not support feature level {0}")]
     UnknownLevel(FeatureLevel),

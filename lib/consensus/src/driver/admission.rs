@@ -161,7 +161,9 @@ impl<R: Send + 'static> Driver<R> {
             self.admission.election_reserve_bytes() + self.admission.append_headroom_bytes(),
         ) {
             Admission::Nothing
-        } else if log.is_short_of(self.admission.log_reserve_bytes()) {
+        } else if log.is_short_of(
+            self.admission.log_reserve_bytes() + self.admission.append_headroom_bytes(),
+        ) {
             Admission::FreeingOnly
         } else {
             Admission::All
@@ -185,6 +187,9 @@ impl<R: Send + 'static> Driver<R> {
 
         match found {
             Admission::All => tracing::info!(group, "the disk has room again: all commands pass"),
+            _ if self.is_log_faulted() => {
+                tracing::error!(group, "cannot create a log segment: this replica rejects writes");
+            }
             Admission::FreeingOnly => {
                 tracing::warn!(group, "the disk is full: only commands that free space pass");
             }
@@ -192,6 +197,12 @@ impl<R: Send + 'static> Driver<R> {
                 tracing::error!(group, "the disk is full and the reserve used: no command passes");
             }
         }
+    }
+
+    /// Returns whether the log cannot grow although the disk has free space. Clients must not be
+    /// told that the disk is full then, because they would not retry.
+    pub(super) fn is_log_faulted(&self) -> bool {
+        self.admission.disk == Admission::All && self.node.store().log().is_faulted()
     }
 
     /// Returns the most that a quorum of the answering replicas has room for, whichever of them

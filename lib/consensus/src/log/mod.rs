@@ -77,8 +77,13 @@ pub(crate) trait Log: Send {
     /// wait for a segment that is being prepared, never for free space.
     fn admit(&mut self, size: u64, keep: u64) -> bool;
 
-    /// Returns whether the full disk leaves no room for records of `size` bytes. Never waits.
+    /// Returns whether records of `size` bytes do not fit and no new segment could be created.
+    /// Never waits.
     fn is_short_of(&self, size: u64) -> bool;
+
+    /// Returns whether creating a segment failed for another reason than a full disk, such as an
+    /// I/O error, a deleted directory or the limit of open files.
+    fn is_faulted(&self) -> bool;
 
     /// Recycles every segment whose entries are all at or below `index`, which must be durable in
     /// the state.

@@ -111,7 +111,10 @@ pub(crate) struct SegmentedLog {
     preparer: Option<SparePreparer>,
     /// A spare is being made.
     preparing: bool,
+    /// When the last attempt to prepare a spare failed. None if it succeeded.
     prepare_failed_ns: Option<u64>,
+    /// Whether that attempt failed for lack of disk space.
+    is_disk_full: bool,
     /// Where the next record goes in the last segment.
     position: u64,
     /// Records that are encoded and not written yet. They end at `position`.
@@ -230,6 +233,7 @@ impl SegmentedLog {
             preparer: None,
             preparing: false,
             prepare_failed_ns: None,
+            is_disk_full: false,
             position: SEGMENT_HEADER_SIZE,
             buffer: Vec::new(),
             unsynced: false,
@@ -681,7 +685,7 @@ impl SegmentedLog {
                         %error,
                         "cannot start a thread to prepare log segments"
                     );
-                    self.prepare_failed_ns = Some(now);
+                    (self.prepare_failed_ns, self.is_disk_full) = (Some(now), false);
                     return;
                 }
             }
@@ -710,6 +714,7 @@ impl SegmentedLog {
             None => {
                 self.preparer = None;
                 self.prepare_failed_ns = Some(wire::clock::steady_ns());
+                self.is_disk_full = false;
             }
         }
     }
@@ -725,6 +730,7 @@ impl SegmentedLog {
                     tracing::warn!(group = %self.config.name, %error, "no spare log segment");
                 }
                 self.prepare_failed_ns = Some(wire::clock::steady_ns());
+                self.is_disk_full = matches!(error, LogError::Full { .. });
                 self.next_spare_bytes = self.largest_file_bytes();
             }
         }
@@ -923,6 +929,10 @@ impl Log for SegmentedLog {
 
     fn is_short_of(&self, size: u64) -> bool {
         self.prepare_failed_ns.is_some() && self.free_bytes() < size
+    }
+
+    fn is_faulted(&self) -> bool {
+        self.prepare_failed_ns.is_some() && !self.is_disk_full
     }
 
     fn compact(&mut self, index: u64) -> Result<(), LogError> {

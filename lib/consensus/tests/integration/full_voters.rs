@@ -10,7 +10,7 @@ use bytes::Bytes;
 use consensus::{Group, GroupConfig, ProposeError};
 use futures_util::future::join_all;
 use platform::disk::DiskIo as _;
-use platform::simulated::SimulatedDisk;
+use platform::simulated::{DiskFaults, SimulatedDisk};
 
 /// Bytes of a disk that has ample room for segments, state and reserve.
 const DISK_BYTES: u64 = 256 << 20;
@@ -112,6 +112,26 @@ async fn a_leader_without_room_hands_over_to_one_that_has_some() {
     assert_ne!(id(&leader), full);
 
     voters.empty(full);
+    voters.agree().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_cannot_create_a_segment_does_not_report_a_full_disk() {
+    let voters = Voters::new();
+    let leader = voters.net.leader().await;
+    let disk = &voters.disks[&id(&leader)];
+    disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
+
+    // The burst is larger than the existing segments.
+    let command = Bytes::from(format!("set r {}", "x".repeat(4000)));
+    let burst = join_all((0..100).map(|_| leader.propose(command.clone())));
+    let errors: Vec<_> =
+        voters.net.during(burst).await.into_iter().filter_map(Result::err).collect();
+    assert!(errors.iter().any(|it| matches!(it, ProposeError::LogFaulted)), "{errors:?}");
+    assert!(!errors.iter().any(|it| matches!(it, ProposeError::Full)), "{errors:?}");
+
+    disk.set_faults(DiskFaults::default());
+    with_timeout(async { while voters.set(&voters.net.leader().await, 0).await.is_err() {} }).await;
     voters.agree().await;
 }
 

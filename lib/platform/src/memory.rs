@@ -5,10 +5,18 @@
 //! one takes page faults. Yet it keeps small free blocks forever if a used one lies above them.
 //! mimalloc reuses free memory for some seconds, and then returns it. It has no thread of its own,
 //! so a server that becomes idle after a burst would keep that memory. A worker prevents this.
+//!
+//! Each thread also owns pages for every block size that it has used. When another thread frees
+//! their blocks, as happens with the result of a blocking task, the pages stay with their owner
+//! until it collects them. mimalloc does that only after many allocations, which a blocking thread
+//! takes long to reach. A busy server has around a hundred such threads, and their empty pages
+//! would double its memory. So they collect after a task.
+//!
 //! Other systems than Linux are only for development, and keep their own allocator.
 //!
 //! Not here: budgets for requests, which the gateway enforces.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +28,10 @@ use crate::worker::{Progress, Spec, Worker, Workers};
 
 /// How often the allocator is asked to return free memory.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Minimum time between two releases of one thread's empty pages, in nanoseconds. Releasing them
+/// after every task saved no more memory under mixed load.
+const THREAD_TRIM_INTERVAL_NS: u64 = 250_000_000;
 
 // It is declared in this crate because the binary's own crate is not optimized.
 #[cfg(target_os = "linux")]
@@ -51,7 +63,21 @@ impl Worker for Trim {
     }
 }
 
-/// Returns the pages to the kernel that have been free for some seconds.
+/// Releases the empty pages of this thread, unless it has done so recently.
+pub(crate) fn trim_thread() {
+    thread_local! {
+        static NEXT_TRIM_NS: Cell<u64> = const { Cell::new(0) };
+    }
+
+    let now_ns = wire::clock::steady_ns();
+    if now_ns >= NEXT_TRIM_NS.get() {
+        NEXT_TRIM_NS.set(now_ns + THREAD_TRIM_INTERVAL_NS);
+        trim();
+    }
+}
+
+/// Releases the empty pages of this thread to the others, and returns the pages to the kernel that
+/// have been free for some seconds.
 fn trim() {
     #[cfg(target_os = "linux")]
     mimalloc::collect(false);
@@ -71,21 +97,69 @@ pub fn limit_bytes() -> u64 {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::sync::Barrier;
+
+    use parking_lot::Mutex;
+    use tokio::runtime::{Builder, Runtime};
+
     use super::*;
+
+    /// Held by tests that measure the memory of the whole process.
+    static MEASURING: Mutex<()> = Mutex::new(());
+
+    fn shrinks_below(bytes: u64) -> bool {
+        (0..300).any(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            std::thread::spawn(trim).join().unwrap();
+            resident_bytes() < bytes
+        })
+    }
+
+    /// Runs `work` on each of 128 blocking threads, and returns the results.
+    fn on_every_thread<T: Send + 'static>(runtime: &Runtime, work: fn() -> T) -> Vec<T> {
+        const THREADS: usize = 128;
+        let barrier = Arc::new(Barrier::new(THREADS));
+        let start = |_| {
+            let barrier = Arc::clone(&barrier);
+            task::spawn_blocking(move || (barrier.wait(), work()).1)
+        };
+
+        let _entered = runtime.enter();
+        let tasks: Vec<_> = (0..THREADS).map(start).collect();
+        tasks.into_iter().map(|task| runtime.block_on(task).unwrap()).collect()
+    }
+
+    #[test]
+    fn blocking_threads_release_the_pages_of_their_results() {
+        let _alone = MEASURING.lock();
+        let runtime = Builder::new_current_thread()
+            .thread_keep_alive(Duration::from_secs(3600))
+            .build()
+            .unwrap();
+
+        // Each thread fills 48 KiB with blocks of each of 24 sizes, 144 MiB in total.
+        let results = on_every_thread(&runtime, || {
+            let sizes = (5..11).flat_map(|shift| (4..8).map(move |factor| factor << shift));
+            let fill = |size: usize| vec![vec![1_u8; size]; (48 << 10) / size];
+            sizes.map(fill).collect::<Vec<_>>()
+        });
+        let full = resident_bytes();
+        drop(results);
+
+        std::thread::sleep(Duration::from_nanos(THREAD_TRIM_INTERVAL_NS));
+        on_every_thread(&runtime, || ());
+        assert!(shrinks_below(full - (100 << 20)), "{full} bytes, {} after", resident_bytes());
+    }
 
     #[test]
     fn free_pages_between_used_ones_are_returned() {
+        let _alone = MEASURING.lock();
         let mut held: Vec<(Vec<u8>, Vec<u8>)> =
             (0..3000).map(|_| (vec![1; 60_000], vec![1; 100])).collect();
         let full = resident_bytes();
         assert!(full > 150 << 20, "{full} bytes");
         held.iter_mut().for_each(|(large, _)| *large = Vec::new());
 
-        let is_returned = (0..300).any(|_| {
-            std::thread::sleep(Duration::from_millis(100));
-            std::thread::spawn(trim).join().unwrap();
-            resident_bytes() + (120 << 20) < full
-        });
-        assert!(is_returned, "{full} bytes, {} after", resident_bytes());
+        assert!(shrinks_below(full - (120 << 20)), "{full} bytes, {} after", resident_bytes());
     }
 }

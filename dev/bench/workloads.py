@@ -15,6 +15,7 @@ import contextlib
 import filecmp
 import os
 import pathlib
+import shutil
 import signal
 import statistics
 import subprocess
@@ -70,6 +71,11 @@ def copy_up_and_down(arguments, server, scheme, files):
 
     aws("mb", "s3://copies")
     up = aws("cp", "--only-show-errors", files / "sent", "s3://copies/file")
+
+    # The first write to a page of a virtual machine can be very slow. Without this step, the
+    # client's cost of writing its file would depend on how much page cache the upload has used.
+    shutil.copyfile(files / "sent", files / "received")
+    (files / "received").unlink()
     down = aws("cp", "--only-show-errors", "s3://copies/file", files / "received")
     if not filecmp.cmp(files / "sent", files / "received", shallow=False):
         sys.exit(f"workloads.py: {server.name} returned other bytes than it was sent")

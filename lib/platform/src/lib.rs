@@ -10,7 +10,7 @@
 //! | `fs`, `net` | the paths, ports and connections of that machine |
 //! | `disk` | a daemon's directory and its files as traits; the operating system's |
 //! | `system`, `systemd` | the calls that differ between operating systems; the service manager |
-//! | `memory` | gives freed memory back to the system |
+//! | `allocator`, `memory` | allocate memory, and give freed memory back to the system |
 //! | `open_files` | how many files the process may open, and who gets them |
 //! | `simulated`, `disk_time` | a disk in memory that takes time and forgets what was not synced |
 //! | `task`, `join_handle` | tasks and blocking work |
@@ -33,6 +33,7 @@
 
 pub mod abort;
 pub mod actor;
+mod allocator;
 pub mod bulkhead;
 pub mod disk;
 pub mod disk_time;

@@ -1,42 +1,20 @@
-//! The allocator of the process, and the limit of its memory.
+//! The limit of the process's memory, and the worker that returns free memory to the kernel.
 //!
-//! Uploads and downloads allocate and free buffers of hundreds of KiB at a high rate, often on
-//! different threads. glibc's allocator returns such buffers to the kernel immediately, so each new
-//! one takes page faults. Yet it keeps small free blocks forever if a used one lies above them.
-//! mimalloc reuses free memory for some seconds, and then returns it. It has no thread of its own,
-//! so a server that becomes idle after a burst would keep that memory. A worker prevents this.
-//!
-//! Each thread also owns pages for every block size that it has used. When another thread frees
-//! their blocks, as happens with the result of a blocking task, the pages stay with their owner
-//! until it collects them. mimalloc does that only after many allocations, which a blocking thread
-//! takes long to reach. A busy server has around a hundred such threads, and their empty pages
-//! would double its memory. So they collect after a task.
-//!
-//! Other systems than Linux are only for development, and keep their own allocator.
-//!
-//! Not here: budgets for requests, which the gateway enforces.
+//! Not here: the allocator and why it needs that worker (`allocator`); budgets for requests, which
+//! the gateway enforces.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use wire::status::Failure;
 
+use crate::allocator::trim;
 use crate::machine::is_simulated;
 use crate::task;
 use crate::worker::{Progress, Spec, Worker, Workers};
 
 /// How often the allocator is asked to return free memory.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Minimum time between two releases of one thread's empty pages, in nanoseconds. Releasing them
-/// after every task saved no more memory under mixed load.
-const THREAD_TRIM_INTERVAL_NS: u64 = 250_000_000;
-
-// It is declared in this crate because the binary's own crate is not optimized.
-#[cfg(target_os = "linux")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Starts a worker that regularly makes the allocator return unused memory.
 pub fn start_trimming(workers: &Arc<Workers>) {
@@ -63,26 +41,6 @@ impl Worker for Trim {
     }
 }
 
-/// Releases the empty pages of this thread, unless it has done so recently.
-pub(crate) fn trim_thread() {
-    thread_local! {
-        static NEXT_TRIM_NS: Cell<u64> = const { Cell::new(0) };
-    }
-
-    let now_ns = wire::clock::steady_ns();
-    if now_ns >= NEXT_TRIM_NS.get() {
-        NEXT_TRIM_NS.set(now_ns + THREAD_TRIM_INTERVAL_NS);
-        trim();
-    }
-}
-
-/// Releases the empty pages of this thread to the others, and returns the pages to the kernel that
-/// have been free for some seconds.
-fn trim() {
-    #[cfg(target_os = "linux")]
-    mimalloc::collect(false);
-}
-
 fn resident_bytes() -> u64 {
     crate::system::ProcessUsage::own().map_or(0, |usage| usage.resident_bytes)
 }
@@ -103,6 +61,7 @@ mod tests {
     use tokio::runtime::{Builder, Runtime};
 
     use super::*;
+    use crate::allocator::THREAD_TRIM_INTERVAL_NS;
 
     /// Held by tests that measure the memory of the whole process.
     static MEASURING: Mutex<()> = Mutex::new(());
@@ -110,7 +69,7 @@ mod tests {
     fn shrinks_below(bytes: u64) -> bool {
         (0..300).any(|_| {
             std::thread::sleep(Duration::from_millis(100));
-            std::thread::spawn(trim).join().unwrap();
+            std::thread::spawn(trim).join().expect("trimming does not panic");
             resident_bytes() < bytes
         })
     }
@@ -126,7 +85,7 @@ mod tests {
 
         let _entered = runtime.enter();
         let tasks: Vec<_> = (0..THREADS).map(start).collect();
-        tasks.into_iter().map(|task| runtime.block_on(task).unwrap()).collect()
+        tasks.into_iter().map(|task| runtime.block_on(task).expect("the task ends")).collect()
     }
 
     #[test]

@@ -148,7 +148,7 @@ fn spawn_any_blocking(work: AnyWork) -> AnyTask {
     match is_simulated() {
         false => tokio::task::spawn_blocking(move || {
             let outcome = work();
-            crate::memory::trim_thread();
+            crate::allocator::trim_thread();
             outcome
         }),
         true => Spawner::current().spawn_any_as_thread(Box::pin(async move { work() })),

@@ -11,7 +11,7 @@ use client::key_writer::{KeyWriter, LoanReturn};
 use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use delivery::minio::EventOrigin;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use wire::gateway::ClusterSpace;
 use wire::load::{RequestSamples, SAMPLE_INTERVAL, SAMPLES};
@@ -63,6 +63,8 @@ pub struct Gateway {
     pub(crate) activity_log: ActivityLog,
     pub(crate) bucket_logs: BucketLogs,
     pub(crate) upload_memory: UploadMemory,
+    /// One permit, for the upload that may take memory before its quota check has finished.
+    pub(crate) unchecked_upload: Semaphore,
     pub(crate) md5: Arc<SharedMd5>,
     pub(crate) download_memory: Arc<Budget>,
     /// What downloads and copies take in addition if it is free. Nothing ever waits for it.
@@ -142,6 +144,7 @@ impl Gateway {
             activity_log: ActivityLog::new(wire::clock::now_ms()),
             bucket_logs: BucketLogs::new(),
             upload_memory,
+            unchecked_upload: Semaphore::new(1),
             md5: Arc::default(),
             download_memory,
             read_ahead_memory,

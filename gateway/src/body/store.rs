@@ -21,6 +21,8 @@ use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BodyTarget, WrittenBlocks};
+use futures_util::future::try_join;
+use http::header::EXPECT;
 use md5_lanes::Md5;
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -132,9 +134,18 @@ pub(crate) async fn store(
     if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
         return Err(S3Error::entity_too_large(length, PUT_BYTES_MAX));
     }
-    // This must precede taking upload memory. Otherwise uploads to an OM group that is down would
-    // hold that memory while they wait, and block the uploads to other groups.
-    check_quota(context, replaced, body.length().unwrap_or(0)).await?;
+
+    // The quota check takes up to two round trips, so it runs beside the body unless the client
+    // waits for `100 Continue`. Only one upload at a time may do that. Otherwise uploads to an OM
+    // group that is down would hold all upload memory, and block the uploads to other groups.
+    let declared_bytes = body.length().unwrap_or(0);
+    let may_overlap =
+        declared_bytes >= QUOTA_CHECK_BYTES_MIN && !context.headers().contains_key(EXPECT);
+    let overlap =
+        may_overlap.then(|| context.gateway.unchecked_upload.try_acquire().ok()).flatten();
+    if overlap.is_none() {
+        check_quota(context, replaced, declared_bytes).await?;
+    }
 
     let payload = context.caller.payload();
     let plan = DigestPlan {
@@ -150,7 +161,14 @@ pub(crate) async fn store(
         Some(length) if length <= SMALL_BODY_BYTES => {
             store_small(context, &mut body, length as usize, declared, plan, options).await?
         }
-        length => Box::pin(stream(context, &mut body, length, declared, plan, options)).await?,
+        length => {
+            let checked = async {
+                let Some(_permit) = overlap else { return Ok(()) };
+                check_quota(context, replaced, declared_bytes).await
+            };
+            let stored = stream(context, &mut body, length, declared, plan, options);
+            Box::pin(try_join(checked, stored)).await?.1
+        }
     };
 
     let DigestValues { length: size, checksums, .. } = values;

@@ -730,9 +730,12 @@ impl<R: Send + 'static> Driver<R> {
             };
             if !passes || !self.node.mut_store().log_mut().admit(log_bytes + record_size, keep) {
                 self.shared.metrics.proposals_full.increment(1);
+                let is_local = passes || self.admission.own() != Admission::All;
+                // A sole voter has no successor to wait for. `Full` keeps its server readable.
+                let has_peers = self.membership.conf_state.voters.len() > 1;
                 let refusal = if is_for_another {
                     ProposeError::Yielding
-                } else if self.is_log_faulted() {
+                } else if is_local && has_peers && self.is_log_faulted() {
                     ProposeError::LogFaulted
                 } else {
                     ProposeError::Full

@@ -199,8 +199,8 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Returns whether the log cannot grow although the disk has free space. Clients must not be
-    /// told that the disk is full then, because they would not retry.
+    /// Returns whether the log cannot grow although the disk has free space. Clients do not
+    /// retry if they are told that the disk is full.
     pub(super) fn is_log_faulted(&self) -> bool {
         self.admission.disk == Admission::All && self.node.store().log().is_faulted()
     }

@@ -9,6 +9,7 @@
 use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use platform::machine::Machine;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -28,7 +29,7 @@ pub(crate) struct CertificateAuthority {
 impl CertificateAuthority {
     /// Generates the authority of a cluster.
     pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
-        let key = KeyPair::generate().context("draw the authority's key")?;
+        let key = generate_key().context("generate the CA key")?;
         let params = authority_params(cluster)?;
         let certificate =
             params.self_signed(&key).context("sign the authority's certificate")?.pem();
@@ -55,7 +56,7 @@ impl CertificateAuthority {
     /// Returns a certificate for the node `name` with these host names and addresses, and its key,
     /// both in PEM.
     pub(crate) fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
-        let key = KeyPair::generate().context("draw the node's key")?;
+        let key = generate_key().context("generate the node's key")?;
         let mut params = CertificateParams::new(hosts).context("names of the certificate")?;
         set_validity(&mut params)?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -75,6 +76,21 @@ impl CertificateAuthority {
 pub(crate) fn fingerprint_of(certificate: &str) -> anyhow::Result<Fingerprint> {
     let pem = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).ok();
     Ok(Fingerprint::of(&pem.context("the authority's certificate is damaged")?.1.contents))
+}
+
+/// Generates an ECDSA key, which browsers accept.
+///
+/// A simulated machine gets an Ed25519 key from the seed instead. ECDSA signatures are randomized and
+/// vary in length, so two runs of a seed would differ.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    /// The PKCS #8 encoding of an Ed25519 key, without its 32 bytes (RFC 8410, section 10.3).
+    const ED25519_PREFIX: &[u8] =
+        b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+    if Machine::current().hardware().is_none() {
+        return KeyPair::generate();
+    }
+    KeyPair::try_from([ED25519_PREFIX, &wire::random::array::<32>()].concat())
 }
 
 fn authority_params(cluster: &str) -> anyhow::Result<CertificateParams> {

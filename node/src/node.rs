@@ -23,6 +23,7 @@ use platform::task::{AbortOnDropHandle, JoinHandle};
 use platform::worker::{self, Workers};
 use platform::{memory, task};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use wire::cluster_key::ClusterKey;
 
 use crate::admin_keys::AdminKeys;
 use crate::admin_port::{self, AdminApi};
@@ -318,6 +319,11 @@ impl Node {
     /// Returns the root user's credentials, and where they came from.
     pub fn root_credentials(&self) -> (Credentials, CredentialsOrigin) {
         (self.root.credentials(), self.root_origin)
+    }
+
+    /// Returns the cluster key. The handle follows rotations.
+    pub fn cluster_key(&self) -> ClusterKey {
+        self.keys.key.clone()
     }
 
     /// Returns a handle with which any task can reload the node's certificates.

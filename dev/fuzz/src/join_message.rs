@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use serde_bytes::ByteArray;
 use uuid::Uuid;
 use wire::message_pack::encode;
 use wire::upgrade::ProgramVersion;
@@ -12,7 +13,7 @@ use wire::upgrade::ProgramVersion;
 use crate::input::{SEPARATOR, damage, split};
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let (proof, address, cluster) = ([1_u8; 32], "node1:9100", Uuid::nil());
+    let (proof, address, cluster) = (ByteArray::new([1_u8; 32]), "node1:9100", Uuid::nil());
     let (program, settings) = (ProgramVersion::own(), BTreeMap::from([("s3.region", "here")]));
     let application = (("id", 9), proof, "node1", address, 7, 1000, program, settings, cluster);
 

@@ -13,7 +13,6 @@ use admin_api::{ConfirmRestore, Service};
 use checker::BUCKETS;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
-use node::config::Role;
 use node::disk_set::allow_replacement;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
@@ -25,6 +24,7 @@ use crate::audit::{self, within};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
 use crate::faults::close_all;
+use crate::faults::nodes::forget_lost_datanodes;
 use crate::run::Run;
 use crate::shape::{DiskSlot, NodeIndex};
 use crate::workload::create_bucket_in;
@@ -145,7 +145,7 @@ async fn starts(run: &Rc<Run>, node: NodeIndex) -> bool {
     let cluster = &run.cluster;
     cluster.refusals.take();
     cluster.start(node);
-    let is_ready = || cluster.ready(Role::Admin).contains(&node);
+    let is_ready = || cluster.is_ready(node);
     let has_ended = async |_| {
         let has_ended = is_ready() || cluster.refusals.borrow().contains(&node);
         if has_ended { Ok(()) } else { Err("it neither serves nor refuses".to_owned()) }
@@ -306,27 +306,53 @@ pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, group: OmGroupId, count: usiz
     sleep(Duration::from_secs(15)).await;
     let lose = || {
         for &node in &nodes[..count] {
-            cluster.end(node, CrashKind::PowerLost);
-            wipe(run, DiskSlot { node, number: 1 });
-            cluster.start_after(node, Duration::from_secs(1));
+            cluster.wipe(node);
+            cluster.release(node);
         }
     };
     let struck = keys.write_through(run, lose).await;
+    let lost = Vec::from_iter(nodes[..count].iter().flat_map(|it| cluster.shape.disks_of(*it)));
 
     if count > 1 {
         sleep(Duration::from_secs(20)).await;
         if keys.put(run).await {
             run.violation("empty nodes have begun anew".to_owned());
         }
-        cluster.stop(nodes[2]).await;
-        recover(run, nodes[2]).await;
+
+        // Without group 0, empty nodes cannot join. A datanode has the keys and finds a backup.
+        let has_keys = count < 3 || !group.is_first();
+        let survivor = if has_keys { nodes[2] } else { cluster.shape.plain_datanodes()[0] };
+        cluster.stop(survivor).await;
+        if !has_keys {
+            cluster.promote(survivor);
+        }
+        recover(run, survivor).await;
+        start(run, survivor).await;
     }
-    start(run, nodes[2]).await;
     keys.wait_for_write(run).await;
     let before = if count > 1 { struck - LOSS_MAX } else { Instant::now() };
-    keys.check(run, before, &[]).await;
+    keys.check(run, before, &lost).await;
+    forget_lost_datanodes(run).await;
     confirm(run).await;
-    keys.check(run, before, &[]).await;
+    keys.check(run, before, &lost).await;
+}
+
+/// Deletes the replicas on the founder of a cluster. It must not found their groups again.
+pub(crate) async fn lose_founder_metadata(run: &Rc<Run>) {
+    let (cluster, keys) = (&run.cluster, Keys::default());
+    tokio::task::spawn_local(audit::watch_terms(run.clone()));
+    let lose = || {
+        cluster.end(1, CrashKind::PowerLost);
+        let disk = cluster.disks.mounts.disk(DiskSlot { node: 1, number: 1 });
+        for group in cluster.shape.raft_groups() {
+            disk.directory(group.name()).move_to(None).expect("the founder has a replica");
+        }
+    };
+    keys.write_through(run, lose).await;
+
+    start(run, 1).await;
+    within(run, "voters are missing", START_TIMEOUT, audit::converged).await;
+    keys.check(run, Instant::now(), &[]).await;
 }
 
 /// Recovers a group while two of its nodes are only switched off. Then they return before it runs.
@@ -395,7 +421,7 @@ pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups
     nodes.iter().for_each(|node| cluster.start(*node));
     keys.wait_for_write(run).await;
     confirm(run).await;
-    keys.check(run, before, &[]).await;
+    keys.check(run, before, &disks).await;
 }
 
 /// Lets clients write to one of two OM groups while the other has an accident. It must lose nothing.
@@ -406,7 +432,11 @@ pub(crate) async fn beside(run: &Rc<Run>, struck: OmGroupId, accident: impl Futu
     let keys = Keys::of(OmGroupId(1 - struck.0));
     tokio::join!(accident, keys.write(run, Duration::from_secs(30)));
     keys.wait_for_write(run).await;
-    keys.check(run, Instant::now(), &[]).await;
+
+    // The nodes of group 0 are datanodes too, so their accident can cost all replicas of a block.
+    let shape = &run.cluster.shape;
+    let lost = Vec::from_iter(shape.om_nodes(struck).into_iter().flat_map(|it| shape.disks_of(it)));
+    keys.check(run, Instant::now(), &lost).await;
 }
 
 /// Lets two OM groups look for empty containers and orphans. Neither knows the other's blocks.

@@ -33,14 +33,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use admin_api::FinalizeUpgrade;
+use admin_api::{FinalizeUpgrade, Service};
 use checker::{Condition, OpRequest, OpResponse, ReadVersions, RequestOptions};
 use client::service::{call_om, call_scm};
 use client::stripe::Stripe;
 use tokio::time::{Instant, sleep};
 use wire::group::MemberRole;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
-use wire::om::EndSession;
+use wire::om::{EndSession, ListOmGroups};
 use wire::operator::{
     ContainerDetails, ContainerHealth, ListContainerKeys, ListContainers, ListDatanodes, PAGE_MAX,
     ReplicaInfo,
@@ -49,6 +49,7 @@ use wire::scm::ContainerState;
 
 use crate::rot;
 use crate::run::Run;
+use crate::shape::name_of_node;
 use crate::stale_commands::LackingBlocks;
 use crate::workload::{
     audit_buckets, audit_snapshots, events, lifecycle, try_perform, write_to_other_groups,
@@ -59,8 +60,8 @@ use crate::workload::{
 const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How soon all state machines must be at the same index.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How soon a meta node or a disk that was replaced must take part.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How soon a node or a disk that was replaced must take part.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(240);
 /// How soon redundancy and space must be restored, after deaths, delays, copies, ended sessions and
 /// grace.
 pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -74,6 +75,8 @@ const TERM_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) async fn audit(run: &Rc<Run>) {
     within(run, "a replacement has not ended", REPLACEMENT_TIMEOUT, replaced).await;
     serves(run).await;
+    // An object with one replica can be read only when its node serves again.
+    within(run, "nodes are not ready", CONVERGENCE_TIMEOUT, all_ready).await;
     within(run, "rot is not healed", REPAIR_TIMEOUT, rot::healed).await;
     copies(run).await;
     reads(run).await;
@@ -135,11 +138,18 @@ pub(crate) async fn within<F>(
     }
 }
 
-/// Checks that no meta node waits to be added, and that the datanodes that SCM knows are those on the
-/// present disks.
+/// Checks that every node is ready, unless it is held.
+pub(crate) async fn all_ready(run: Rc<Run>) -> Result<(), String> {
+    let mut waiting = run.cluster.nodes();
+    waiting.retain(|node| !run.cluster.is_ready(*node) && !run.cluster.is_held(*node));
+    if waiting.is_empty() { Ok(()) } else { Err(format!("{waiting:?} are not ready")) }
+}
+
+/// Checks that the operator's procedure has ended, and that the datanodes that SCM knows are those
+/// on the present disks.
 async fn replaced(run: Rc<Run>) -> Result<(), String> {
-    if run.is_replacing.get() {
-        return Err("a meta node is not in its groups".to_owned());
+    if run.has_procedure.get() {
+        return Err("a node is still being replaced, or the key rotated".to_owned());
     }
     let registry = run.cluster.registry();
     let known = call_scm(registry, ListDatanodes {}).await.map_err(|error| error.to_string())?;
@@ -213,12 +223,12 @@ async fn read(run: &Run, request: OpRequest) -> OpResponse {
     })
 }
 
-/// Checks that each group has its voters on different disks, and that all of them have the same
-/// members, applied index and state hash.
+/// Checks that each group has its voters on different nodes, or on the disks of one, and that all
+/// of them have the same members, applied index and state hash.
 pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
     let (registry, shape) = (run.cluster.registry(), &run.cluster.shape);
     for group in shape.raft_groups() {
-        let (name, wanted) = (group.name(), shape.voters(group));
+        let (name, wanted) = (group.name(), voters_wanted(&run, group).await?);
         let (_, leader) = registry.leader(group).await.ok_or(format!("{name} has no leader"))?;
         let members = |info: &wire::group::GroupInfo| -> Vec<_> {
             info.members.iter().map(|known| (known.member.raft_id, known.role)).collect()
@@ -226,7 +236,9 @@ pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
         let mut voters = registry.replicas(group).await;
         voters.retain(|(_, info)| members(&leader).contains(&(info.raft_id, MemberRole::Voter)));
         let disks: BTreeSet<_> = voters.iter().map(|(replica, _)| replica.disk).collect();
-        if [leader.members.len(), voters.len(), disks.len()] != [wanted; 3] {
+        let nodes = BTreeSet::from_iter(disks.iter().map(|disk| disk.node)).len();
+        let is_spread = nodes == 1 || nodes == wanted;
+        if [leader.members.len(), voters.len(), disks.len()] != [wanted; 3] || !is_spread {
             return Err(format!(
                 "{name} has {:?} on {disks:?}, not {wanted} voters",
                 members(&leader)
@@ -244,6 +256,23 @@ pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns the number of voters that a group should have.
+async fn voters_wanted(run: &Run, group: Service) -> Result<usize, String> {
+    let cluster = &run.cluster;
+    let records =
+        call_om(cluster.registry(), ListOmGroups {}).await.map_err(|it| it.to_string())?;
+    let names = records.iter().find(|it| Service::Om(it.id) == group).map(|it| &it.record.nodes);
+    let nodes = match (names.filter(|names| !names.is_empty()), group) {
+        (Some(names), _) => {
+            cluster.nodes().into_iter().filter(|it| names.contains(&name_of_node(*it))).collect()
+        }
+        // A recovery has lost the names.
+        (None, Service::Om(id)) if !id.is_first() => cluster.shape.om_nodes(id),
+        (None, _) => cluster.metas(),
+    };
+    Ok(cluster.shape.voters_on(&nodes))
 }
 
 /// Checks that the operator can finalize the upgrade.
@@ -406,7 +435,7 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
 /// Checks that every VALID replica returns every block unchanged. One that was damaged on purpose
 /// is reported when it is read, and must be repaired in time. Any other damage is a violation at
 /// once.
-async fn intact(run: Rc<Run>) -> Result<(), String> {
+pub(crate) async fn intact(run: Rc<Run>) -> Result<(), String> {
     let registry = run.cluster.registry();
     let mut waiting = Ok(());
     for container in containers(&run).await? {

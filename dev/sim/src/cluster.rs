@@ -4,7 +4,10 @@
 //! does. When a process is killed, its tasks are never polled again and nothing is shut down in order.
 //! If the machine lost power, its disks lose what was not synced.
 //!
-//! Not here: when nodes end (`faults`), what goes wrong with their disks (`disks`).
+//! Not here: how they join (`joining`), when nodes end (`faults`), what goes wrong with their
+//! disks (`disks`).
+
+mod joining;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,12 +18,13 @@ use std::time::Duration;
 
 use admin_api::{ClientKey, Endpoint, Refusal};
 use http::{HeaderMap, Method};
+use http_client::CertificatePin;
 use node::Node;
-use node::config::{Config, MetaNode, Replicas, Role, Size, Span};
+use node::config::{Config, Role, Size, Span};
 use node::disk_set::{Recovery, RecoveryOptions};
-use node::files::write_json;
 use node::hooks::SharedHooks;
-use node::identity::{ClusterIdentity, Credentials};
+use node::identity::Credentials;
+use node::join::JoinOptions;
 use platform::machine::Machine;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -28,28 +32,23 @@ use s3_client::{Payload, PayloadMode, S3Client};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
-use uuid::Uuid;
 use wire::cluster_key::ClusterKey;
+use wire::ids::ClusterId;
 
+use self::joining::JoinState;
 use crate::disks::Disks;
 use crate::hooks::{CACHE_BYTES, CallLog, NodeHooks};
 use crate::network::{Network, address_of};
 use crate::registry::Registry;
 use crate::seed::{self, millis};
-use crate::shape::{DiskSlot, NodeIndex, NodeSettings, OUTSIDE, Shape};
+use crate::shape::{DiskSlot, NodeIndex, NodeSettings, OUTSIDE, Shape, name_of_node};
 use crate::trace::Trace;
 
 const S3_PORT: u16 = 9000;
 const ADMIN_PORT: u16 = 9001;
-const INTERNAL_PORT: u16 = 9002;
-/// The files with the keys, on the machines of a cluster.
-const KEY_FILE: &str = "/d0/cluster.json";
-const CREDENTIALS_FILE: &str = "/d0/credentials.json";
 
 /// The length of a day in lifecycle rules.
 pub(crate) const LIFECYCLE_DAY: Duration = Duration::from_secs(10);
-/// Distance between the Raft ids of a meta node before and after it loses its disk.
-const RAFT_ID_STEP: u64 = 100;
 /// Range of the milliseconds until a process that has ended by itself is started again.
 const RESTART_DELAY_MS: std::ops::Range<u64> = 100..10_000;
 /// How long a shutdown may take.
@@ -75,7 +74,8 @@ pub(crate) enum CrashKind {
 /// One run of a node's program.
 struct Process {
     machine: Machine,
-    is_ready: Cell<bool>,
+    /// The cluster key, once the node is ready.
+    key: RefCell<Option<ClusterKey>>,
     /// Asks it to shut down.
     stop: Notify,
 }
@@ -95,21 +95,13 @@ pub(crate) struct Cluster {
     trace: Rc<Trace>,
     rng: RefCell<ChaCha8Rng>,
     processes: RefCell<BTreeMap<NodeIndex, Rc<Process>>>,
-    /// The first voters of a cluster.
-    first_voters: BTreeMap<NodeIndex, MetaNode>,
-    /// The meta nodes that have taken their place.
-    successors: RefCell<BTreeMap<NodeIndex, MetaNode>>,
-    /// The cluster key and the root's credentials, once a node has started.
-    keys: OnceCell<(ClusterKey, Credentials)>,
-}
-
-fn meta_node(index: NodeIndex, raft_id: u64) -> MetaNode {
-    MetaNode {
-        name: format!("node-{raft_id}"),
-        raft_id,
-        address: address_of(index, INTERNAL_PORT).into(),
-        incarnation: Uuid::from_u128(raft_id.into()),
-    }
+    /// The machines that stay switched off until they are released.
+    held: RefCell<BTreeSet<NodeIndex>>,
+    /// The machines on which the operator has added the roles OM and SCM.
+    promoted: RefCell<BTreeSet<NodeIndex>>,
+    joins: JoinState,
+    /// The cluster's id and root's credentials, once a node has started.
+    identity: OnceCell<(ClusterId, Credentials)>,
 }
 
 /// Returns whether a node says that a disk is full, gives errors, hangs or is missing.
@@ -126,22 +118,9 @@ impl Cluster {
     /// Sets the machines up, with empty disks. No node runs yet.
     pub(crate) fn new(seed: u64, shape: Shape, trace: Rc<Trace>) -> Rc<Self> {
         let (network, disks) = (Network::new(seed), Disks::new(&shape));
-        let mut first_voters = BTreeMap::new();
-        if shape.is_cluster() {
-            let metas = shape.with_role(Role::Om).into_iter();
-            first_voters.extend(metas.map(|index| (index, meta_node(index, index.into()))));
-            let (identity, root) = (ClusterIdentity::random(), Credentials::random());
-            for index in shape.nodes.keys() {
-                let written = disks.mounts.machine(*index, &network).enter(|| {
-                    write_json(KEY_FILE.as_ref(), &identity)?;
-                    write_json(CREDENTIALS_FILE.as_ref(), &root)
-                });
-                written.expect("a new disk takes two files");
-            }
-        }
-
         Rc::new(Self {
             outside: disks.mounts.machine(OUTSIDE, &network),
+            held: RefCell::new(shape.late_nodes.clone()),
             shape,
             network,
             disks,
@@ -151,9 +130,9 @@ impl Cluster {
             trace,
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
-            first_voters,
-            successors: RefCell::default(),
-            keys: OnceCell::new(),
+            promoted: RefCell::default(),
+            joins: JoinState::default(),
+            identity: OnceCell::new(),
         })
     }
 
@@ -162,9 +141,9 @@ impl Cluster {
         self.shape.nodes.keys().copied().collect()
     }
 
-    /// Returns the machines with SCM and OM group 0.
+    /// Returns the machines that can have voters of SCM and OM group 0.
     pub(crate) fn metas(&self) -> Vec<NodeIndex> {
-        self.shape.with_role(Role::Om)
+        self.shape.with_role(Role::Om).into_iter().chain(self.promoted.borrow().clone()).collect()
     }
 
     /// Returns the machines with a gateway.
@@ -175,8 +154,13 @@ impl Cluster {
     /// Returns the machines with a role whose node is ready.
     pub(crate) fn ready(&self, role: Role) -> Vec<NodeIndex> {
         let mut nodes = self.shape.with_role(role);
-        nodes.retain(|node| self.process(*node).is_some_and(|process| process.is_ready.get()));
+        nodes.retain(|node| self.is_ready(*node));
         nodes
+    }
+
+    /// Returns whether the node on a machine runs and is ready.
+    pub(crate) fn is_ready(&self, node: NodeIndex) -> bool {
+        self.process(node).is_some_and(|process| process.key.borrow().is_some())
     }
 
     /// Returns the settings of the nodes.
@@ -203,7 +187,8 @@ impl Cluster {
     /// Returns a new client of a gateway that never retries. By default it signs as the root user.
     /// Its requests must run on [`Self::outside`].
     pub(crate) fn s3(&self, gateway: NodeIndex, key: Option<s3_client::Credentials>) -> S3Client {
-        let (_, Credentials { access_key, secret_key }) = self.keys.get().expect("a node has run");
+        let (_, Credentials { access_key, secret_key }) =
+            self.identity.get().expect("a node has run");
         let endpoint = format!("http://{}", address_of(gateway, S3_PORT));
         S3Client::new(s3_client::Config {
             credentials: key.or_else(|| Some(s3_client::Credentials::new(access_key, secret_key))),
@@ -218,21 +203,26 @@ impl Cluster {
     /// Calls the admin API of any node that is ready.
     pub(crate) async fn admin<E: Endpoint>(&self, request: E) -> Result<E::Response, Refusal> {
         let nodes = self.ready(Role::Admin);
-        let Some((key, _)) = self.keys.get().filter(|_| !nodes.is_empty()) else {
+        if nodes.is_empty() {
             return Err(Refusal::new("unreachable", "no node is ready"));
-        };
+        }
+
+        // Like a command on that node, it signs with the node's key.
         let node = seed::pick(&mut self.rng.borrow_mut(), nodes);
-        let endpoint = format!("http://{}", address_of(node, ADMIN_PORT));
-        let key = ClientKey::Cluster(key.clone());
-        let client = admin_api::Client::new(endpoint.parse().expect("it is a URL"), None, key);
+        let key = self.process(node).and_then(|it| it.key.borrow().clone()).expect("it is ready");
+        let tls = Some(CertificatePin::Any.into_tls(None, None));
+        let client = admin_api::Client::new(self.admin_url(node), tls, ClientKey::Cluster(key));
         let call = timeout(OPERATOR_TIMEOUT, self.outside.run(client.call(request)));
         call.await.unwrap_or_else(|_| Err(Refusal::new("outcome_unknown", "no answer in time")))
     }
 
     /// Returns the sum of a counter in the metrics of a healthy node.
     pub(crate) async fn counter(&self, node: NodeIndex, name: &str) -> u64 {
-        let endpoint = format!("http://{}", address_of(node, ADMIN_PORT));
-        let http = S3Client::new(s3_client::Config::new(endpoint.parse().expect("it is a URL")));
+        let tls = Some(CertificatePin::Any.into_tls(None, None));
+        let http = S3Client::new(s3_client::Config {
+            tls,
+            ..s3_client::Config::new(self.admin_url(node))
+        });
         let get =
             http.request(Method::GET, ("metrics", ""), &[], HeaderMap::new(), Payload::empty());
         let (_, text) = self.outside.run(get).await.expect("the node is healthy");
@@ -241,15 +231,53 @@ impl Cluster {
         String::from_utf8_lossy(&text).lines().filter_map(value).sum()
     }
 
+    fn admin_url(&self, node: NodeIndex) -> http_client::Endpoint {
+        let scheme = if self.shape.is_cluster() { "https" } else { "http" };
+        format!("{scheme}://{}", address_of(node, ADMIN_PORT)).parse().expect("it is a URL")
+    }
+
     // Processes.
 
-    /// Starts a node, unless it runs.
+    /// Switches a machine off until [`Self::release`].
+    pub(crate) fn hold(&self, node: NodeIndex) {
+        self.held.borrow_mut().insert(node);
+        self.end(node, CrashKind::PowerLost);
+    }
+
+    /// Returns whether a machine is held, or is a late node that has not been released.
+    pub(crate) fn is_held(&self, node: NodeIndex) -> bool {
+        self.held.borrow().contains(&node)
+    }
+
+    /// Starts a node that may be held.
+    pub(crate) fn release(self: &Rc<Self>, node: NodeIndex) {
+        self.held.borrow_mut().remove(&node);
+        self.start(node);
+    }
+
+    /// Holds a machine, and replaces its disks with empty ones.
+    pub(crate) fn wipe(&self, node: NodeIndex) {
+        self.hold(node);
+        self.discard_token(node);
+        self.trace.line(format!("node {node} has lost its disks"));
+        for disk in self.shape.disks_of(node) {
+            self.disks.replace(disk);
+            self.registry().remove_disk(disk);
+        }
+    }
+
+    /// Adds the roles OM and SCM to the settings of a datanode.
+    pub(crate) fn promote(&self, node: NodeIndex) {
+        self.promoted.borrow_mut().insert(node);
+    }
+
+    /// Starts a node, unless it runs or is held.
     pub(crate) fn start(self: &Rc<Self>, node: NodeIndex) {
-        if self.process(node).is_some() {
+        if self.process(node).is_some() || self.is_held(node) {
             return;
         }
         let machine = self.disks.mounts.machine(node, &self.network);
-        let process = Rc::new(Process { machine, is_ready: Cell::new(false), stop: Notify::new() });
+        let process = Rc::new(Process { machine, key: RefCell::default(), stop: Notify::new() });
         self.processes.borrow_mut().insert(node, process.clone());
         self.network.power_on(node);
         self.disks.note_start(node);
@@ -294,10 +322,18 @@ impl Cluster {
     /// Runs a process to its end, and starts the next one if nobody has asked for that end.
     async fn supervise(self: Rc<Self>, node: NodeIndex, process: Rc<Process>) {
         let machine = &process.machine;
+        let command = async {
+            let options = tokio::select! {
+                biased;
+                () = process.stop.notified() => return Ok(()),
+                options = self.join_options(node) => options,
+            };
+            machine.run(self.serve(node, &process, &options)).await
+        };
         let outcome = tokio::select! {
             biased;
             why = machine.ended() => Err(why),
-            outcome = machine.run(self.serve(node, &process)) => Ok(outcome),
+            outcome = command => Ok(outcome),
         };
         if self.process(node).is_none_or(|current| !Rc::ptr_eq(&current, &process)) {
             return;
@@ -314,6 +350,10 @@ impl Cluster {
             Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error) => {
                 self.trace.line(format!("node {node} has failed: {error:#}"));
             }
+            Ok(Err(error)) if joining::may_be_repeated(&error) => {
+                self.trace.line(format!("node {node} has not joined: {error:#}"));
+                self.discard_used_token(node);
+            }
             Ok(Err(error)) => self.trace.violation(format!("node {node} has failed: {error:#}")),
             // After a failed sync, a disk may have lost as much as in a power cut.
             Err(why) => {
@@ -326,12 +366,22 @@ impl Cluster {
     }
 
     /// Does what `ferrozone server` does.
-    async fn serve(&self, index: NodeIndex, process: &Process) -> anyhow::Result<()> {
-        let mut node = Node::start(self.config(index), process.machine.clone()).await?;
-        if self.keys.get().is_none() {
-            let identity = ClusterIdentity::load(&node.config().cluster_file())?;
-            let key = identity.key()?;
-            self.keys.get_or_init(|| (key, node.root_credentials().0));
+    async fn serve(
+        &self,
+        index: NodeIndex,
+        process: &Process,
+        options: &JoinOptions,
+    ) -> anyhow::Result<()> {
+        let mut config = self.config(index);
+        tokio::select! {
+            biased;
+            () = process.stop.notified() => return Ok(()),
+            joined = node::join::prepare(&mut config, options) => joined?,
+        }
+        let mut node = Node::start(config, process.machine.clone()).await?;
+        let key = node.cluster_key();
+        if self.identity.get_or_init(|| (key.id, node.root_credentials().0)).0 != key.id {
+            self.trace.violation(format!("node {index} has founded a second cluster"));
         }
 
         tokio::select! {
@@ -340,11 +390,11 @@ impl Cluster {
             ready = node.ready() => {
                 ready?;
                 self.trace.line(format!("node {index} is ready"));
-                process.is_ready.set(true);
+                process.key.replace(Some(key));
                 process.stop.notified().await;
             }
         }
-        process.is_ready.set(false);
+        process.key.take();
         node.shutdown().await
     }
 
@@ -387,20 +437,6 @@ impl Cluster {
 
     // Configurations.
 
-    /// Returns the identity of the replicas on a meta node of a cluster.
-    pub(crate) fn meta_node(&self, node: NodeIndex) -> MetaNode {
-        self.successors.borrow().get(&node).unwrap_or(&self.first_voters[&node]).clone()
-    }
-
-    /// Gives a meta node an empty disk and a new identity, with which it waits to be added.
-    pub(crate) fn wipe_meta(&self, node: NodeIndex) {
-        let raft_id = self.meta_node(node).raft_id + RAFT_ID_STEP;
-        self.end(node, CrashKind::Killed);
-        self.trace.line(format!("node {node} has lost its disk, and comes back as {raft_id}"));
-        self.disks.replace(DiskSlot { node, number: 1 });
-        self.successors.borrow_mut().insert(node, meta_node(node, raft_id));
-    }
-
     fn config(&self, node: NodeIndex) -> Config {
         let (shape, settings) = (self.shape.nodes[&node], self.settings());
         let span = |ms| Span(Duration::from_millis(ms));
@@ -408,8 +444,9 @@ impl Cluster {
         let mut config = Config { hooks: SharedHooks(Arc::new(hooks)), ..Config::default() };
 
         // Its roles, disks and ports.
-        config.node.name = format!("node-{node}");
-        config.node.roles = shape.roles.to_vec();
+        config.node.name = name_of_node(node);
+        let is_promoted = self.promoted.borrow().contains(&node);
+        config.node.roles = if is_promoted { &Role::ALL } else { shape.roles }.to_vec();
         let mut dirs: Vec<_> = self.shape.disks_of(node).into_iter().map(DiskSlot::path).collect();
         config.metadata_dirs = dirs.split_off(shape.disks as usize);
         config.data_dir = config.metadata_dirs.first().unwrap_or(&dirs[0]).clone();
@@ -419,23 +456,6 @@ impl Cluster {
         config.state_dir = Some("/d0/state".into());
         config.s3.address = address_of(node, S3_PORT);
         config.admin.address = address_of(node, ADMIN_PORT);
-
-        // Its place in a cluster.
-        if self.shape.is_cluster() {
-            config.cluster.key_file = Some(KEY_FILE.into());
-            config.cluster.credentials_file = Some(CREDENTIALS_FILE.into());
-            config.internal.address = address_of(node, INTERNAL_PORT);
-            config.om.replication = Replicas::Three;
-            let mut voters = self.first_voters.clone();
-            if let Some(own) = self.successors.borrow().get(&node) {
-                voters.remove(&node);
-                config.node.name.clone_from(&own.name);
-                let identity = (true, Some(own.raft_id), Some(own.incarnation));
-                (config.om.join, config.om.raft_id, config.om.incarnation) = identity;
-                (config.scm.join, config.scm.raft_id, config.scm.incarnation) = identity;
-            }
-            config.meta = voters.into_values().collect();
-        }
 
         // Limits that let much happen in a short run.
         config.s3.witness = true;

@@ -2,15 +2,16 @@
 //! healed in time.
 //!
 //! Not here: which kinds a run has (`swarm`), faults that test one question of consensus
-//! (`consensus`), replaced meta nodes (`members`), lost disks (`disks`), changes of the erasure code
-//! (`coding`).
+//! (`consensus`), nodes that come and go (`nodes`), lost disks (`disks`), changes of the erasure
+//! code (`coding`).
 
 pub(crate) mod coding;
 mod consensus;
 mod disks;
-mod members;
+pub(crate) mod nodes;
 mod swarm;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -221,7 +222,13 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         FaultKind::LostCommitIndex => consensus::lose_commit_index(run, rng).await,
         FaultKind::DieAtSnapshot => consensus::die_at_snapshot(run, rng).await,
         FaultKind::ReadAtOldLeader => consensus::read_at_old_leader(run, rng).await,
-        FaultKind::ReplaceMeta => members::replace(run, rng),
+
+        // The nodes of the cluster.
+        FaultKind::AddNode => nodes::add_late_nodes(run),
+        FaultKind::DrainNode => nodes::begin(run, datanode, nodes::drain, rng),
+        FaultKind::LoseNode => nodes::begin(run, node, nodes::lose, rng),
+        FaultKind::RotateKey => nodes::begin(run, datanode, nodes::rotate_key, rng),
+        FaultKind::RevokedToken => nodes::try_revoked_token(run).await,
     }
 }
 
@@ -318,13 +325,11 @@ async fn leader_and_peers(run: &Run, group: Service) -> Option<(NodeIndex, Vec<N
     Some((leader, peers))
 }
 
-/// Returns the machines of a group. A further OM group may have moved, so its replicas are asked.
+/// Returns the machines on which a replica of a group runs.
 async fn nodes_of(run: &Run, group: Service) -> Vec<NodeIndex> {
-    if matches!(group, Service::OM | Service::Scm) {
-        return run.cluster.metas();
-    }
     let replicas = run.cluster.registry().replicas(group).await;
-    replicas.iter().map(|(replica, _)| replica.disk.node).collect()
+    let nodes = BTreeSet::from_iter(replicas.iter().map(|(replica, _)| replica.disk.node));
+    nodes.into_iter().collect()
 }
 
 fn draw_om_group(run: &Run, rng: &mut ChaCha8Rng) -> Service {
@@ -418,11 +423,14 @@ async fn decommission_disk(run: &Run, disk: DiskSlot, pause: Duration) {
 }
 
 async fn decommission(run: &Run, datanode: DatanodeId, pause: Duration) {
-    let id = datanode.to_string();
-    drop(run.cluster.admin(DecommissionDatanode { id: id.clone(), force: false }).await);
+    drop(run.cluster.admin(DecommissionDatanode { id: datanode.to_string(), force: false }).await);
     sleep(pause * 2).await;
+    recommission(run, datanode).await;
+}
 
-    // The audit after the faults needs all datanodes.
+/// Returns a datanode to service, because the audit after the faults needs all of them.
+async fn recommission(run: &Run, datanode: DatanodeId) {
+    let id = datanode.to_string();
     for _ in 0..RECOMMISSION_TRIES {
         let is_replaced = run.cluster.registry().home_of(datanode).is_none();
         if is_replaced || run.cluster.admin(RecommissionDatanode { id: id.clone() }).await.is_ok() {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use admin_api::{Service, TransferLeadership};
 use checker::BUCKETS;
 use futures_util::future::join_all;
-use node::config::Role;
 use platform::disk_time::DiskSpeed;
 use tokio::time::{Instant, sleep};
 use wire::ids::OmGroupId;
@@ -66,7 +65,7 @@ async fn keys_per_second(run: &Run, buckets: &[&str]) -> u64 {
     }
 
     // An automatic backup that renews its snapshot would take a disk for a third of a measurement.
-    run.cluster.network.cut(&shape.with_role(Role::Datanode), &shape.all_om_nodes());
+    run.cluster.network.cut(&shape.plain_datanodes(), &shape.all_om_nodes());
 
     // The first writes wait for sessions.
     write(run, buckets, CLIENTS, Duration::from_secs(1), 0).await;

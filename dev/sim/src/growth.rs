@@ -1,4 +1,4 @@
-//! A store that begins with one datanode, and gets two more while clients write.
+//! A store that begins with one node, and gets two more while clients write.
 //!
 //! Uploads that began under a default of one replica finish after the default has become three.
 //! Once the store calls itself whole, all their data must survive the loss of the first disk.
@@ -17,10 +17,7 @@ use tokio::time::sleep;
 use wire::block::Replication;
 
 use crate::audit::{self, within};
-use crate::cluster::CrashKind;
 use crate::run::Run;
-use crate::shape::DiskSlot;
-use crate::workload;
 
 const BUCKET: &str = BUCKETS[0];
 /// The minimum size of a part that is not the last one.
@@ -31,14 +28,6 @@ const CHUNK_BYTES: usize = 100_000;
 const WRITING_SECONDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Starts all machines except the second and third datanode.
-pub(crate) async fn found(run: &Rc<Run>) {
-    let late = run.cluster.shape.with_role(Role::Datanode).split_off(1);
-    let early = run.cluster.nodes().into_iter().filter(|node| !late.contains(node));
-    early.for_each(|node| run.cluster.start(node));
-    within(run, "a new store does not serve", TIMEOUT, workload::set_up).await;
-}
-
 pub(crate) async fn grow_and_lose_first_disk(run: &Rc<Run>) {
     let (cluster, datanodes) = (&run.cluster, run.cluster.shape.with_role(Role::Datanode));
     let s3 = run.s3(cluster.ready(Role::Gateway)[0]);
@@ -46,8 +35,8 @@ pub(crate) async fn grow_and_lose_first_disk(run: &Rc<Run>) {
     let grow = async {
         for node in &datanodes[1..] {
             sleep(Duration::from_millis(2000 + run.seed * 731 % 3000)).await;
-            run.note_fault(&format!("datanode {node} joins"));
-            cluster.start(*node);
+            run.note_fault(&format!("node {node} joins"));
+            cluster.release(*node);
         }
     };
     let (written, ()) = tokio::join!(cluster.outside.run(write_objects(&s3)), grow);
@@ -56,6 +45,7 @@ pub(crate) async fn grow_and_lose_first_disk(run: &Rc<Run>) {
         Err(error) => return run.violation(format!("an upload failed during the growth: {error}")),
     };
 
+    within(run, "voters are missing", TIMEOUT, audit::converged).await;
     within(run, "the store is not whole", TIMEOUT, audit::redundancy).await;
     let containers = audit::containers(run).await.unwrap_or_default();
     let pinned = containers.iter().filter(|it| it.replication == Replication::PinnedOne);
@@ -63,9 +53,8 @@ pub(crate) async fn grow_and_lose_first_disk(run: &Rc<Run>) {
         run.violation("an object with one replica by choice has not kept it".to_owned());
     }
 
-    run.note_fault(&format!("the disk of datanode {} is destroyed", datanodes[0]));
-    cluster.end(datanodes[0], CrashKind::PowerLost);
-    cluster.disks.replace(DiskSlot { node: datanodes[0], number: 1 });
+    cluster.wipe(datanodes[0]);
+    let s3 = run.s3(datanodes[1]);
     for (key, length) in objects {
         let read = async { s3.get_object(BUCKET, &key).await?.bytes(2 * PART_BYTES).await };
         match cluster.outside.run(read).await {

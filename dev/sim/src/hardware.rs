@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use platform::hardware::{ByteStream, FileSystem, Hardware, Metadata, Port};
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 
-use crate::network::Network;
+use crate::network::{Network, address_of};
 use crate::shape::{DiskSlot, NodeIndex};
 
 /// The disks that are mounted. Clones share them.
@@ -74,6 +74,10 @@ impl Host {
 impl Hardware for Host {
     fn file_system(&self) -> Arc<dyn FileSystem> {
         Arc::new(self.clone())
+    }
+
+    fn ip(&self) -> IpAddr {
+        address_of(self.node, 0).ip()
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Port>> {

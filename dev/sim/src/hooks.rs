@@ -133,7 +133,7 @@ impl NodeHooks {
         // A replica with peers begins with whole segments, because it must take its leader's batches.
         config.log_first_segment_bytes.get_or_insert(FIRST_SEGMENT_BYTES);
         if self.settings.is_old {
-            config.first_level = FeatureLevel::BASELINE;
+            config.first_level = FeatureLevel::V0_4;
         }
     }
 
@@ -151,10 +151,6 @@ impl Hooks for NodeHooks {
             // No old program has founded a further group.
             config.replica.first_level = first_level;
             *om = Arc::new(FirstGroupTap { log: self.log.clone(), om: om.clone() });
-        }
-        if self.settings.grows {
-            config.default_replication = wire::block::Replication::One;
-            config.grows_to_three_replicas = true;
         }
         config.session_silence_ms = self.settings.session_silence_ms;
         config.reconciliation_interval_ms = self.settings.check_period_ms;

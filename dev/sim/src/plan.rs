@@ -7,7 +7,7 @@ use rand::Rng;
 
 use crate::faults::{FaultKind, FaultSwarm};
 use crate::seed::{self, pick};
-use crate::shape::{SSD, Shape, StoreKind};
+use crate::shape::{Formation, SSD, Shape, StoreKind};
 use crate::workload::WorkloadPlan;
 
 /// The choices that the command line makes in place of the seed.
@@ -19,6 +19,9 @@ pub(crate) struct Choices {
     /// The kind of store.
     #[arg(long)]
     store: Option<StoreKind>,
+    /// How a cluster is formed.
+    #[arg(long)]
+    formation: Option<Formation>,
     /// Uses erasure coding, whose code changes.
     #[arg(long)]
     pub(crate) coding: bool,
@@ -40,6 +43,7 @@ impl Choices {
     pub(crate) fn arguments(&self) -> Vec<String> {
         let mut words = vec![format!("--seconds={}", self.seconds)];
         words.extend(self.store.map(|store| format!("--store={}", name_of(&store))));
+        words.extend(self.formation.map(|it| format!("--formation={}", name_of(&it))));
         words.extend(self.coding.then(|| "--coding".to_owned()));
         words.extend(self.om_groups.then(|| "--om-groups".to_owned()));
         words.extend(self.faults.iter().map(|kind| format!("--faults={}", name_of(kind))));
@@ -70,6 +74,7 @@ impl Plan {
         let is_drawn = rng.random_ratio(1, 5) && choices.faults.is_empty();
         let is_coded = kind != Server && (choices.coding || is_drawn);
         let mut shape = Shape::draw(&mut rng, kind, is_coded);
+        shape.formation = choices.formation.unwrap_or(shape.formation);
 
         // The faults and the clients.
         let swarm =
@@ -96,7 +101,7 @@ impl Plan {
         if is_coded {
             workload.prepare_for_coding(&mut rng);
         }
-        if shape.has_disk_sets() {
+        if shape.has_disk_sets() || swarm.loses_disks() {
             workload.prepare_for_lost_disks();
         }
 
@@ -106,6 +111,9 @@ impl Plan {
         if shape.is_cluster() && (choices.om_groups || is_drawn) {
             shape.draw_second_group(&mut rng);
             workload.prepare_for_second_group(&mut rng);
+        }
+        if swarm.has(FaultKind::AddNode) {
+            shape.draw_late_node(&mut rng);
         }
         Self { shape, workload, swarm, is_coded }
     }

@@ -115,6 +115,11 @@ impl Registry {
         self.datanodes.lock().get(&disk).cloned()
     }
 
+    /// Returns the datanodes that have run on the present disks of a node.
+    pub(crate) fn datanodes_on(&self, node: NodeIndex) -> Vec<DatanodeId> {
+        self.homes.lock().iter().filter(|(_, disk)| disk.node == node).map(|(id, _)| *id).collect()
+    }
+
     /// Returns the disk of a datanode. None if it was replaced.
     pub(crate) fn home_of(&self, datanode: DatanodeId) -> Option<DiskSlot> {
         self.homes.lock().get(&datanode).copied()

@@ -71,8 +71,9 @@ pub(crate) struct Run {
     pub(crate) is_read_heavy: Cell<bool>,
     /// Whether clients send long bodies, and pause in the middle of them.
     pub(crate) has_long_bodies: Cell<bool>,
-    /// Whether a meta node is being replaced. A group survives the loss of only one.
-    pub(crate) is_replacing: Cell<bool>,
+    /// Whether the operator is replacing a node or rotating the cluster key.
+    pub(crate) has_procedure: Cell<bool>,
+    pub(crate) has_added_late_nodes: Cell<bool>,
     /// How many of the keys that are written only once have been used.
     pub(crate) cold: Cell<usize>,
     pub(crate) unanswered: Cell<u64>,
@@ -133,10 +134,12 @@ impl Run {
         panics.chain(others.concat()).for_each(|wrong| self.violation(wrong));
     }
 
-    /// Starts all nodes, and waits until the store has its buckets.
+    /// Starts all nodes but the late ones, and waits until they are ready and the store has its
+    /// buckets.
     pub(crate) async fn found(self: &Rc<Self>) {
         self.cluster.nodes().into_iter().for_each(|node| self.cluster.start(node));
         faults::disturb_founding(self).await;
+        audit::within(self, "nodes have not joined", FOUNDING_TIMEOUT, audit::all_ready).await;
         audit::within(self, "a new store does not serve", FOUNDING_TIMEOUT, workload::set_up).await;
         if self.cluster.shape.has_disk_sets() {
             audit::domains::wait_until_in_force(self).await;
@@ -220,7 +223,8 @@ fn begin(seed: u64, plan: Plan, is_verbose: bool) -> Rc<Run> {
         is_busy: Cell::default(),
         is_read_heavy: Cell::default(),
         has_long_bodies: Cell::default(),
-        is_replacing: Cell::default(),
+        has_procedure: Cell::default(),
+        has_added_late_nodes: Cell::default(),
         cold: Cell::default(),
         unanswered: Cell::default(),
         faults: Cell::default(),
@@ -257,6 +261,7 @@ pub(crate) async fn load_and_audit(run: &Rc<Run>, load: Duration) {
     run.is_load_over.set(true);
     run.trace.line("the load ends".to_owned());
     let _ = faults.await;
+    faults::nodes::add_late_nodes(run);
     run.make_peace();
     futures_util::future::join_all(tasks).await;
 
@@ -271,10 +276,12 @@ fn conclude(run: &Run) -> RunResult {
     checker::check(&history).into_iter().for_each(|wrong| run.violation(wrong));
 
     let (segments, network_digest) = run.cluster.network.summary();
+    let shape = &run.cluster.shape;
     let summary = format!(
-        "{:?}{}, {} s, {} operations, {} unanswered, {} faults, {segments} segments",
-        run.cluster.shape.kind,
-        if run.cluster.shape.has_om_groups() { " with OM groups" } else { "" },
+        "{:?}{}{}, {} s, {} operations, {} unanswered, {} faults, {segments} segments",
+        shape.kind,
+        if shape.is_cluster() { format!(" by {:?}", shape.formation) } else { String::new() },
+        if shape.has_om_groups() { " with OM groups" } else { "" },
         run.world.elapsed_ms() / 1000,
         history.ops.len(),
         run.unanswered.get(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use checker::{Condition, OpRequest, RequestOptions};
 use futures_util::future::join_all;
+use node::config::Role;
 use platform::disk_time::DiskSpeed;
 use platform::simulated::DiskFaults;
 use tokio::time::{Instant, sleep};
@@ -19,7 +20,7 @@ use crate::disks::DiskFault;
 use crate::faults::{FaultSwarm, close_all, comes_back, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
-use crate::shape::{DiskSlot, NodeShape, SSD, Shape, StoreKind};
+use crate::shape::{DiskSlot, METADATA_ROLES, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, audit_buckets, try_perform};
 use crate::{group_scenarios, growth, seed, slowness};
 
@@ -65,7 +66,7 @@ pub(crate) enum Scenario {
     LateReservation,
     /// Two OM groups reclaim space beside each other's closed containers.
     ForeignContainers,
-    /// A store with one datanode grows under uploads, and then loses its first disk.
+    /// A store with one node grows under uploads, and then loses its first disk.
     StoreGrows,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
@@ -81,6 +82,8 @@ pub(crate) enum Scenario {
     RecoveryCrashes,
     /// One, two or all of three meta nodes lose their disks.
     MetaNodesLost,
+    /// The founder of a cluster loses its replicas, but keeps its keys and its data.
+    FounderMetadataLost,
     /// Voters return that were declared lost.
     VotersReturn,
     /// One, two or all of the three nodes of one of two OM groups lose their disks.
@@ -147,8 +150,8 @@ impl Scenario {
             Self::SlowDisk if seed == 1 => (StoreKind::Disks, 3, 5_000_000),
             Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
-            Self::Pause | Self::StoreGrows => (StoreKind::Roles, 3, 100_000_000),
-            Self::CodedPause => (StoreKind::Roles, 6, 100_000_000),
+            Self::Pause => (StoreKind::Roles, 4, 100_000_000),
+            Self::StoreGrows => (StoreKind::Cluster, 3, 100_000_000),
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
@@ -156,7 +159,7 @@ impl Scenario {
             | Self::MetadataDirsLost
             | Self::RolledBack
             | Self::RecoveryCrashes => (StoreKind::Disks, 4, 100_000_000),
-            _ => (StoreKind::Roles, 5, 100_000_000),
+            _ => (StoreKind::Roles, 6, 100_000_000),
         };
         let (is_accident, has_groups) = (self.is_accident(), self.om_groups() > 1);
 
@@ -166,10 +169,14 @@ impl Scenario {
             let metadata_dirs =
                 if self == Self::MetadataDirsLost { 1 + 2 * variant as u32 } else { 0 };
             shape.nodes.insert(1, NodeShape { metadata_dirs, ..shape.nodes[&1] });
-        } else if is_accident || has_groups || matches!(self, Self::SlowVoter | Self::SlowLeader) {
-            let meta = shape.nodes[&1];
-            shape.nodes.retain(|node, _| *node > 10);
-            shape.nodes.extend([1, 2, 3].map(|node| (node, meta)));
+        } else if kind == StoreKind::Roles {
+            shape.nodes.retain(|node, _| *node > 20);
+            shape.nodes.extend((1..=3).map(|node| (node, NodeShape::new(METADATA_ROLES, 1))));
+            let datanodes = (11..).take(disks as usize - 3);
+            shape.nodes.extend(datanodes.map(|node| (node, NodeShape::new(&[Role::Datanode], 1))));
+        } else if self == Self::StoreGrows {
+            shape.nodes = (1..=3).map(|node| (node, NodeShape::new(&Role::ALL, 1))).collect();
+            shape.late_nodes = [2, 3].into();
         }
         (1..self.om_groups()).for_each(|_| shape.add_group(3));
         let settings = &mut shape.settings;
@@ -178,7 +185,7 @@ impl Scenario {
         (settings.dead_silence_ms, settings.repair_delay_ms) = (150_000, 1000);
         (settings.is_old, settings.block_bytes) = (false, 8 << 20);
         match self {
-            Self::StoreGrows => (settings.grows, settings.block_bytes) = (true, 640 << 10),
+            Self::StoreGrows => settings.block_bytes = 640 << 10,
             Self::SlowVoter => settings.log_keep_bytes = 256 << 20,
             // Small logs would force a checkpoint after every few keys.
             Self::GroupsScale | Self::SharedChecks => {
@@ -204,12 +211,10 @@ impl Scenario {
             (OmGroupId((variant % self.om_groups()) as u8), variant / self.om_groups());
 
         run::run(seed, self.plan(seed, variant), is_verbose, async |run| {
-            match self {
-                Self::StoreGrows => growth::found(run).await,
-                _ => run.found().await,
-            }
+            run.found().await;
             within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
             if self != Self::StoreGrows {
+                within(run, "voters are missing", Duration::from_secs(60), audit::converged).await;
                 audit::serves(run).await;
             }
             run.cluster.may_need_recovery.set(self.is_accident());
@@ -248,6 +253,7 @@ impl Scenario {
                     let accident = accidents::lose_meta_nodes(run, group, variant as usize + 1);
                     accidents::beside(run, group, accident).await;
                 }
+                Self::FounderMetadataLost => accidents::lose_founder_metadata(run).await,
                 Self::VotersReturn | Self::GroupVotersReturn => {
                     accidents::beside(run, group, accidents::voters_return(run, group)).await;
                 }
@@ -257,7 +263,7 @@ impl Scenario {
                 }
             }
             audit_buckets(run).await;
-            if !self.is_accident() {
+            if !self.is_accident() && self != Self::StoreGrows {
                 audit::reads(run).await;
             }
         })

@@ -3,15 +3,15 @@
 //! ```text
 //!   server    one machine with one disk, and perhaps a second for its metadata
 //!   disks     one machine with several disks
-//!   cluster   three machines with all roles and perhaps a fourth; some have several disks
-//!   roles     meta nodes 1 .., datanodes 11 .. and gateways 21 .., each a machine of its own
+//!   cluster   three to five machines, most with all roles; some have several disks
+//!   roles     metadata nodes 1 .., which are datanodes too, datanodes 11 .. and gateways 21 ..
 //! ```
 //!
 //! A cluster may get further OM groups, on machines with datanodes or on machines 31 .. of their own.
 //!
 //! Not here: running them (`cluster`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -80,9 +80,21 @@ pub(crate) enum StoreKind {
     Disks,
     /// A cluster whose machines have all roles.
     Cluster,
-    /// A cluster with a machine for each role.
+    /// A cluster with separate machines for metadata, data and gateways.
     Roles,
 }
+
+/// How the nodes of a cluster find each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Formation {
+    /// Node 1 founds the cluster, and each other node gets a join token.
+    Tokens,
+    /// All nodes start with a shared secret and the same `--peers`.
+    Peers,
+}
+
+/// The roles of a metadata node in [`StoreKind::Roles`].
+pub(crate) const METADATA_ROLES: &[Role] = &[Role::Om, Role::Scm, Role::Datanode, Role::Admin];
 
 /// One machine.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +107,7 @@ pub(crate) struct NodeShape {
 }
 
 impl NodeShape {
-    fn new(roles: &'static [Role], disks: u32) -> Self {
+    pub(crate) fn new(roles: &'static [Role], disks: u32) -> Self {
         Self { roles, disks, metadata_dirs: 0 }
     }
 }
@@ -104,7 +116,10 @@ impl NodeShape {
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
     pub(crate) kind: StoreKind,
+    pub(crate) formation: Formation,
     pub(crate) nodes: BTreeMap<NodeIndex, NodeShape>,
+    /// The nodes that join only after the store has begun to serve.
+    pub(crate) late_nodes: BTreeSet<NodeIndex>,
     /// The machines on which OM groups 1, 2 ... are founded.
     pub(crate) further_groups: Vec<Vec<NodeIndex>>,
     pub(crate) settings: NodeSettings,
@@ -139,10 +154,8 @@ pub(crate) struct NodeSettings {
     pub(crate) block_bytes: usize,
     /// The blocks of a body that has more than this many are staged.
     pub(crate) commit_blocks_max: usize,
-    /// Whether the store is founded at the feature level of 0.3.0, and so must be upgraded.
+    /// Whether the store is founded at the feature level of 0.4.0, and so must be upgraded.
     pub(crate) is_old: bool,
-    /// Whether a cluster begins with a default of one replica, like a server that others join.
-    pub(crate) grows: bool,
 }
 
 impl NodeSettings {
@@ -161,7 +174,6 @@ impl NodeSettings {
             coding_delay_ms: 24 * 3600 * 1000,
             coded_body_bytes_min: u64::MAX,
             body_memory_bytes: pick(rng, [16 << 20, 96 << 20]),
-            grows: false,
             is_old: rng.random_ratio(1, 6),
             block_bytes: pick(rng, [128 << 10, 640 << 10, 8 << 20, 8 << 20]),
             commit_blocks_max: pick(rng, [1, 2, 128]),
@@ -209,7 +221,7 @@ impl Shape {
         shape
     }
 
-    /// Draws a store with this many data disks. A cluster with all roles may get a few more.
+    /// Draws a store with this many data disks. A cluster may get a few more.
     pub(crate) fn with_disks(rng: &mut ChaCha8Rng, kind: StoreKind, data_disks: u32) -> Self {
         let mut nodes = BTreeMap::new();
         match kind {
@@ -218,19 +230,24 @@ impl Shape {
                 nodes.insert(1, NodeShape { roles: &Role::ALL, disks: data_disks, metadata_dirs });
             }
             StoreKind::Cluster => {
-                let count = pick(rng, [3, 3, 3, 4]);
+                let (count, with_metadata) =
+                    pick(rng, [(3, 3), (3, 3), (3, 3), (4, 3), (4, 4), (5, 5)]);
                 let data_disks = data_disks.max(count + 1);
                 for index in 1..=count {
-                    let roles: &[Role] =
-                        if index <= 3 { &Role::ALL } else { &[Role::Datanode, Role::Gateway] };
+                    let roles: &[Role] = if index <= with_metadata {
+                        &Role::ALL
+                    } else {
+                        &[Role::Datanode, Role::Gateway]
+                    };
                     nodes
                         .insert(index, NodeShape::new(roles, (data_disks + count - index) / count));
                 }
             }
             StoreKind::Roles => {
+                let with_metadata = pick(rng, [1, 3, 3, 3, 3, 3, 3, 5]);
                 let groups: [(_, _, &[Role]); 3] = [
-                    (1, pick(rng, [1, 3, 3, 3, 3, 3, 3, 5]), &[Role::Om, Role::Scm, Role::Admin]),
-                    (11, data_disks, &[Role::Datanode]),
+                    (1, with_metadata, METADATA_ROLES),
+                    (11, data_disks.saturating_sub(with_metadata).max(1), &[Role::Datanode]),
                     (21, pick(rng, [1, 2, 2, 3]), &[Role::Gateway, Role::Admin]),
                 ];
                 for (first, count, roles) in groups {
@@ -238,19 +255,38 @@ impl Shape {
                 }
             }
         }
-        Self { kind, nodes, further_groups: Vec::new(), settings: NodeSettings::draw(rng) }
+        Self {
+            kind,
+            nodes,
+            settings: NodeSettings::draw(rng),
+            formation: pick(rng, [Formation::Tokens, Formation::Peers]),
+            late_nodes: BTreeSet::new(),
+            further_groups: Vec::new(),
+        }
+    }
+
+    /// Adds a node with a datanode that joins under load.
+    pub(crate) fn draw_late_node(&mut self, rng: &mut ChaCha8Rng) {
+        const LATE_NODE: NodeIndex = 20;
+        // A second node with metadata would leave the groups with two voters.
+        let has_metadata = self.with_role(Role::Om).len() > 1 && rng.random();
+        let roles: &[Role] = if has_metadata { METADATA_ROLES } else { &[Role::Datanode] };
+        let disks = if self.has_disk_sets() { pick(rng, [1, 2]) } else { 1 };
+        self.nodes.insert(LATE_NODE, NodeShape::new(roles, disks));
+        self.late_nodes.insert(LATE_NODE);
     }
 
     /// Draws the machines of a second OM group.
     pub(crate) fn draw_second_group(&mut self, rng: &mut ChaCha8Rng) {
         let count = pick(rng, [1, 3, 3, 3]);
         if self.kind == StoreKind::Cluster {
-            for index in 4..4 + count {
+            let first = self.with_role(Role::Om).len() as NodeIndex + 1;
+            for index in first..first + count {
                 let node = NodeShape::new(&[Role::Datanode, Role::Gateway], pick(rng, [1, 2]));
                 self.nodes.entry(index).or_insert(node);
             }
-            self.further_groups.push((4..4 + count).collect());
-        } else if rng.random() {
+            self.further_groups.push((first..first + count).collect());
+        } else if rng.random() && self.nodes.contains_key(&(10 + count)) {
             self.further_groups.push((11..11 + count).collect());
         } else {
             self.add_group(count);
@@ -309,6 +345,13 @@ impl Shape {
         nodes.map(|(index, _)| *index).collect()
     }
 
+    /// Returns the machines with a datanode that hold no metadata of SCM or OM group 0.
+    pub(crate) fn plain_datanodes(&self) -> Vec<NodeIndex> {
+        let mut nodes = self.with_role(Role::Datanode);
+        nodes.retain(|node| !self.nodes[node].roles.contains(&Role::Om));
+        nodes
+    }
+
     /// Returns the disks of a machine that its node uses.
     pub(crate) fn disks_of(&self, node: NodeIndex) -> Vec<DiskSlot> {
         let NodeShape { disks, metadata_dirs, .. } = self.nodes[&node];
@@ -321,19 +364,20 @@ impl Shape {
         self.with_role(Role::Datanode).into_iter().flat_map(of).collect()
     }
 
-    /// Returns how many voters a group has when all is well.
-    pub(crate) fn voters(&self, group: Service) -> usize {
-        match (self.kind, self.nodes[&1]) {
-            (StoreKind::Disks, NodeShape { disks: 5.., metadata_dirs: 0, .. }) => 5,
-            (StoreKind::Disks, _) => 3,
-            _ => match group {
-                Service::Om(id) => match &self.om_nodes(id)[..] {
-                    // Like a single server, it uses all its disks, which are at most three.
-                    [only] => self.nodes[only].disks as usize,
-                    nodes => nodes.len(),
-                },
-                Service::Scm => self.with_role(Role::Scm).len(),
+    /// Returns how many voters a healthy group has if it may use these machines.
+    pub(crate) fn voters_on(&self, nodes: &[NodeIndex]) -> usize {
+        let places = match nodes {
+            [only] => match self.nodes[only] {
+                NodeShape { disks, metadata_dirs: 0, .. } => disks as usize,
+                NodeShape { metadata_dirs, .. } => metadata_dirs as usize,
             },
-        }
+            _ => nodes.len(),
+        };
+        if places >= 5 { 5 } else { places.min(3) }
     }
+}
+
+/// Returns the name of the node on a machine.
+pub(crate) fn name_of_node(node: NodeIndex) -> String {
+    format!("node-{node}")
 }

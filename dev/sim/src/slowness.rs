@@ -18,7 +18,7 @@ use crate::disks::DiskFault;
 use crate::network::NetworkConditions;
 use crate::run::Run;
 use crate::scenarios::{LONG_BYTES, upload};
-use crate::shape::{NodeIndex, SSD};
+use crate::shape::{NodeIndex, SSD, name_of_node};
 
 /// The number of variants of [`pause`].
 pub(crate) const PAUSES: u64 = 8;
@@ -65,8 +65,7 @@ pub(crate) async fn slow_voter(run: &Rc<Run>) {
     cluster.network.heal();
 
     // An automatic backup that renews its snapshot would share the leader's link.
-    let datanodes: Vec<_> = cluster.shape.data_disks().iter().map(|disk| disk.node).collect();
-    cluster.network.cut(&datanodes, &cluster.metas());
+    cluster.network.cut(&cluster.shape.plain_datanodes(), &cluster.metas());
     within(run, "a slow voter is behind", Duration::from_secs(15), audit::converged).await;
     cluster.network.heal();
     cluster.network.set_conditions(NetworkConditions::HEALTHY);
@@ -102,7 +101,7 @@ pub(crate) async fn pause(run: &Rc<Run>, variant: u64) {
     let before = audit::excluded_replicas(run).await;
     let length = Duration::from_secs(if variant.is_multiple_of(2) { 2 } else { 12 });
     let (all, gateway) = (cluster.nodes(), cluster.gateways()[0]);
-    let datanode = cluster.shape.data_disks()[0].node;
+    let datanode = cluster.shape.plain_datanodes()[0];
     let pause = async {
         sleep(Duration::from_millis(700)).await;
         match variant / 2 {
@@ -130,8 +129,8 @@ pub(crate) async fn pause(run: &Rc<Run>, variant: u64) {
 /// and must take it back.
 pub(crate) async fn cut_link(run: &Rc<Run>) {
     let cluster = &run.cluster;
-    let (gateway, datanode) = (cluster.gateways()[0], cluster.shape.data_disks()[0].node);
-    let names = &[gateway, datanode].map(|node| format!("node-{node}"));
+    let (gateway, datanode) = (cluster.gateways()[0], cluster.shape.plain_datanodes()[0]);
+    let names = &[gateway, datanode].map(name_of_node);
     let is_named = async |run: Rc<Run>, wanted: bool| {
         let status = run.cluster.admin(GetStatus {}).await.map_err(|error| error.to_string())?;
         let names_link = |text: String| names.iter().all(|name| text.contains(name));

@@ -31,7 +31,7 @@ pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use error::{Error, TransportError};
 pub use pinned::CertificatePin;
 pub use pool::{BUFFER_BYTES_MAX, Dial, Pool, PoolConfig};
-pub use tls::{ClientTls, TrustStore, TrustStoreError, handshake, system_authorities};
+pub use tls::{ClientTls, TrustStore, TrustStoreError, WallClock, handshake, system_authorities};
 
 /// An error of any type.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{
 };
 use wire::join::Fingerprint;
 
-use crate::ClientTls;
+use crate::{ClientTls, WallClock};
 
 /// Which certificate a server may show.
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ impl CertificatePin {
             algorithms: provider.signature_verification_algorithms,
         };
 
-        let config = ClientConfig::builder_with_provider(provider)
+        let config = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .dangerous()

@@ -9,8 +9,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 use crate::BoxError;
@@ -58,6 +60,17 @@ pub async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"));
     let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(late);
     result.map_err(|error| tls.explain(name, error))
+}
+
+/// Gives rustls the time of [`wire::clock`], so that a simulated node validates certificates at the
+/// simulated time.
+#[derive(Debug)]
+pub struct WallClock;
+
+impl TimeProvider for WallClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(wire::clock::now_ms())))
+    }
 }
 
 /// TLS for a client that has no certificate of its own.

@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,6 +110,9 @@ pub trait Port: Debug + Send + Sync {
 pub trait Hardware: Send + Sync {
     /// Returns its file system.
     fn file_system(&self) -> Arc<dyn FileSystem>;
+
+    /// Returns its IP address.
+    fn ip(&self) -> IpAddr;
 
     /// Opens a port.
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;

@@ -3,7 +3,7 @@
 //! Not here: HTTP and TLS (`client`, `http-client`).
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -21,6 +21,20 @@ pub fn socket_of(connection: &Connection) -> Option<&TcpStream> {
         Either::Left(socket) => Some(socket),
         Either::Right(_) => None,
     }
+}
+
+/// Connects from the caller's machine. Returns the connection and its local IP address.
+///
+/// # Errors
+/// If the host is unknown or rejects the connection. There is no timeout.
+pub async fn connect(host: &str, port: u16) -> io::Result<(Connection, IpAddr)> {
+    let machine = Machine::current();
+    let Some(hardware) = machine.hardware() else {
+        let socket = TcpStream::connect((host, port)).await?;
+        let local_ip = socket.local_addr()?.ip();
+        return Ok((Either::Left(socket), local_ip));
+    };
+    Ok((Either::Right(hardware.connect(host, port, None).await?), hardware.ip()))
 }
 
 /// An open port.

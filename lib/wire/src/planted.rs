@@ -72,6 +72,8 @@ bugs! {
     wiped_voter_returns "an empty directory takes its configured raft id without asking",
     recovery_skips_fence "a recovery leaves the stamps of the other disks and nodes as they are",
     open_container_not_raised "a container that is open when the store grows keeps one replica",
+    silent_peer_is_empty "the first of the peers founds a cluster although another does not answer",
+    revoked_token_admits "a sponsor does not ask OM whether a join token was revoked",
 }
 
 #[cfg(not(debug_assertions))]

@@ -149,6 +149,17 @@ impl GrowthKeeper {
 }
 
 impl DiskSet {
+    /// Returns the number of nodes that are known to lack the roles OM and SCM.
+    pub(super) async fn nodes_without_metadata(&self) -> Option<usize> {
+        let reports = timeout(LOOK_INTERVAL, call_scm(&*self.links.scm, ListWorkers {})).await;
+        let mut reports = reports.ok()?.ok()?;
+        reports.retain(|report| {
+            let runs = |name| report.workers.iter().any(|worker| worker.name == name);
+            runs(GROWTH_WORKER) && !runs(wire::worker::OM_VOTERS_WORKER)
+        });
+        Some(reports.len())
+    }
+
     /// Returns the datanodes of the cluster, or `None` if SCM does not answer soon.
     pub(super) async fn datanodes(&self) -> Option<Vec<DatanodeInfo>> {
         timeout(LOOK_INTERVAL, call_scm(&*self.links.scm, ListDatanodes {})).await.ok()?.ok()

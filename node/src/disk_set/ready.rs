@@ -44,15 +44,18 @@ impl DiskSet {
         }
 
         // Whoever starts three nodes together expects that the first write is on all of them.
-        let peers = self.config.joined.as_ref().map_or(0, |node| node.new_peers.min(VOTERS));
-        let is_spread = |info: GroupInfo| {
+        let peers = self.config.joined.as_ref().map_or(0, |node| node.new_peers);
+        let is_spread = async |group| {
+            let info = self.leader_info(group).await?;
             let voters = info.members.iter().filter(|it| it.role == MemberRole::Voter);
-            BTreeSet::from_iter(voters.map(|it| &it.member.address)).len() >= peers
+            let count = BTreeSet::from_iter(voters.map(|it| &it.member.address)).len();
+            let possible = peers.saturating_sub(self.nodes_without_metadata().await?);
+            Some(count >= possible.min(VOTERS))
         };
         for group in self.config.groups().filter(|_| peers > 1) {
             readiness.wait_for("copies of the metadata on the peers");
             let is_pinned = || self.assignment(group).is_some_and(|it| it.is_pinned());
-            while !is_pinned() && !self.leader_info(group).await.is_some_and(is_spread) {
+            while !is_pinned() && is_spread(group).await != Some(true) {
                 sleep(10 * POLL_INTERVAL).await;
             }
         }

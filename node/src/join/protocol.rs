@@ -19,10 +19,11 @@ use anyhow::{Context, ensure};
 use client::http::tls::GuestStream;
 use futures_util::FutureExt;
 use http_client::CertificatePin;
+use platform::net::{self, Connection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{ConnectionCommon, ProtocolVersion};
@@ -49,6 +50,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const APPLICANT: &str = "join: applicant";
 pub(super) const SPONSOR: &str = "join: sponsor";
 
+type Proof = ByteArray<32>;
+
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     /// Asks who listens here. The answer is the nonce of an applicant, or 0.
@@ -61,7 +64,7 @@ pub(super) enum Request {
 pub(super) struct Application {
     /// `None` if the secret is that of `--peers`.
     pub(super) claim: Option<TokenClaim>,
-    pub(super) proof: [u8; 32],
+    pub(super) proof: Proof,
     pub(super) name: String,
     pub(super) address: HostPort,
     pub(super) nonce: u64,
@@ -73,7 +76,7 @@ pub(super) struct Application {
 }
 
 /// The sponsor's proof and its decision. `None` if the applicant's proof was wrong.
-pub(super) type Reply = Option<([u8; 32], Decision)>;
+pub(super) type Reply = Option<(Proof, Decision)>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Decision {
@@ -109,12 +112,12 @@ impl Prover {
         Ok(Self { key: ClusterKey::new(ClusterId::default(), secret), binding })
     }
 
-    pub(super) fn prove(&self, side: &str) -> [u8; 32] {
-        self.key.mac(side, &[&self.binding])
+    pub(super) fn prove(&self, side: &str) -> Proof {
+        Proof::new(self.key.mac(side, &[&self.binding]))
     }
 
-    pub(super) fn verify(&self, side: &str, proof: &[u8; 32]) -> bool {
-        self.key.verify(side, &[&self.binding], proof)
+    pub(super) fn verify(&self, side: &str, proof: &Proof) -> bool {
+        self.key.verify(side, &[&self.binding], &**proof)
     }
 }
 
@@ -157,14 +160,13 @@ pub fn is_message(stream: &[u8]) -> bool {
 }
 
 /// Opens a connection, and returns it with this machine's address on it.
-#[expect(clippy::disallowed_methods, reason = "simulated nodes do not join")]
 pub(super) async fn connect(
     address: &HostPort,
     pin: CertificatePin,
-) -> anyhow::Result<(TlsStream<TcpStream>, IpAddr)> {
+) -> anyhow::Result<(TlsStream<Connection>, IpAddr)> {
     let open = async {
-        let socket = TcpStream::connect((address.host(), address.port())).await?;
-        let (own, tls) = (socket.local_addr()?.ip(), pin.into_tls(None, None));
+        let (socket, own) = net::connect(address.host(), address.port()).await?;
+        let tls = pin.into_tls(None, None);
         Ok((http_client::handshake(&*tls, address.host(), socket).await?, own))
     };
     timeout(CONNECT_TIMEOUT, open).await.ok().context("no answer")?

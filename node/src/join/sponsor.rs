@@ -88,7 +88,8 @@ impl Sponsor {
             if claim.expires_ms <= now_ms {
                 return refuse(format!("the join token has expired: {advice}"));
             }
-            if !call_om(&*self.om, ListJoinTokens {}).await?.contains_key(&claim.id) {
+            let is_valid = call_om(&*self.om, ListJoinTokens {}).await?.contains_key(&claim.id);
+            if !is_valid && !wire::planted::revoked_token_admits() {
                 return refuse(format!("the join token was revoked: {advice}"));
             }
         }
@@ -99,7 +100,9 @@ impl Sponsor {
         }
         let skew_ms = now_ms.abs_diff(application.now_ms);
         if skew_ms > SKEW_MAX_MS {
-            return refuse(format!("the clocks differ by {} s: run NTP on both", skew_ms / 1000));
+            // The request may just have been delayed.
+            let why = format!("the clocks differ by {} s: run NTP on both", skew_ms / 1000);
+            return Ok(Decision::Deferred(why));
         }
         if program.level < call_om(&**self.om.first(), GetFeatureLevel {}).await? {
             return refuse(format!("version {} is too old for this cluster", program.version));

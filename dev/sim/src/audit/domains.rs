@@ -37,7 +37,8 @@ fn domain_of(run: &Run, disk: DiskSlot) -> DiskSlot {
 /// Waits until SCM counts machines as failure domains, if there are enough of them, and has closed
 /// the containers that it opened before.
 pub(crate) async fn wait_until_in_force(run: &Run) {
-    if !run.cluster.shape.is_cluster() {
+    let shape = &run.cluster.shape;
+    if shape.nodes.len() - shape.late_nodes.len() < 3 {
         return;
     }
     for _ in 0..START_SECONDS_MAX {

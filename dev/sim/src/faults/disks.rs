@@ -67,10 +67,7 @@ async fn break_disk(run: &Run, fault: DiskFault, pause: Duration, rng: &mut ChaC
     cluster.disks.set_fault(disk, Some(fault));
     sleep(pause).await;
 
-    if rng.random_ratio(2, 3)
-        && groups_survive(run, disk).await
-        && containers_survive(run, disk).await
-    {
+    if rng.random_ratio(2, 3) && survives(run, &[disk]).await {
         return replace_disk(run, disk);
     }
 
@@ -107,16 +104,21 @@ pub(crate) fn replace_disk(run: &Run, disk: DiskSlot) {
     allowed.expect("an empty disk may be formatted");
 }
 
+/// Returns whether the store survives the loss of these disks.
+pub(super) async fn survives(run: &Run, lost: &[DiskSlot]) -> bool {
+    groups_survive(run, lost).await && containers_survive(run, lost).await
+}
+
 /// Returns whether all members on other disks are voters that answer their leader, and a majority.
-async fn groups_survive(run: &Run, lost: DiskSlot) -> bool {
+pub(super) async fn groups_survive(run: &Run, lost: &[DiskSlot]) -> bool {
     let registry = run.cluster.registry();
     for group in run.cluster.shape.raft_groups() {
         let Some((_, info)) = registry.leader(group).await else { return false };
         let replicas = registry.replicas(group).await;
         let survivors = info.members.iter().filter(|member| {
-            let is_elsewhere = replicas
-                .iter()
-                .any(|(replica, own)| own.raft_id == member.member.raft_id && replica.disk != lost);
+            let is_elsewhere = replicas.iter().any(|(replica, own)| {
+                own.raft_id == member.member.raft_id && !lost.contains(&replica.disk)
+            });
             is_elsewhere && member.role == MemberRole::Voter && member.is_active == Some(true)
         });
         let count = survivors.count();
@@ -129,10 +131,10 @@ async fn groups_survive(run: &Run, lost: DiskSlot) -> bool {
 
 /// Returns whether every container has as many replicas on other disks as it needs, beside those that
 /// may have rotted.
-async fn containers_survive(run: &Run, lost: DiskSlot) -> bool {
+async fn containers_survive(run: &Run, lost: &[DiskSlot]) -> bool {
     let Ok(all) = audit::containers(run).await else { return false };
     let stays = |replica: &&ReplicaInfo| {
-        run.cluster.registry().home_of(replica.datanode).is_some_and(|disk| disk != lost)
+        run.cluster.registry().home_of(replica.datanode).is_some_and(|disk| !lost.contains(&disk))
     };
     all.iter().all(|container| {
         let code = container.replication.code();

@@ -88,8 +88,16 @@ pub(crate) enum FaultKind {
     DieAtSnapshot,
     /// A read reaches a leader that does not know yet that it has a successor.
     ReadAtOldLeader,
-    /// A meta node loses its disks, and a new member takes its place.
-    ReplaceMeta,
+    /// A new node joins.
+    AddNode,
+    /// A node is decommissioned and forgotten. Then its machine joins again with empty disks.
+    DrainNode,
+    /// A node loses all its disks. Its machine joins again, before or after it is forgotten.
+    LoseNode,
+    /// The cluster key is rotated, sometimes without a node that is down.
+    RotateKey,
+    /// A machine tries to join with a revoked token.
+    RevokedToken,
     /// OM carries out requests, but many of its answers are lost.
     ResponsesLost,
     /// Gateways lose a datanode for a moment, while clients are in the middle of writing long
@@ -117,10 +125,12 @@ impl FaultKind {
     fn fits(self, store: StoreKind, is_coded: bool) -> bool {
         use FaultKind::*;
         match self {
-            CutFromGateways | CutFromScm | CutUnderWriters | LongPause | ReplaceMeta
-            | ResponsesLost => store == StoreKind::Roles,
-            CutLeader | DieAtSnapshot | Isolate | LongDeath | LostCommitIndex | OneWay
-            | ReadAtOldLeader | RotOfCopies | Slow | Split => {
+            CutFromGateways | CutFromScm | CutUnderWriters | LongPause | ResponsesLost => {
+                store == StoreKind::Roles
+            }
+            AddNode | DrainNode | LoseNode | RevokedToken | CutLeader | DieAtSnapshot | Isolate
+            | LongDeath | LostCommitIndex | OneWay | ReadAtOldLeader | RotOfCopies | Slow
+            | Split => {
                 matches!(store, StoreKind::Roles | StoreKind::Cluster)
             }
             DiskFails | DiskHangs => matches!(store, StoreKind::Disks | StoreKind::Cluster),
@@ -137,9 +147,8 @@ impl FaultKind {
     fn chance_of_special(self) -> Option<f64> {
         use FaultKind::*;
         match self {
-            DieAtSnapshot | LostCommitIndex | ReadAtOldLeader | ReplaceMeta | ResponsesLost => {
-                Some(0.15)
-            }
+            DieAtSnapshot | LostCommitIndex | ReadAtOldLeader | ResponsesLost => Some(0.15),
+            AddNode | DrainNode | LoseNode | RotateKey => Some(0.2),
             CutUnderWriters | RotOfReplicas => Some(0.25),
             DiskHangs => Some(0.4),
             DiskFails | RotOfShards => Some(0.65),
@@ -157,12 +166,14 @@ impl FaultKind {
                     | CutUnderWriters
                     | DiskFails
                     | DiskHangs
+                    | DrainNode
                     | LongDeath
+                    | LoseNode
                     | RotOfCopies
                     | RotOfReplicas
                     | SyncFails
             ),
-            RotOfReplicas => matches!(other, DiskFails | DiskHangs),
+            RotOfReplicas => matches!(other, DiskFails | DiskHangs | LoseNode),
             _ => false,
         }
     }
@@ -247,6 +258,7 @@ impl FaultSwarm {
 
     /// Returns whether disks may be lost for good.
     pub(crate) fn loses_disks(&self) -> bool {
-        self.has(FaultKind::DiskFails) || self.has(FaultKind::DiskHangs)
+        use FaultKind::{DiskFails, DiskHangs, DrainNode, LoseNode};
+        [DiskFails, DiskHangs, DrainNode, LoseNode].into_iter().any(|kind| self.has(kind))
     }
 }

@@ -21,7 +21,7 @@ use super::revocations;
 use crate::audit::within;
 use crate::run::Run;
 use crate::seed::{self, millis, pick};
-use crate::shape::{NodeIndex, SECOND_GROUP};
+use crate::shape::{NodeIndex, SECOND_GROUP, name_of_node};
 
 /// The bucket of group 1 with which revocations are checked.
 const GUARDED: &str = "guarded";
@@ -29,7 +29,7 @@ const GUARDED: &str = "guarded";
 const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 
 fn names_of<'a>(nodes: impl IntoIterator<Item = &'a NodeIndex>) -> Vec<String> {
-    nodes.into_iter().map(|node| format!("node-{node}")).collect()
+    nodes.into_iter().map(|node| name_of_node(*node)).collect()
 }
 
 /// Adds the next group that the store lacks. Fails until all are founded.

@@ -25,6 +25,16 @@ pub(crate) struct SnapshotModel {
     pub(super) unanswered: RefCell<BTreeSet<(&'static str, Option<u64>)>>,
     /// The name and the first listing of each snapshot.
     pub(super) snapshots: RefCell<Vec<(String, Vec<ObjectEntry>)>>,
+    /// The clones that were begun, by their bucket.
+    pub(super) clones: RefCell<BTreeMap<String, BucketClone>>,
+}
+
+/// A clone of a snapshot.
+#[derive(Clone)]
+pub(super) struct BucketClone {
+    /// The listing of that snapshot.
+    pub(super) listing: Vec<ObjectEntry>,
+    pub(super) is_finished: bool,
 }
 
 impl SnapshotModel {

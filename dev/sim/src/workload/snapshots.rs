@@ -7,6 +7,10 @@
 //! A request is repeated at random gateways until it has an answer. An attempt without one may take
 //! effect at any later time, so no name of a snapshot or of the renamed object is used twice.
 //! Functions return `None` after a violation, or if the load has ended and an answer is missing.
+//!
+//! Not here: schedules, links and clones (`derived`).
+
+mod derived;
 
 use std::rc::Rc;
 
@@ -156,7 +160,7 @@ impl<'a> Client<'a> {
         let chosen = snapshots.borrow().choose(&mut self.rng).cloned();
         let new_name = format!("s{number}");
 
-        match (self.rng.random_range(0..10), chosen) {
+        match (self.rng.random_range(0..13), chosen) {
             (0..3, _) => {
                 let length = RENAMED_BYTES + number;
                 let put = async |s3: &S3Client| {
@@ -174,6 +178,9 @@ impl<'a> Client<'a> {
             (6 | 7, Some((name, listing))) => {
                 self.roll_back(key, &name, length_in(&listing, key), &new_name).await
             }
+            (10, Some((name, listing))) => self.link(&name, &listing, number).await,
+            (11, Some((name, listing))) => self.clone_snapshot(&name, listing, number).await,
+            (12, _) => self.use_schedule().await,
             _ => self.take_snapshot(&new_name).await,
         }
     }
@@ -278,22 +285,29 @@ impl<'a> Client<'a> {
         for (name, first) in snapshots {
             self.read_snapshot(&name, &first).await?;
         }
-        Some(())
+        self.read_clones().await
     }
 
     async fn delete_all(&mut self) -> Option<()> {
+        self.delete_derived().await?;
         for ObjectEntry { key, .. } in self.list(None).await? {
             let delete = async |s3: &S3Client, _| s3.delete_object(BUCKET, &key).await;
             self.send(&format!("delete {key}"), delete).await?;
         }
 
+        for name in self.snapshot_names().await? {
+            self.delete_snapshot(&name).await?;
+        }
+        Some(())
+    }
+
+    /// Returns the names of all snapshots, the oldest first.
+    async fn snapshot_names(&mut self) -> Option<Vec<String>> {
         let list = async |s3: &S3Client, _| call(s3, Method::GET, "", &[("snapshots", "")]).await;
         let all = self.send("list the snapshots", list).await?;
         let all: Value = serde_json::from_slice(&all).expect("the gateway answers in JSON");
-        for snapshot in all["snapshots"].as_array().expect("it is a list") {
-            self.delete_snapshot(snapshot["name"].as_str().expect("it has a name")).await?;
-        }
-        Some(())
+        let name = |snapshot: &Value| snapshot["name"].as_str().expect("it has a name").to_owned();
+        Some(all["snapshots"].as_array().expect("it is a list").iter().map(name).collect())
     }
 }
 

@@ -98,6 +98,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "gateway",
             "node",
             "admin-api",
+            "http-client",
             "s3-client",
         ],
     ),

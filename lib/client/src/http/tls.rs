@@ -29,7 +29,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use http_client::{BatchedReads, ClientTls};
+use http_client::{BatchedReads, ClientTls, WallClock};
 use parking_lot::{Mutex, RwLock};
 use platform::net::{Connection, socket_of};
 use platform::task;
@@ -377,7 +377,8 @@ fn configure(
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let verifier = if has_guests { verifier.allow_unauthenticated() } else { verifier }.build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
-    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+    let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
+        .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_client_cert_verifier(verifier);
     let server =
         builder.with_single_cert(certificates.clone(), key.clone_key()).map_err(unusable)?;
@@ -386,8 +387,8 @@ fn configure(
     let mut provider = crypto::ring::default_provider();
     let is_preferred = |suite| suite == CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| !is_preferred(suite.suite()));
-    let builder =
-        ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&TLS13]);
+    let builder = ClientConfig::builder_with_details(provider.into(), Arc::new(WallClock))
+        .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
     let client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
     let certificates = [certificates, authorities].concat();

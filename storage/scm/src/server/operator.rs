@@ -10,7 +10,7 @@
 //!
 //! Not here: the repairs that follow (`replication`), showing states (`status`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -241,7 +241,17 @@ impl Scm {
         let (mut short, mut slots) = (Vec::new(), BTreeMap::new());
         let mut remedy = "";
         self.update_findings(leader).await?;
-        let origins = Vec::from_iter(leader.replication.lock().findings.origins_on(id));
+
+        // A decommission in progress may depend on this datanode as its only target.
+        let leaving = self.decide(leader, view, |cluster| {
+            let is_affected = |other: &DatanodeId| {
+                *other == id
+                    || (change == DatanodeChange::Decommission && cluster.is_leaving(*other))
+            };
+            Ok(Vec::from_iter(cluster.nodes.keys().copied().filter(is_affected)))
+        })?;
+        let origins_on = |id: &DatanodeId| leader.replication.lock().findings.origins_on(*id);
+        let origins = Vec::from_iter(BTreeSet::from_iter(leaving.iter().flat_map(origins_on)));
         self.visit_origins(leader, view, &origins, |container| {
             let ContainerView { cluster, row, .. } = container;
             let wanted = match change {
@@ -252,7 +262,8 @@ impl Scm {
                 let others = cluster.alive_in_service().filter(|other| *other != id);
                 cluster.topology().slots(others, row.replication)
             });
-            if !row.is_retired() && *slots < wanted && row.valid().any(|it| it.datanode == id) {
+            let is_leaving = row.valid().any(|it| leaving.contains(&it.datanode));
+            if !row.is_retired() && *slots < wanted && is_leaving {
                 short.push(row.origin(container.id));
                 if row.is_coded() {
                     remedy = ", choose a narrower code with `ferrozone admin coding set`";

@@ -207,6 +207,19 @@ async fn the_last_disk_of_the_third_node_cannot_leave() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_empty_disk_cannot_leave_while_another_decommission_needs_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = fleet_of(dir.path(), 9).await;
+    fleet.closed(1).await;
+    grow(&mut fleet, 10).await;
+
+    fleet.set_datanode(9, DatanodeChange::Decommission, false).await.unwrap();
+    let refused = fleet.set_datanode(10, DatanodeChange::Decommission, false).await.unwrap_err();
+    assert!(refused.message.contains("2 nodes with other datanodes"), "{refused}");
+    fleet.cluster.scm.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_balancer_keeps_replicas_on_different_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = fleet_of(dir.path(), 0).await;

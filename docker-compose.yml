@@ -38,12 +38,6 @@ services:
     entrypoint: ["sh", "-ec"]
     command:
       - |
-        if [ -e /cluster/nodes ]; then
-          echo "These volumes hold a cluster of an earlier compose file. Its data is unchanged."
-          echo "Start it with the docker-compose.yml of release 0.3.0."
-          echo "For a new and empty cluster, use another project: docker compose -p NAME up -d"
-          exit 1
-        fi
         umask 077
         [ -s /cluster/secret ] || head -c 32 /dev/urandom | base64 > /cluster/secret
     volumes: [ "cluster:/cluster" ]

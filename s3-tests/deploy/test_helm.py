@@ -38,7 +38,6 @@ DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
 CHART = DEPLOY / "helm" / "ferrozone"
 UPGRADE = "helm upgrade ferrozone deploy/helm/ferrozone --reuse-values"
 INSTALL = "helm install ferrozone deploy/helm/ferrozone --set mode=cluster,image.tag=v1"
-FORMER_LAYOUT = "Keep the chart of release 0.3.0"
 DEADLINE_S = 300
 # Small files and short deadlines. The large number must not reach the TOML file as a float.
 SMALL = {
@@ -87,8 +86,6 @@ def test_lint(mode):
     "values, message",
     [
         ("mode=distributed", "/mode"),
-        ("mode=cluster,cluster.meta.replicas=3", FORMER_LAYOUT),
-        ("mode=cluster,existingSecrets.clusterKey=key", FORMER_LAYOUT),
         ("cluster.replicas=2", "/cluster/replicas"),
         ("cluster.decommissioned={2}", "take it off the list"),
         ("mode=cluster", "cannot use the tag latest"),
@@ -111,21 +108,6 @@ def test_the_longest_release_name_leaves_room_for_the_names_of_pods(mode):
     (found,) = (it for it in yaml.safe_load_all(rendered) if it["kind"] == "StatefulSet")
     # A prefix of another length would not find the claims of an earlier install.
     assert re.fullmatch("x{43}-[a-z]{1,8}", found["metadata"]["name"])
-
-
-def test_former_default_values_suit_only_a_server(tmp_path):
-    """With --reuse-values, the defaults of the installed chart replace those of the new one."""
-    chart = shutil.copytree(CHART, tmp_path / "ferrozone")
-    values = yaml.safe_load((chart / "values.yaml").read_text())
-    values["cluster"] = {kind: {"replicas": 3} for kind in ("meta", "datanode", "gateway")}
-    values["cluster"]["stopped"] = False
-    values["existingSecrets"] = {"root": "", "clusterKey": "", "nodeCertificate": ""}
-    del values["service"]["consoleAnnotations"]
-    (chart / "values.yaml").write_text(yaml.safe_dump(values))
-
-    done = helm("template", chart)
-    assert done.returncode == 0, done.stderr
-    assert FORMER_LAYOUT in helm("template", chart, "--set", "mode=cluster").stderr
 
 
 @pytest.fixture(scope="module")
@@ -302,15 +284,6 @@ def test_stale_values_are_refused_even_after_an_uninstall(no_kubelet):
     run(f"{UPGRADE} --set-json 'cluster.replicas=5,cluster.decommissioned=[]'")
     run("helm uninstall ferrozone\nkubectl delete pvc --all --wait=false")
     run(INSTALL)
-
-
-@pytest.mark.parametrize("kind", ["meta", "datanode"])
-def test_claims_of_the_former_layout_are_refused(no_kubelet, kind):
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    claim = {"metadata": {"name": f"data-ferrozone-{kind}-1"}, "spec": spec}
-    no_kubelet.api.call("POST", f"{no_kubelet.kubelet.path}/persistentvolumeclaims", claim)
-    for mode in ("cluster", "server"):
-        assert FORMER_LAYOUT in no_kubelet.run(f"{INSTALL} --set mode={mode}", fails=True)
 
 
 def test_volumes_grow(no_kubelet):

@@ -10,8 +10,8 @@ outside, because compiling takes too long.
 
 `harness.docker` provides the engine and the image. Then:
 
-1. `docker-compose up` must refuse the volumes of 0.3.0. On new ones, all containers must become
-   healthy, and both gateways (the nodes with published ports) must lead to their console.
+1. After `docker-compose up`, all containers must become healthy, and both gateways (the nodes with
+   published ports) must lead to their console.
 2. `aws s3 sync TREE s3://compose/N` through the first gateway, repeatedly under new prefixes.
    Meanwhile each container except that gateway is killed and started again. The next one is killed
    once the cluster reports that it is whole. The same is done through the second gateway while the
@@ -151,14 +151,6 @@ class Cluster:
             HEALTHY_DEADLINE_S,
             lambda: set(run(*words).stdout.split()) - {"healthy"},
         )
-
-    def check_former_volumes_are_refused(self):
-        self.compose("run", "--rm", "-T", "init", "mkdir /cluster/nodes")
-        assert self.compose("up", "-d", "--no-build", check=False).returncode != 0
-        assert "a cluster of an earlier compose file" in self.logs()
-        label = f"label=com.docker.compose.project={self.project}"
-        assert not run("docker", "ps", "--quiet", "--filter", label).stdout
-        self.compose("down", "-v")
 
     def replace_volume(self, service):
         run("docker", "rm", "--force", self.container(service))
@@ -397,7 +389,6 @@ def test(arguments, directory):
         docker.build_images(arguments.binary)
         cluster = Cluster(directory)
         try:
-            cluster.check_former_volumes_are_refused()
             cluster.compose("up", "-d", "--no-build")
             for service in GATEWAYS:
                 cluster.wait_ready(service)

@@ -14,7 +14,7 @@
 {{- $installed := dict }}
 {{- $numbers := list }}
 {{- $claims := (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
-{{- range $component := list "server" "node" "meta" "datanode" }}
+{{- range $component := list "server" "node" }}
 {{- if lookup "apps/v1" "StatefulSet" $.Release.Namespace (print $name "-" $component) }}
 {{- $_ := set $installed $component true }}
 {{- end }}
@@ -25,16 +25,6 @@
 {{- $numbers = append $numbers (splitList "-" .metadata.name | last) }}
 {{- end }}
 {{- end }}
-{{- end }}
-
-{{- /* `helm template` sees no claims, but it sees the values of the former layout. */}}
-{{- $secrets := .Values.existingSecrets }}
-{{- $hasFormerValues := or $cluster.meta $cluster.datanode $cluster.gateway
-  $secrets.clusterKey $secrets.nodeCertificate }}
-{{- if or $installed.meta $installed.datanode (and $isCluster $hasFormerValues) }}
-{{- fail (cat "the volumes or values are of a cluster with meta, datanode and gateway pods, which"
-  "this chart cannot run. Nothing was changed. Keep the chart of release 0.3.0 for it. To move,"
-  "install a release with another name and new values, and copy the data by `ferrozone mirror`") }}
 {{- end }}
 
 {{- if hasKey $installed (ternary "server" "node" $isCluster) }}

@@ -2,8 +2,7 @@
 {{- $set := include "ferrozone.setName" . }}
 {{- $isCluster := eq .Values.mode "cluster" }}
 {{- $pod := get .Values .Values.mode }}
-{{- /* The values of a cluster of 0.3.0 have no storage here, and must reach the checks. */}}
-{{- $storage := $pod.storage | default dict }}
+{{- $storage := $pod.storage }}
 {{- $volumes := include "ferrozone.volumeNames" . | fromJsonArray | sortAlpha }}
 {{- $scheme := ternary "HTTPS" "HTTP" $isCluster }}
 

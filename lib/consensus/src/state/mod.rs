@@ -31,11 +31,13 @@ mod health;
 pub(crate) mod snapshot;
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode};
+use platform::machine::Aborted;
 use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
 use platform::read_ahead::{self, ReadAhead};
 use raft::eraftpb::ConfState;
@@ -603,12 +605,20 @@ fn open_database(
     let backend = backend.map_err(failed)?;
     let written_bytes = Arc::clone(&backend.written_bytes);
 
-    let opened = Database::builder()
+    let mut builder = Database::builder();
+    builder
         .set_cache_size(config.cache_bytes)
         // Every durable commit allows a quick repair. If redb needs a full one, the file is
         // damaged.
-        .set_repair_callback(|session| session.abort())
-        .create_with_backend(backend);
+        .set_repair_callback(|session| session.abort());
+    // After a crash, redb trusts the file's length, and panics if pages in use lie beyond it.
+    let opened = match catch_unwind(AssertUnwindSafe(|| builder.create_with_backend(backend))) {
+        Ok(opened) => opened,
+        Err(panic) if mode == OpenMode::Existing && !panic.is::<Aborted>() => {
+            return Err(damaged(config, "it is truncated or inconsistent".to_owned()));
+        }
+        Err(panic) => resume_unwind(panic),
+    };
     match opened {
         Ok(db) => {
             let rows = RowStore::new(db, config.tables, Some(health.clone()));

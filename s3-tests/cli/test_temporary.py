@@ -122,7 +122,6 @@ def test_it_takes_no_other_directory_and_a_failed_start_leaves_nothing(start, fo
         (["--data-dir", other], {}, 2, "cannot be used with"),
         (["--config", other / "kept"], {}, 2, "cannot be used with"),
         ([], {"FERROZONE_BACKUP__DIR": other}, 78, "Unset FERROZONE_BACKUP__DIR"),
-        ([], {"FERROZONE_OM__DIR": other}, 78, "om.dir"),
         ([], {"TMPDIR": other / "missing"}, 78, "TMPDIR"),
         (["--buckets", "No_Name"], {}, 78, "No_Name"),
         (["--s3-addr", "192.0.2.1:0"], {}, 78, "listen on"),

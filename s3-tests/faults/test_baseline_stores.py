@@ -1,4 +1,4 @@
-"""Stores that versions 0.3.0 and 0.4.0 wrote open, and all that they hold reads back.
+"""Stores that version 0.4.0 wrote or upgraded open, and all that they hold reads back.
 
 The stores are in `directories/`. CONTRIBUTING.md says how they were made. They cannot change, so
 neither can `fill` and `fill_more`.
@@ -14,7 +14,7 @@ import types
 import pytest
 
 from harness import server as servers
-from harness.admin import admin, problems
+from harness.admin import admin, problems, run
 from harness.clients import body_of, pattern, put_by_upload, refusal
 from harness.disk_set import DEADLINE_S, DiskServer
 from harness.iam import DENIED, OK, Caller, allow, document, outcome
@@ -33,14 +33,6 @@ OWNED_KEY = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "owned"}
 RETAINED_UNTIL = datetime.datetime(2099, 1, 1, tzinfo=datetime.UTC)
 # It compresses well, and is long enough for erasure coding.
 LONG = pattern(997) * 2200
-OLD_USERS = f"""
-[[users]]
-id = "{ALT_ID}"
-display_name = "A. Lt"
-email = "alt@example.com"
-access_key = "{ALT_ACCESS_KEY}"
-secret_key = "{ALT_SECRET_KEY}"
-"""
 
 
 def fill(store):
@@ -104,17 +96,20 @@ def check(store):
     assert alt.list_buckets()["Owner"] == {"ID": ALT_ID, "DisplayName": "A. Lt"}
 
 
-class ThreeNodes:
-    """Nodes with all roles. Their files name their addresses, so each store has its own port."""
+class JoinedNodes:
+    """Nodes that have joined one another. Their records name their addresses, so each store has its
+    own port.
+    """
 
-    def __init__(self, directory, port):
+    def __init__(self, directory, port, count):
         self.directory, self.port = directory, port
-        self.hosts = [f"127.0.49.{number}" for number in (1, 2, 3)]
+        self.hosts = [f"127.0.49.{number + 1}" for number in range(count)]
         self.endpoint, self.admin = (f"http://{self.hosts[0]}:{port + at}" for at in (0, 1))
         self.address, self.processes = (self.hosts[0], port), []
         self.environment = {
             "FERROZONE_ROOT_USER": servers.ROOT_ACCESS_KEY,
             "FERROZONE_ROOT_PASSWORD": servers.ROOT_SECRET_KEY,
+            "FERROZONE_S3__CUSTOMER_KEYS_WITHOUT_TLS": "true",
             **{
                 f"FERROZONE_{section}__{key}".upper(): value
                 for section, keys in CONFIG.items()
@@ -122,27 +117,21 @@ class ThreeNodes:
             },
         }
 
-    def init(self):
-        hosts = ",".join(f"{host}:{self.port + 2}" for host in self.hosts)
-        words = ["cluster", "init", "--hosts", hosts, "--out", self.directory / "data"]
-        subprocess.run([servers.binary(), *words], check=True, capture_output=True)
-
-    def files(self):
-        return sorted(self.directory.glob("data/*/node.toml"))
-
     def operated_by(self):
-        return ["--config", str(self.files()[0])]
-
-    def commands(self):
-        return [[servers.binary(), "server", "--config", file] for file in self.files()]
+        return ["--data-dir", str(self.directory / "data" / self.hosts[0])]
 
     def start(self):
-        environment = self.environment | {"FERROZONE_S3__CUSTOMER_KEYS_WITHOUT_TLS": "true"}
+        peers = [f"{host}:{self.port + 2}" for host in self.hosts]
+        joining = ["--peers", ",".join(peers), "--join", "s" * 32]
+        self.processes = []
         with open(self.directory / "server.log", "ab") as log:
-            self.processes = [
-                subprocess.Popen(one, stdout=log, stderr=log, env=environment)
-                for one in self.commands()
-            ]
+            for host, peer in zip(self.hosts, peers):
+                words = ["server", self.directory / "data" / host, "--advertise", peer, *joining]
+                self.processes.append(
+                    subprocess.Popen(
+                        [servers.binary(), *words], stdout=log, stderr=log, env=self.environment
+                    )
+                )
 
         def is_ready():
             assert all(process.poll() is None for process in self.processes), self.log()[-3000:]
@@ -150,13 +139,31 @@ class ThreeNodes:
 
         wait_until("all nodes", is_ready, DEADLINE_S)
 
+    def add_om_group(self):
+        """Gives three nodes to each of two OM groups."""
+        names = [f"{host}-{self.port + 2}" for host in self.hosts]
+        for words in (["move", "0", "--nodes", names[:3]], ["add", "--nodes", names[3:]]):
+            words[-1] = ",".join(words[-1])
+            is_done = lambda words=words: run(self, "om-group", *words).returncode == 0
+            wait_until(f"om-group {words[0]}", is_done, DEADLINE_S, pause_s=1)
+
+    def wait_for_om_groups(self):
+        """Returns the rows of `om-group list` once each group answers."""
+
+        def listed():
+            done = run(self, "om-group", "list", "--json")
+            groups = json.loads(done.stdout) if done.returncode == 0 else []
+            return all(group["buckets"] is not None for group in groups) and groups
+
+        return wait_until("an answer of every group", listed, DEADLINE_S, pause_s=0.2)
+
     def log(self):
         return (self.directory / "server.log").read_text(errors="replace")
 
     def stop(self):
         for process in self.processes:
             process.terminate()
-        assert [process.wait(60) for process in self.processes] == [0, 0, 0]
+        assert [process.wait(60) for process in self.processes] == [0] * len(self.hosts)
 
     def kill(self):
         for process in self.processes:
@@ -167,38 +174,16 @@ class ThreeNodes:
     end = kill
 
 
-class JoinedNodes(ThreeNodes):
-    """Nodes that have joined one another."""
-
-    def operated_by(self):
-        return ["--data-dir", str(self.directory / "data" / self.hosts[0])]
-
-    def commands(self):
-        peers = [f"{host}:{self.port + 2}" for host in self.hosts]
-        joining = ["--peers", ",".join(peers), "--join", "s" * 32]
-        return [
-            [
-                servers.binary(),
-                "server",
-                self.directory / "data" / host,
-                "--advertise",
-                peer,
-                *joining,
-            ]
-            for host, peer in zip(self.hosts, peers)
-        ]
-
-
 @pytest.fixture
 def make_store(tmp_path):
     made = types.SimpleNamespace(store=None)
 
-    def make(shape, end):
+    def make(shape, end="stopped"):
         config = merged(CONFIG, {"s3": {"customer_keys_without_tls": True}})
-        if shape == "nodes":
-            made.store = ThreeNodes(tmp_path, 7900 if end == "stopped" else 7910)
-        elif shape == "joined":
-            made.store = JoinedNodes(tmp_path, 7920 if end == "stopped" else 7930)
+        if shape == "joined":
+            made.store = JoinedNodes(tmp_path, 7920 if end == "stopped" else 7930, 3)
+        elif shape == "om-groups":
+            made.store = JoinedNodes(tmp_path, 7900 if end == "stopped" else 7910, 6)
         elif shape == "disks":
             made.store = DiskServer(tmp_path, [tmp_path / f"data/d{n}" for n in range(6)], config)
         else:
@@ -209,71 +194,40 @@ def make_store(tmp_path):
     made.store.end()
 
 
-def keep(store, end, archive):
-    """Writes a store with the program under test, which must be 0.3.0."""
-    if isinstance(store, ThreeNodes):
-        store.init()
-    for file in store.files() if isinstance(store, ThreeNodes) else [store.config_path]:
-        file.write_text(file.read_text() + OLD_USERS)
+def unpack(store, name):
+    archive = DIRECTORIES / f"{name}.tar.xz"
+    subprocess.run(["tar", "-xf", archive, "--no-same-owner", "-C", store.directory], check=True)
+    return store
+
+
+def keep(store, shape, end):
+    """Writes a store with the program under test, which must be 0.4.0."""
     store.start()
-    fill(store)
-    pack(store, end, archive)
-
-
-def pack(store, end, archive):
+    if shape == "om-groups":
+        store.add_om_group()
+        store.wait_for_om_groups()
+    fill_more(store)
     check(store)
+
     store.stop() if end == "stopped" else store.kill()
+    archive = DIRECTORIES / f"0.4.0-{shape}-{end}.tar.xz"
     subprocess.run(["tar", "-cSJf", archive, "-C", store.directory, "data"], check=True)
 
 
-def replace_users(store):
-    """Does what the refusal of `[[users]]` says."""
-    if isinstance(store, ThreeNodes):
-        for file in store.files():
-            file.write_text(file.read_text().replace(OLD_USERS, ""))
-
-    old = store.directory / "old.toml"
-    old.write_text(OLD_USERS)
-    done = subprocess.run([servers.binary(), "server", "--config", old], capture_output=True)
-    said = done.stderr.decode()
-    assert done.returncode == 78 and ALT_SECRET_KEY not in said
-
-    (store.directory / "secret-1").write_text(ALT_SECRET_KEY)
-    (store.directory / "store.toml").write_text(said[said.index("[accounts.") :])
-    store.environment["FERROZONE_PROVISION"] = str(store.directory / "store.toml")
+def slow(*values):
+    return [pytest.param(value, marks=pytest.mark.slow) for value in values]
 
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
-@pytest.mark.parametrize(
-    "shape", ["directory", *(pytest.param(it, marks=pytest.mark.slow) for it in ("disks", "nodes"))]
-)
-def test_a_store_of_the_baseline_opens(make_store, make_webhook, shape, end):
-    store, archive = make_store(shape, end), DIRECTORIES / f"0.3.0-{shape}-{end}.tar.xz"
-    if os.environ.get("FERROZONE_KEEP_STORES"):
-        return keep(store, end, archive)
-    subprocess.run(["tar", "-xf", archive, "--no-same-owner", "-C", store.directory], check=True)
-    replace_users(store)
-
-    store.start()
-    check(store)
-    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 6
-    check_that_work_goes_on(store, make_webhook())
-
-
-@pytest.mark.parametrize("end", ["stopped", "killed"])
-@pytest.mark.parametrize(
-    "shape",
-    ["directory", *(pytest.param(it, marks=pytest.mark.slow) for it in ("disks", "joined"))],
-)
+@pytest.mark.parametrize("shape", ["directory", *slow("disks", "joined", "om-groups")])
 def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
-    store, archive = make_store(shape, end), DIRECTORIES / f"0.4.0-{shape}-{end}.tar.xz"
+    store = make_store(shape, end)
     if os.environ.get("FERROZONE_KEEP_STORES"):
-        store.start()
-        fill_more(store)
-        return pack(store, end, archive)
-    subprocess.run(["tar", "-xf", archive, "--no-same-owner", "-C", store.directory], check=True)
+        return keep(store, shape, end)
 
-    store.start()
+    unpack(store, f"0.4.0-{shape}-{end}").start()
+    if shape == "om-groups":
+        assert [group["keys"] > 0 for group in store.wait_for_om_groups()] == [True, True]
     check(store)
     s3 = Caller(store).s3
     assert body_of(s3, "snapped", "renamed") == body_of(s3, "linked", "k") == b"old"
@@ -284,7 +238,7 @@ def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
 
 
 def fill_more(store):
-    """Writes what `fill` does, and what is new in 0.4.0."""
+    """Writes what `fill` does, and what the upgraded stores lack."""
     root = Caller(store)
     key = {"access_key": ALT_ACCESS_KEY, "secret_key": ALT_SECRET_KEY}
     root.operate(
@@ -304,6 +258,7 @@ def fill_more(store):
 
 
 def check_that_work_goes_on(store, webhook):
+    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 6
     s3 = Caller(store).s3
     (upload,) = s3.list_multipart_uploads(Bucket="kept")["Uploads"]
     named = {"Bucket": "kept", "Key": "open", "UploadId": upload["UploadId"]}
@@ -321,22 +276,63 @@ def check_that_work_goes_on(store, webhook):
     wait_until("a status without critical problems", is_whole, DEADLINE_S)
 
 
-def test_the_key_of_a_former_user_works_only_once_it_is_declared(make_store):
-    store, archive = make_store("directory", "stopped"), "0.3.0-directory-stopped.tar.xz"
-    words = ["tar", "-xf", DIRECTORIES / archive, "--no-same-owner", "-C", store.directory]
-    subprocess.run(words, check=True)
-    reads = lambda: Caller(store, ALT_ACCESS_KEY, ALT_SECRET_KEY).reads("of-alt", "k")
+@pytest.mark.parametrize("shape", ["directory", *slow("disks")])
+def test_a_store_that_version_0_4_has_upgraded_opens(make_store, make_webhook, shape):
+    store = unpack(make_store(shape), f"0.4.0-upgraded-{shape}").start()
+    check(store)
+    check_that_work_goes_on(store, make_webhook())
 
-    store.start()
-    assert reads() == (403, "InvalidAccessKeyId")
+
+@pytest.mark.parametrize("deleted, kept", [("long", "shared-2"), ("shared-2", "long")])
+def test_a_legacy_copy_keeps_the_blocks_that_it_shares(make_store, deleted, kept):
+    """The two keys share their blocks through the reference counts of `block_ref`."""
+    store = unpack(make_store("directory"), "0.4.0-upgraded-directory").start()
+    (container,) = store.data.glob("disk1/*.container")
+    allocated = lambda: container.stat().st_blocks * 512 if container.exists() else 0
+    before = allocated()
+
+    # Blocks are reclaimed in order, so the later deletion shows when the first one is complete.
+    for key in (deleted, "parts"):
+        Caller(store).s3.delete_object(Bucket="kept", Key=key)
+    wait_until("the space of `parts`", lambda: before - allocated() >= 190_000, DEADLINE_S)
+    store.kill()
+    s3 = Caller(store.start()).s3
+    assert body_of(s3, "kept", kept) == LONG and before - allocated() < len(LONG)
+
+    s3.delete_object(Bucket="kept", Key=kept)
+    wait_until("the shared space", lambda: before - allocated() >= len(LONG), DEADLINE_S)
+
+
+@pytest.mark.slow
+def test_new_voters_of_an_upgraded_store_skip_the_obsolete_commands(make_store):
+    """The log still starts with commands that this version cannot apply."""
+    store = unpack(make_store("directory"), "0.4.0-upgraded-directory").start()
     store.stop()
 
-    replace_users(store)
-    store.start()
-    assert reads() == OK
-    store.stop()
+    grown = make_store("disks")
+    grown.disks = [store.data, *(store.directory / f"new{number}" for number in (1, 2))]
+    grown.start().wait_for_redundancy(grown.disks)
+    assert "a snapshot is installed" in grown.log() and "before 0.4.0" not in grown.log()
+    check(grown)
 
-    # From now on, a start without the file revokes nothing.
-    del store.environment["FERROZONE_PROVISION"]
+
+def test_an_upgraded_store_rebuilds_its_state_from_the_automatic_backup(make_store):
+    store = unpack(make_store("directory"), "0.4.0-upgraded-directory")
+    for group in ("om", "scm"):
+        (store.data / group / "state.redb").write_bytes(bytes(8192))
+
+    check(store.start())
+    assert store.log().count("was rebuilt from its backup") == 2
+
+
+def test_an_automatic_backup_from_before_the_upgrade_is_replaced(make_store):
+    store = unpack(make_store("directory"), "0.4.0-upgraded-directory")
+    snapshots = lambda: list(store.data.glob("backup-om/snapshot.*.*"))
+    (old,), (obsolete,) = snapshots(), store.data.glob("before-upgrade/*-om.backup")
+    old.write_bytes(obsolete.read_bytes())
+
     store.start()
-    assert reads() == OK
+    wait_until("a new snapshot", lambda: snapshots() and old not in snapshots(), DEADLINE_S)
+    store.stop()
+    (store.data / "om/state.redb").write_bytes(bytes(8192))
+    check(store.start())

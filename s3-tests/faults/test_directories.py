@@ -1,12 +1,7 @@
-"""One data disk with metadata elsewhere, nodes without a data disk, and stores of 0.3.0 whose parts
-lay in several directories.
-"""
+"""One data disk with metadata elsewhere, nodes without a data disk, and linked directories."""
 
-import json
-import os
 import pathlib
 import shutil
-import subprocess
 import tempfile
 import types
 
@@ -19,7 +14,7 @@ from harness.cluster import cluster_files
 from harness.disk_set import DEADLINE_S, QUICK_REPAIR, check, ferrozone, unmounted
 from harness.metrics import scrape, values
 from harness.ports import free_ports
-from harness.server import SMALL_SIZES, merged, to_toml
+from harness.server import SMALL_SIZES, merged
 from harness.waiting import wait_until
 
 
@@ -182,67 +177,17 @@ def test_a_node_without_a_data_disk_replaces_its_voter(nodes):
     assert refused.returncode == 78 and "holds this node's metadata" in refused.stderr
 
 
-def tree(directory):
-    files = (file for file in directory.rglob("*") if file.is_file())
-    return {file: file.stat().st_mtime_ns for file in files}
-
-
-@pytest.mark.parametrize("is_on_other_disk", [False, True])
-def test_the_refusal_of_old_directories_says_how_to_move_them(
-    make_server, tmp_path, is_on_other_disk
-):
+def test_the_parts_of_a_store_can_be_links_to_another_disk(make_server):
     server = make_server(SMALL_SIZES).start()
     bodies = fill(server, ServerSideEncryption="AES256")
     server.stop()
 
-    def refusal():
-        server.log_path.unlink()
-        assert not server.try_start() and server.process.returncode == 78
-        return server.log()
-
-    # Version 0.3.0 kept the same files in the directories that its settings named.
-    with tempfile.TemporaryDirectory(dir="/dev/shm" if is_on_other_disk else tmp_path) as disk:
-        om, scm, objects = (pathlib.Path(disk, name) for name in ("meta", "meta/scm", "Bob's data"))
-        for part, place in [("om", om), ("scm", scm), ("disk1", objects)]:
-            shutil.move(server.data / part, place)
-        (server.data / "disk1").mkdir()
-        assert "is missing or empty" in refusal()
-
-        right = server.config_path.read_text()
-        relative = os.path.relpath(om, server.directory)
-        old = {"om": {"dir": relative}, "scm": {"dir": str(scm)}}
-        server.config_path.write_text(to_toml(old | {"datanode": {"dirs": [str(objects)]}}))
-        before = tree(server.data), tree(pathlib.Path(disk))
-        _, commands, _ = refusal().split("\n\n")
-        assert (tree(server.data), tree(pathlib.Path(disk))) == before
-
-        with unmounted([objects]):
-            assert subprocess.run(["sh", "-c", commands]).returncode != 0
-        subprocess.run(["sh", "-c", commands], check=True)
-        assert objects.exists() == is_on_other_disk
-        assert "Remove them" in refusal()
-
-        server.config_path.write_text(right)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
+        for part in ("om", "scm", "disk1"):
+            (server.data / part).symlink_to(shutil.move(server.data / part, disk))
         check(server.start(), bodies)
         server.stop()
-        with unmounted([objects if is_on_other_disk else server.data / "disk1"]):
-            assert "mount that disk" in refusal()
 
-
-def test_a_datanode_that_had_several_disks_is_refused(make_server, tmp_path):
-    server = make_server(SMALL_SIZES).start()
-    server.stop()
-
-    def refusal(environment=None):
-        server.log_path.unlink()
-        assert not server.try_start(environment) and server.process.returncode == 78
-        return server.log()
-
-    said = refusal({"FERROZONE_DATANODE__DIRS": json.dumps([f"{server.data}/disk1", "/other"])})
-    assert "decommission" in said and "`ferrozone mirror`. That does not copy users" in said
-
-    # It is refused also if the setting was only removed. These are the lists of 0.3.0 by length.
-    (server.data / "disk1/members").write_bytes(bytes(24 + 2 * 16))
-    assert "has had several" in refusal()
-    (server.data / "disk1/members").write_bytes(bytes(24 + 16))
-    server.start().stop()
+        with unmounted([pathlib.Path(disk, "disk1")]):
+            assert not server.try_start() and server.process.returncode == 78
+            assert "mount that disk" in server.log()

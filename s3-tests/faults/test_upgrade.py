@@ -34,12 +34,11 @@ from harness.server import (
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
-RELEASES = ["0.3.0"]
+RELEASES = ["0.4.0"]
 NEWEST_LEVEL = 6
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
 CLUSTER_FILES = pathlib.Path(__file__).parents[2] / "dev/cluster_files.py"
-UNPUBLISHED = os.environ.get("FERROZONE_UNPUBLISHED_BIN")
 DEADLINE_S = 120
 # The first index of a log at which voters compare the hashes of their rows.
 HASHED_INDEX = 10_000
@@ -117,7 +116,7 @@ def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, re
 
 @pytest.mark.parametrize("new_disks", [0, 2])
 def test_a_directory_from_before_the_baseline_is_refused(make_server, new_disks):
-    server = old_server(make_server, "0.2.0")
+    server = old_server(make_server, "too-old")
     disks = [server.data, *(server.directory / f"new{it}" for it in range(new_disks))]
     for disk in disks[1:]:
         disk.mkdir()
@@ -127,12 +126,23 @@ def test_a_directory_from_before_the_baseline_is_refused(make_server, new_disks)
     before = files()
 
     done = subprocess.run([binary(), "server", *disks], capture_output=True, text=True, timeout=60)
-    assert done.returncode == 78 and "Start version 0.3.0 on it" in done.stderr
+    assert done.returncode == 78 and "Start version 0.4.0 (commit 58d8df6c)" in done.stderr
     assert files() == before
 
 
+def test_a_backup_from_before_the_baseline_is_rejected(make_server):
+    server = old_server(make_server, "0.4.0-upgraded-directory")
+    states = lambda: [path.read_bytes() for path in sorted(server.data.glob("*/state.redb"))]
+    before = states()
+
+    om, scm = sorted(server.data.glob("before-upgrade/*"))
+    done = server.recover("--only", om, "--only", scm, "--yes")
+    assert done.returncode != 0 and "with version 0.4.0 (commit 58d8df6c)" in done.stderr
+    assert len(before) == 2 and states() == before
+
+
 def test_nothing_is_upgraded_or_served_without_a_backup(make_server):
-    server = old_server(make_server, "0.3.0")
+    server = old_server(make_server, "0.4.0")
     obstacle = server.data / "before-upgrade"
     obstacle.touch()
     (server.admin_port,) = free_ports(1)
@@ -277,38 +287,6 @@ def mixed(tmp_path):
     for process in cluster.running.values():
         process.kill()
         process.wait()
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not UNPUBLISHED, reason="FERROZONE_UNPUBLISHED_BIN names no build of 0.3.0")
-def test_a_cluster_of_the_last_unpublished_version_is_upgraded(mixed, make_server):
-    for node in "abc":
-        mixed.launch(node, UNPUBLISHED)
-    for node in "abc":
-        mixed.wait_until_ready(node)
-    fill(mixed.client("a"))
-    for node in "abc":
-        mixed.stop(node)
-
-    # The node that was forgotten is refused, and the others do not wait for it.
-    for node, program in zip("abc", [binary(), binary(), UNPUBLISHED]):
-        mixed.launch(node, program)
-    for node in "ab":
-        mixed.wait_until_ready(node)
-    assert levels(mixed) == {NEWEST_LEVEL} and list(mixed.out.rglob("*-om.backup"))
-    wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("c"), DEADLINE_S)
-    mixed.running["c"].kill()
-    mixed.running.pop("c").wait()
-    mixed.launch("c", binary())
-    mixed.wait_until_ready("c")
-    check(mixed.client("c"))
-
-    # The backup is the way back to the old program.
-    server = old_server(make_server, "0.3.0").start()
-    server.stop()
-    om, scm = sorted(server.data.glob("before-upgrade/*"))
-    words = ["cluster", "restore", "--om", om, "--scm", scm, "--data-dir", server.data, "--replace"]
-    subprocess.run([UNPUBLISHED, *words], check=True)
 
 
 @pytest.mark.slow

@@ -1,18 +1,16 @@
 """A bucket or trust policy stands for the users and roles that had its names when it was put."""
 
 import json
-import os
 import pathlib
 import tarfile
 
 import pytest
 
-from harness.admin import admin
 from harness.clients import fresh_name
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn, trust
 from harness.server import ALT_ID, SMALL_SIZES, merged
 
-KEPT = pathlib.Path(__file__).parents[1] / "faults/directories/0.3.0-policies.tar.xz"
+KEPT = pathlib.Path(__file__).parents[1] / "faults/directories/0.4.0-upgraded-policies.tar.xz"
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 NOTHING, READ = allow("s3:GetBucketTagging"), allow("s3:GetObject")
 
@@ -151,33 +149,14 @@ def test_a_denial_of_an_account_by_a_wildcard_holds_for_its_users(root, alt_root
             assert (alt_root.reads(bucket), user.reads(bucket)) == (expected, expected), key
 
 
-def keep_old_policies(server):
-    """Writes the kept directory. It needs the program of 0.3.0."""
-    root = Caller(server.start())
-    users = [root.new_user(name=name) for name in ("stays", "leaves", "moves", "gone")]
-    root.s3.create_bucket(Bucket="kept")
-    root.s3.put_object(Bucket="kept", Key="k", Body=b"kept")
-    arns = [user.arn for user in users]
-    denial = to(arns[-1], deny("s3:DeleteObject"))
-    assert share(root, "kept", *map(to, arns), denial) == OK
-    root.new_role(trust(arns), name="kept")
-
-    for user in users:
-        root.iam.delete_access_key(UserName=user.name, AccessKeyId=user.access_key)
-    root.iam.delete_user(UserName="gone")
-    server.stop()
-    with tarfile.open(KEPT, "w:xz") as archive:
-        archive.add(server.data, "data")
-
-
-def test_policies_of_an_earlier_release_are_bound_at_the_upgrade(make_server):
+def test_legacy_policies_stand_for_the_principals_at_the_upgrade(make_server):
+    """The fixture's bucket policy and trust policy name the users `stays`, `leaves`, `moves` and
+    `gone` by ARN only. The last one was deleted before the upgrade, and is also denied deletions.
+    """
     server = make_server(KEPT_CONFIG)
-    if os.environ.get("FERROZONE_KEEP_POLICIES"):
-        return keep_old_policies(server)
     with tarfile.open(KEPT) as archive:
         archive.extractall(server.directory)
     root = Caller(server.start())
-    admin(server, "upgrade", "finalize")
 
     # Nothing has read the policies before the names change hands.
     left_id = root.iam.get_user(UserName="leaves")["User"]["UserId"]

@@ -70,7 +70,7 @@ impl BucketGrant {
             let mut policy = policy_of(&grant.statements());
             let is_same = policy == document;
 
-            // Version 0.3.0 wrote the right `replicate` without one action.
+            // In legacy policies the right `replicate` lacks one action.
             if let Some(actions) = policy["Statement"][0]["Action"].as_array_mut() {
                 actions.retain(|action| action != READ_LIFECYCLE);
             }

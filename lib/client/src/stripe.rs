@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Pieces are rounded up to whole chunks, so that they have the block's own CRCs. That would waste too
-//! much for a short block, so its pieces are rounded up to 64 bytes, unless 0.3.0 has written it.
+//! much for a short block, so its pieces are rounded up to 64 bytes, except in legacy blocks.
 //!
 //! The last data pieces may be short or empty, and count as padded with zeros. A shard stores the
 //! descriptor even for an empty piece. So every shard lists every block, and any one of them is

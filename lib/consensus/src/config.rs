@@ -89,8 +89,8 @@ pub struct GroupConfig {
     /// Maximum bytes of log that are kept for a peer that is behind. By default 256 MiB or a tenth
     /// of the state, whichever is more.
     pub log_keep_bytes: Option<u64>,
-    /// The feature level that a new group logs before its first command. Default: the baseline,
-    /// which needs no entry.
+    /// The feature level that a new group logs before its first command. The default and the
+    /// minimum is the baseline.
     pub first_level: FeatureLevel,
     /// The time from one scrub of the replica's files to the next. Default 7 days.
     pub scrub_interval: Duration,

@@ -464,7 +464,7 @@ impl<R: Send + 'static> Driver<R> {
             self.flow = AppendFlow::default();
             self.retention.term_base = self.node.store().log().first_index() - 1;
             self.stamps.needs_id = self.shared.history.is_some();
-            self.may_be_new = self.config.first_level > FeatureLevel::BASELINE;
+            self.may_be_new = true;
             tracing::info!(group = %self.shared.name, term, "leading");
         } else if !leads {
             self.reads.refuse(self.leader_hint());
@@ -636,7 +636,7 @@ impl<R: Send + 'static> Driver<R> {
     // Proposals.
 
     /// Logs the first level if the group has never logged a command. Each replica begins at the
-    /// baseline and learns of another one only from the log, so all apply the same rules.
+    /// initial level and learns of another one only from the log, so all apply the same rules.
     fn propose_first_level(&mut self) {
         let log = &self.node.raft.raft_log;
         if log.first_index() > 1 || log.last_index() > NEW_GROUP_ENTRIES_MAX {
@@ -653,7 +653,9 @@ impl<R: Send + 'static> Driver<R> {
         let entry = crate::level::encode(self.config.first_level).to_vec();
         match is_new.then(|| self.node.propose(Vec::new(), entry)) {
             Some(Err(error)) => {
-                tracing::warn!(group = %self.shared.name, %error, "a new group keeps the oldest level");
+                // Raft drops commands for the same reason, so none precedes the next attempt.
+                tracing::debug!(group = %self.shared.name, %error, "could not log the first level");
+                self.may_be_new = true;
             }
             Some(Ok(())) if self.stamps.needs_id => self.propose_leader_id(self.config.first_level),
             _ => {}

@@ -9,6 +9,7 @@ use platform::pages::DamagedPage;
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
+use crate::level::UnsupportedEntry;
 use crate::space::is_full;
 use crate::state::STATE;
 
@@ -42,6 +43,21 @@ pub enum StoreError {
         /// The entry's index.
         index: u64,
     },
+    /// The log has a command from before the baseline. The replica stops, and nothing is changed.
+    #[error("entry {index} of the log was written by a version before 0.4.0. {UPGRADE_ADVICE}")]
+    ObsoleteEntry {
+        /// The entry's index.
+        index: u64,
+    },
+}
+
+impl From<UnsupportedEntry> for StoreError {
+    fn from(entry: UnsupportedEntry) -> Self {
+        match entry {
+            UnsupportedEntry::Obsolete(index) => Self::ObsoleteEntry { index },
+            UnsupportedEntry::Unknown(index) => Self::UnknownEntry { index },
+        }
+    }
 }
 
 impl StoreError {
@@ -52,7 +68,7 @@ impl StoreError {
             // The disk may have failed, and then another voter soon leads. The call may have
             // committed a command before this read.
             Self::Redb(_) | Self::Closed => Status::Unknown,
-            Self::UnknownEntry { .. } => Status::Internal,
+            Self::UnknownEntry { .. } | Self::ObsoleteEntry { .. } => Status::Internal,
         }
     }
 
@@ -186,11 +202,10 @@ pub enum OpenError {
         /// The version this program writes.
         known: u32,
     },
-    /// The state is below the baseline.
+    /// The state has rows, or the log has unapplied commands, from before the baseline.
     #[error(
-        "{} was written by a version before 0.3.0, which this program cannot read. No data was \
-         changed. Start version 0.3.0 on it, run `ferrozone admin upgrade finalize`, and then \
-         start this program",
+        "{} was written by a version before 0.4.0, which this version cannot read. No data was \
+         changed. {UPGRADE_ADVICE}",
         dir.display()
     )]
     TooOld {
@@ -280,6 +295,10 @@ pub enum OpenError {
     },
 }
 
+/// What to do about a store from before the baseline.
+const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) on the store once, wait until \
+    it is ready, and then start this version";
+
 /// What to do about damaged rows in a state that is in use.
 pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone admin \
     damage` names the keys that cannot be read, and `ferrozone admin delete-damaged` deletes one. \
@@ -329,8 +348,8 @@ pub enum SnapshotError {
     },
     /// It is below the baseline.
     #[error(
-        "it was made by a version before 0.3.0. Restore it with version 0.3.0, and run \
-         `ferrozone admin upgrade finalize` there"
+        "it holds metadata in the format of a version before 0.4.0. Restore it with version 0.4.0 \
+         (commit 58d8df6c), and start that version once"
     )]
     TooOld,
     /// It belongs to another cluster.

@@ -4,12 +4,19 @@
 //! The state file and snapshots have the level as their format number, so a program that does not
 //! support it refuses them.
 //!
+//! Every replica starts empty at [`FeatureLevel::INITIAL`], and the first leader raises the level
+//! before it logs a command. Only versions before 0.4.0 logged commands at the initial level. Their
+//! rules are not implemented here, so such *obsolete commands* are never applied.
+//!
 //! Not here: what the levels mean (`wire::upgrade`), when they are raised (docs/design/0041).
 
+use std::borrow::Borrow;
+
 use bytes::Bytes;
+use raft::eraftpb::{Entry, EntryType};
 use wire::upgrade::FeatureLevel;
 
-use crate::error::StoreError;
+use crate::leader_id::leader_of;
 
 /// The beginning of such an entry. No command of OM or SCM begins with a zero.
 const PREFIX: &[u8] = b"\0level";
@@ -24,19 +31,58 @@ fn level_of_entry(data: &[u8]) -> Option<FeatureLevel> {
     Some(FeatureLevel(u32::from_le_bytes(data.strip_prefix(PREFIX)?.try_into().ok()?)))
 }
 
+/// An entry that this program cannot apply, with its index.
+#[derive(Debug)]
+pub(crate) enum UnsupportedEntry {
+    Obsolete(u64),
+    Unknown(u64),
+}
+
 /// Raises `level` if the entry at `index` says so. Returns false if the entry is a command.
-pub(crate) fn apply(level: &mut FeatureLevel, index: u64, data: &[u8]) -> Result<bool, StoreError> {
+/// Fails if this program can apply neither.
+pub(crate) fn apply(
+    level: &mut FeatureLevel,
+    index: u64,
+    data: &[u8],
+) -> Result<bool, UnsupportedEntry> {
     match level_of_entry(data) {
+        None if *level < FeatureLevel::BASELINE => return Err(UnsupportedEntry::Obsolete(index)),
         None => return Ok(false),
-        Some(new) if new.is_supported() => *level = new.max(*level),
-        Some(_) => return Err(StoreError::UnknownEntry { index }),
+        Some(new) if new <= FeatureLevel::newest() => *level = new.max(*level),
+        Some(_) => return Err(UnsupportedEntry::Unknown(index)),
     }
     Ok(true)
+}
+
+/// Returns whether this program can use a state or a snapshot with this level and state hash,
+/// unless the level is too new. At the initial level it must have no rows.
+pub(crate) fn is_recent_enough(level: FeatureLevel, state_hash: u128) -> bool {
+    level >= FeatureLevel::BASELINE || (level == FeatureLevel::INITIAL && state_hash == 0)
+}
+
+/// Returns the index of the last obsolete command in entries that start at the initial level.
+pub(crate) fn last_obsolete_command(
+    entries: impl Iterator<Item = impl Borrow<Entry>>,
+) -> Option<u64> {
+    let mut last = None;
+    for entry in entries {
+        let entry: &Entry = entry.borrow();
+        if entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
+            continue;
+        }
+        match level_of_entry(&entry.data) {
+            Some(level) if level >= FeatureLevel::BASELINE => break,
+            None if leader_of(&entry.data).is_none() => last = Some(entry.index),
+            _ => {}
+        }
+    }
+    last
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::StoreError;
 
     #[test]
     fn the_entry_has_the_documented_bytes() {
@@ -53,7 +99,15 @@ mod tests {
         }
 
         let unknown = encode(FeatureLevel(FeatureLevel::newest().0 + 1));
-        let error = apply(&mut level, 7, &unknown).unwrap_err();
+        let error = StoreError::from(apply(&mut level, 7, &unknown).unwrap_err());
         assert!(error.to_string().contains("entry 7 of the log needs a newer"), "{error}");
+    }
+
+    #[test]
+    fn no_command_is_applied_at_the_initial_level() {
+        let mut level = FeatureLevel::INITIAL;
+        assert!(apply(&mut level, 1, &encode(FeatureLevel::INITIAL)).unwrap());
+        let error = StoreError::from(apply(&mut level, 2, b"command").unwrap_err());
+        assert!(matches!(error, StoreError::ObsoleteEntry { index: 2 }), "{error}");
     }
 }

@@ -360,11 +360,5 @@ mod tests {
         let packet = encode(&head(), &[heartbeat()]).remove(0);
         let text: String = packet.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, include_str!("../tests/format/packet-1-level-5.hex").trim());
-
-        // The head of 0.3.0 lacks the last five fields.
-        let old = include_str!("../tests/format/packet-1.hex").trim();
-        let byte = |at| u8::from_str_radix(&old[at..at + 2], 16).unwrap();
-        let old: Vec<u8> = (0..old.len()).step_by(2).map(byte).collect();
-        assert!(decode(&old, |_| Ok(())).is_ok());
     }
 }

@@ -218,7 +218,7 @@ impl RecoveryPlan {
         self.steps.iter().map(|(range, _)| range.name.as_str()).collect()
     }
 
-    /// Returns its last entry. Before the feature level of the first release it has no leader and era.
+    /// Returns its last entry. It has no leader and era until a leader has logged its id.
     pub fn end(&self) -> Position {
         Position { index: self.end.index, term: self.end.term, ..self.end.position }
     }

@@ -168,8 +168,8 @@ impl ReplicaDir {
         Ok(found.is_some())
     }
 
-    /// Removes the copy of the state and its log, which a sole voter of 0.3.0 has kept.
-    pub(crate) fn remove_copy(&self) -> Result<(), OpenError> {
+    /// Removes a legacy copy of the state and its log. The automatic backup has replaced it.
+    pub(crate) fn remove_legacy_copy(&self) -> Result<(), OpenError> {
         let is_of_copy =
             |name: &&String| name.starts_with("state.copy") || name.starts_with("old.");
         self.names()?.iter().filter(is_of_copy).try_for_each(|name| self.remove(name))

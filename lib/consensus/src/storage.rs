@@ -30,6 +30,8 @@ pub(crate) struct LogStore {
     hard_state: HardState,
     conf_state: ConfState,
     snapshot_requests: RefCell<SnapshotRequests>,
+    /// Raft sees the entries up to this one as compacted.
+    hidden_through: u64,
 }
 
 /// Snapshots for peers: what raft asks of the driver, and what the driver has made.
@@ -51,7 +53,18 @@ impl LogStore {
         conf_state: ConfState,
     ) -> Self {
         let (recent, snapshot_requests) = (VecDeque::new(), RefCell::default());
-        LogStore { group: group.to_owned(), log, recent, hard_state, conf_state, snapshot_requests }
+        let (group, hidden_through) = (group.to_owned(), 0);
+        LogStore { group, log, recent, hard_state, conf_state, snapshot_requests, hidden_through }
+    }
+
+    /// Hides the entries up to `index`, which must be durable in the state. A peer that lacks one of
+    /// them gets a snapshot.
+    pub(crate) fn hide_through(&mut self, index: u64) {
+        self.hidden_through = index;
+    }
+
+    fn first_visible_index(&self) -> u64 {
+        self.log.first_index().max(self.hidden_through + 1)
     }
 
     /// Returns the snapshots for peers.
@@ -174,7 +187,7 @@ impl Storage for LogStore {
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         let size_max = size_max.into().unwrap_or(u64::MAX);
-        if low < self.log.first_index() {
+        if low < self.first_visible_index() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         assert!(
@@ -194,14 +207,14 @@ impl Storage for LogStore {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index + 1 < self.log.first_index() {
+        if index + 1 < self.first_visible_index() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         self.log.term(index).ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.log.first_index())
+        Ok(self.first_visible_index())
     }
 
     fn last_index(&self) -> raft::Result<u64> {

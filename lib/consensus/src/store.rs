@@ -81,7 +81,7 @@ impl Table {
     /// Creates a table from its position in [`StateMachine::TABLES`](crate::StateMachine::TABLES)
     /// and its name. The name is part of the file format and never changes.
     pub const fn new(index: usize, name: &'static str) -> Table {
-        Table { index, name, since: FeatureLevel::BASELINE }
+        Table { index, name, since: FeatureLevel::INITIAL }
     }
 
     /// Returns it as a table that a feature level adds. Below that level no file or snapshot names

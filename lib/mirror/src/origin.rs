@@ -56,7 +56,7 @@ impl SourceBucket {
     /// Returns whether this metadata stands for one of its keys.
     fn has_location(&self, key: &str, location: &str) -> bool {
         let own = digest(&format!("{}/{key}", self.name));
-        // Version 0.3.0 named only the key.
+        // The legacy format names only the key.
         let Some(fields) = location.strip_prefix(MIRROR_PREFIX) else { return location == own };
         let [key, endpoint, created] = fields.split(':').collect::<Vec<_>>()[..] else {
             return false;

@@ -137,7 +137,7 @@ pub struct ReconciliationPass {
 pub enum OrphanHold {
     /// The metadata was recovered, and no operator has confirmed that.
     Restore,
-    /// OM began anew, or version 0.3.0 salvaged its log, and no operator has confirmed that.
+    /// OM began anew, or its log was truncated, and no operator has confirmed that.
     Salvage,
     /// OM has damaged rows, which could hide the owner of a block.
     DamagedRows,

@@ -25,9 +25,11 @@ static HAS_TEST_LEVEL: AtomicBool = AtomicBool::new(false);
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The level of 0.3.0, which is the oldest that this program supports. Every replica begins
-    /// with it.
-    pub const BASELINE: Self = Self(4);
+    /// The level of every replica's empty state, until its log raises it. No command is applied at
+    /// this level.
+    pub const INITIAL: Self = Self(4);
+    /// The oldest level at which this program applies commands.
+    pub const BASELINE: Self = Self::V0_4;
     /// The level of 0.4.0, which was not published.
     pub const V0_4: Self = Self(5);
     /// The level of 0.5.0, the first published release. All changes after 0.4.0 share it.
@@ -52,7 +54,7 @@ impl FeatureLevel {
 
 impl Default for FeatureLevel {
     fn default() -> Self {
-        Self::BASELINE
+        Self::INITIAL
     }
 }
 
@@ -65,7 +67,7 @@ impl fmt::Display for FeatureLevel {
 /// The program that a process runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramVersion {
-    /// Its version, such as `0.3.0`.
+    /// Its version, such as `0.5.0`.
     pub version: String,
     /// The highest level that it supports.
     pub level: FeatureLevel,

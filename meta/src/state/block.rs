@@ -6,7 +6,8 @@
 //!      +-----release, end of the loan--------------------------> freed
 //! ```
 //!
-//! A copy shares the whole write (see `holder`). Copies of 0.3.0 became further owners of each block.
+//! A copy shares the whole write (see `holder`). A legacy copy is a further owner of each
+//! block, with a row in `block_ref`.
 //!
 //! Invariants:
 //! * `freed` is final: a freed block is never owned or lent again.
@@ -20,7 +21,6 @@ use consensus::{Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, WriteId};
 use wire::names::KeyName;
-use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,
@@ -78,30 +78,6 @@ fn owned_row(entry: &BlockEntry, owner: WriteId, bucket: BucketId, key: &KeyName
 pub(crate) fn exists(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
     Ok(row.is_some_and(|row| row.length == length))
-}
-
-/// Adds an owner to a block, for a log entry of 0.3.0. Returns false if the block is not in use.
-pub(crate) fn share(
-    txn: &mut Txn<'_, '_>,
-    block: BlockId,
-    owner: WriteId,
-    bucket: BucketId,
-    key: &KeyName,
-) -> Result<bool, StoreError> {
-    let row_key = block.to_row_key();
-    let Some(row) =
-        txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned)
-    else {
-        return Ok(false);
-    };
-
-    txn.put(BLOCK, &row_key, &BlockRow { references: row.references + 1, ..row })?;
-    txn.put(
-        BLOCK_REF,
-        &block_ref_row_key(block, owner),
-        &BlockRefRow { bucket, key: key.clone() },
-    )?;
-    Ok(true)
 }
 
 /// Removes an owner of a block. When the last one is removed, the block is freed. Writes two rows.
@@ -166,7 +142,6 @@ pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), Sto
 
 fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(), StoreError> {
     let row_key = ordinal_row_key(txn.index, txn.next_ordinal());
-    let length = (txn.level >= FeatureLevel::V0_4).then_some(length);
-    let row = DeletedRow { block, freed_ms: txn.now_ms, length };
+    let row = DeletedRow { block, freed_ms: txn.now_ms, length: Some(length) };
     txn.put_bytes(DELETED, &row_key, &encode(&row))
 }

@@ -452,9 +452,7 @@ pub(crate) fn remove(
             return Err(Rejection::BucketNotEmpty.into());
         }
         let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
-        if txn.level >= FeatureLevel::V0_4 {
-            snapshot::end_all(txn, &bucket, may_delete_snapshots)?;
-        }
+        snapshot::end_all(txn, &bucket, may_delete_snapshots)?;
         txn.delete(BUCKET_ID, &prefix)?;
         bucket_config::delete_all(txn, row)?;
         if row.settings.has_journal() {

@@ -323,7 +323,7 @@ pub(crate) struct EditEntities {
     /// The ids of new entities are derived from it.
     #[serde(with = "serde_bytes")]
     pub(crate) seed: [u8; 16],
-    /// None in the commands of 0.3.0 and earlier, whose admin actions apply checks itself.
+    /// Leaders always set it. Without it, apply checks the admin actions itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) review: Option<EditReview>,
 }

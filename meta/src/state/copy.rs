@@ -7,21 +7,16 @@
 //! Not here: copies that cannot share (the gateway reads and writes the bytes).
 
 use consensus::StoreError;
-use wire::ids::WriteId;
 use wire::names::KeyName;
 use wire::om::{
     CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection, WriteContext, is_copy_mark,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::holder::KeyPath;
-use crate::state::schema::{Data, KeyRest, KeyRow, KeyState};
+use crate::state::schema::{KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, ChangeCause};
-use crate::state::{Bucket, StateError, Txn, block, bucket, holder, layout, lock};
-
-/// Maximum number of blocks that a copy of 0.3.0 shares with its source.
-const SHARED_BLOCKS_MAX: usize = 200;
+use crate::state::{Bucket, StateError, Txn, bucket, holder, lock};
 
 impl Apply for CopyKey {
     type Output = KeyCommitted;
@@ -97,14 +92,7 @@ impl Apply for CopyKey {
                 row.rest.checksums.push(checksum);
             }
 
-            let (write_id, path) = (row.rest.write_id, (bucket.id, &self.key));
-            if txn.level >= FeatureLevel::V0_4 {
-                share(txn, &row, (source_bucket.id, &self.source_key), &bucket, &self.key)?;
-            } else if !is_itself {
-                share_blocks(txn, &mut row.rest, self.context.write_id(), path)?;
-            } else if bucket.versioning.is_some() {
-                holder::share_as_in_0_3(txn, write_id)?;
-            }
+            share(txn, &row, (source_bucket.id, &self.source_key), &bucket, &self.key)?;
             Ok(Some(row))
         })?;
 
@@ -155,27 +143,4 @@ pub(super) fn as_stored(txn: &Txn, bucket: &Bucket, source: KeyRow) -> Result<Ke
         },
         rest: KeyRest { version: txn.key_version(bucket), state, ..rest },
     })
-}
-
-/// Makes a copy of 0.3.0 a further owner of each block of its source.
-fn share_blocks(
-    txn: &mut Txn<'_, '_>,
-    copy: &mut KeyRest,
-    write_id: WriteId,
-    (bucket, key): KeyPath<'_>,
-) -> Result<(), StateError> {
-    if matches!(copy.data, Data::Layout { entries } if entries > SHARED_BLOCKS_MAX as u64) {
-        return Err(Rejection::CannotShare.into());
-    }
-    let page = layout::page(txn, copy.write_id, &copy.data, 0, SHARED_BLOCKS_MAX)?;
-    let (_, entries) = page.unwrap_or_default();
-    for entry in &entries {
-        if !block::share(txn, entry.block, write_id, bucket, key)? {
-            return Err(Rejection::CannotShare.into());
-        }
-    }
-
-    copy.data = layout::store(txn, write_id, layout::items_of(&entries))?;
-    copy.write_id = write_id;
-    Ok(())
 }

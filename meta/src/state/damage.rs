@@ -36,7 +36,6 @@ use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, SnapshotId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DamagedPast, DamagedVersions, DropDamagedKey};
 use crate::state::schema::{
@@ -488,7 +487,7 @@ impl Apply for DropDamagedKey {
             let row_key = version_row_key(bucket.id, self.key.as_bytes(), *order);
             matches!(txn.get(VERSION, &row_key), Ok(None))
         };
-        if txn.level >= FeatureLevel::V0_4 && lost.iter().any(is_dropped) {
+        if lost.iter().any(is_dropped) {
             return Err(Rejection::NoSuchKey.into());
         }
 
@@ -527,7 +526,7 @@ fn delete_readable(
     let was_counted =
         bucket.versioning.is_some() && txn.contains(SHARED_WRITE, &write_id.to_row_key())?;
     version::remove(txn, bucket, &command.key, &deleted, WriteCondition::None, &command.skip)?;
-    let is_shared = was_counted || is_held(txn, write_id)?;
+    let is_shared = was_counted || may_have_holders(txn, write_id)?;
 
     Ok(match row.rest.data {
         Data::Blocks(entries) if !is_shared => {
@@ -555,19 +554,15 @@ fn drop_unreadable(
     for (write_id, count) in counts {
         let row_key = write_id.to_row_key();
         txn.discard(SHARED_WRITE, &row_key)?;
-        if txn.level >= FeatureLevel::V0_4 {
-            let path = (bucket.id, &command.key);
-            let before = bytes_only_saved(txn, *write_id, bucket.id)?;
-            if is_held(txn, *write_id)? {
-                txn.discard(HOLDER, &holder_row_key(*write_id, path))?;
-            }
-            if *count > 0 {
-                holder::set(txn, *write_id, path, *count)?;
-            }
-            holder::count_saved(txn, bucket, bytes_only_saved(txn, *write_id, bucket.id)? - before);
-        } else if *count > 1 {
-            txn.put(SHARED_WRITE, &row_key, count)?;
+        let path = (bucket.id, &command.key);
+        let before = bytes_only_saved(txn, *write_id, bucket.id)?;
+        if may_have_holders(txn, *write_id)? {
+            txn.discard(HOLDER, &holder_row_key(*write_id, path))?;
         }
+        if *count > 0 {
+            holder::set(txn, *write_id, path, *count)?;
+        }
+        holder::count_saved(txn, bucket, bytes_only_saved(txn, *write_id, bucket.id)? - before);
     }
 
     if command.is_row_damaged || !lost.is_empty() {
@@ -597,7 +592,7 @@ fn drop_unreadable(
                     || (row.bucket == bucket.id && row.key.as_ref() == Some(&command.key)))
         };
         if let Some(row) = row.filter(belongs_to_key)
-            && !is_held(txn, row.owner)?
+            && !may_have_holders(txn, row.owner)?
         {
             block::drop_reference(txn, *id, row.owner)?;
             released += 1;
@@ -605,16 +600,11 @@ fn drop_unreadable(
     }
 
     for write_id in &command.layouts {
-        if !is_held(txn, *write_id)? {
+        if !may_have_holders(txn, *write_id)? {
             deletion::release_layout(txn, *write_id)?;
         }
     }
     Ok(released)
-}
-
-/// Whether `holder` names a key that has the data of a write.
-fn is_held(txn: &Txn<'_, '_>, write_id: WriteId) -> Result<bool, StoreError> {
-    Ok(txn.level >= FeatureLevel::V0_4 && may_have_holders(txn, write_id)?)
 }
 
 /// Like [`holder::has_rows`], but a damaged row counts.

@@ -25,7 +25,6 @@ use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, WriteId};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, BeginHandover, FinishHandover};
 use crate::state::schema::{
@@ -39,8 +38,6 @@ use crate::state::{RowsExt, StateError, Txn, after, block, hold, work_queue};
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
 /// A command that has written this many rows queues further releases instead of doing them.
 const ROWS_BEFORE_QUEUE: usize = 200;
-/// The same below feature level 5, where the rest of a command writes no rows of `holder`.
-const ROWS_BEFORE_QUEUE_IN_0_3: usize = 300;
 /// Block lists up to this length are released by the retiring command itself.
 const RELEASED_AT_ONCE_MAX: usize = wire::limits::ROW_BLOCKS_MAX;
 
@@ -61,9 +58,6 @@ pub(crate) fn retire_version(
 /// Releases the blocks in a write's `layout` rows. The rows stay for the delete grace, because
 /// readers may still page through them.
 pub(crate) fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
-    if txn.level < FeatureLevel::V0_4 {
-        return work_queue::queue_after_grace(txn, Work::Layout { write_id });
-    }
     work_queue::queue(txn, Work::ReleaseLayout { write_id, from: 0 })
 }
 
@@ -88,9 +82,7 @@ fn release_blocks(
     if entries.is_empty() {
         return Ok(());
     }
-    let is_old = txn.level < FeatureLevel::V0_4;
-    let rows_max = if is_old { ROWS_BEFORE_QUEUE_IN_0_3 } else { ROWS_BEFORE_QUEUE };
-    if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > rows_max {
+    if entries.len() > RELEASED_AT_ONCE_MAX || txn.rows_written() > ROWS_BEFORE_QUEUE {
         let blocks = entries.iter().map(|entry| entry.block).collect();
         return work_queue::queue(txn, Work::Release { write_id, blocks });
     }

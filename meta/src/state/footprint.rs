@@ -10,15 +10,14 @@
 //! entity and bucket also pays in advance for a little space of its own, which no change of another
 //! one can use up.
 //!
-//! Invariant: the footprint of an account is the sum of those of its entities and buckets. What was
-//! stored below the feature level `V0_4` is not part of them.
+//! Invariant: the footprint of an account is the sum of those of its entities and buckets. Legacy
+//! rows from before the table `footprint` existed are not counted.
 //!
 //! Not here: the counters of objects (see `usage`), journals (see `journal`).
 
 use consensus::{Rows, StoreError};
 use wire::ids::BucketId;
 use wire::om::{QuotaUnit, Rejection, UserId};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{BUCKET, BUCKET_ID, BucketRow, FOOTPRINT, FootprintRow};
 use crate::state::usage::{self, METADATA_FREE_BYTES, account_usage_key};
@@ -65,9 +64,6 @@ pub(super) fn create(
     bytes: usize,
     purpose: Purpose,
 ) -> Result<(), StateError> {
-    if txn.level < FeatureLevel::V0_4 {
-        return Ok(());
-    }
     let bytes = (bytes + OVERHEAD_BYTES) as u64 + OWN_RESERVE_BYTES;
     grow(txn, account, holder, bytes, purpose, 0)
 }
@@ -81,7 +77,7 @@ pub(super) fn resize(
     [old, new]: [usize; 2],
     purpose: Purpose,
 ) -> Result<(), StateError> {
-    if txn.level < FeatureLevel::V0_4 || new <= old {
+    if new <= old {
         return Ok(adjust(txn, account, holder, [old, new])?);
     }
 
@@ -122,7 +118,7 @@ fn adjust(
     holder: Holder<'_>,
     [old, new]: [usize; 2],
 ) -> Result<(), StoreError> {
-    if txn.level < FeatureLevel::V0_4 || new == old {
+    if new == old {
         return Ok(());
     }
     let before = read(txn, &holder.row_key())?;
@@ -162,9 +158,6 @@ pub(super) fn remove(
     account: &UserId,
     holder: Holder<'_>,
 ) -> Result<FootprintRow, StoreError> {
-    if txn.level < FeatureLevel::V0_4 {
-        return Ok(FootprintRow::default());
-    }
     let row = read(txn, &holder.row_key())?;
     store(txn, account, holder, row, FootprintRow::default())?;
     Ok(row)
@@ -189,11 +182,8 @@ pub(super) fn transfer(
     }
 }
 
-/// Returns the owner of a bucket. None if it does not exist, or if footprints are not counted yet.
+/// Returns the owner of a bucket. None if it does not exist.
 fn owner_of(txn: &Txn<'_, '_>, bucket: BucketId) -> Result<Option<UserId>, StoreError> {
-    if txn.level < FeatureLevel::V0_4 {
-        return Ok(None);
-    }
     let Some(row_key) = txn.get(BUCKET_ID, &bucket.to_be_bytes())? else { return Ok(None) };
     Ok(txn.row::<BucketRow>(BUCKET, &row_key)?.map(|row| row.owner.id))
 }

@@ -12,15 +12,14 @@
 //! * Its rows stay until it is released, because its last holder may have another name than its
 //!   blocks.
 //!
-//! 0.3.0 counted the versions of one key in `shared_write`. Such a count moves here when it first
-//! changes.
+//! A legacy row in `shared_write` counts the versions of one key. Such a count moves here when it
+//! first changes.
 //!
 //! Not here: what happens to a write without holders (see `deletion`).
 
 use consensus::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
-use wire::upgrade::FeatureLevel;
 
 use crate::state::schema::{
     HOLDER, KeyRow, SHARED_WRITE, UsageRow, holder_of_row_key, holder_row_key,
@@ -92,10 +91,6 @@ pub(crate) fn release(
     key: &KeyName,
 ) -> Result<bool, StoreError> {
     let write_id = row.rest.write_id;
-    if txn.level < FeatureLevel::V0_4 {
-        return Ok(bucket.versioning.is_none() || release_as_in_0_3(txn, write_id)?);
-    }
-
     let path = (bucket.id, key);
     let count = match has_rows(txn, write_id)? {
         true => txn.row::<u64>(HOLDER, &holder_row_key(write_id, path))?,
@@ -192,18 +187,4 @@ fn take_old_count(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<u64, Store
     let Some(count) = txn.row(SHARED_WRITE, &row_key)? else { return Ok(1) };
     txn.delete(SHARED_WRITE, &row_key)?;
     Ok(count)
-}
-
-/// Like [`share`] for a log entry of 0.3.0, whose source and copy are the same key.
-pub(crate) fn share_as_in_0_3(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
-    let count = take_old_count(txn, write_id)?;
-    txn.put(SHARED_WRITE, &write_id.to_row_key(), &(count + 1))
-}
-
-fn release_as_in_0_3(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<bool, StoreError> {
-    let count = take_old_count(txn, write_id)?;
-    if count > 2 {
-        txn.put(SHARED_WRITE, &write_id.to_row_key(), &(count - 1))?;
-    }
-    Ok(count == 1)
 }

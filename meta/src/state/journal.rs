@@ -24,7 +24,6 @@ use wire::om::{
     CHANGE_DETAILS_BYTES_MAX, CHANGES_PER_PAGE, Change, ChangePage, ChangeSource, EventType,
     KeyHead, ObjectDetails, Rejection, Subscription, VersionName, WATCHED,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, JournalAction, KeepWatch, LimitJournal, TrimWatch};
 use crate::state::schema::{
@@ -121,9 +120,7 @@ pub(crate) fn record(
 
     let (row_key, value) = (pair(bucket.id.0, journal.next), encode(&change));
     txn.put_bytes(CHANGE, &row_key, &value)?;
-    if txn.level >= FeatureLevel::V0_4 {
-        journal.largest.change = journal.largest.change.max((row_key.len() + value.len()) as u64);
-    }
+    journal.largest.change = journal.largest.change.max((row_key.len() + value.len()) as u64);
     journal.next += 1;
     if journal.next - journal.first > journal.changes_max {
         txn.discard(CHANGE, &pair(bucket.id.0, journal.first))?;
@@ -158,7 +155,7 @@ fn trim_before(
 
     let first = needed.unwrap_or(journal.next).max(before).clamp(journal.first, journal.next);
     // The deletion of a bucket may have written a row for each of its snapshots.
-    let written = if txn.level >= FeatureLevel::V0_4 { txn.rows_written() } else { 0 };
+    let written = txn.rows_written();
     if first - journal.first > TRIMMED_AT_ONCE_MAX.saturating_sub(written as u64) {
         work_queue::queue(txn, Work::Changes { bucket, before: first })?;
     } else {

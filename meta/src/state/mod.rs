@@ -384,7 +384,7 @@ impl Txn<'_, '_> {
         value: &[u8],
     ) -> Result<(), StoreError> {
         self.rows_written += 1;
-        if self.level >= FeatureLevel::V0_4 && [KEY, VERSION].contains(&table) {
+        if [KEY, VERSION].contains(&table) {
             return self.batch.put(table, row_key, &short_row::shorten(value));
         }
         self.batch.put(table, row_key, value)

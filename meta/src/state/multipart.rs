@@ -30,7 +30,6 @@ use wire::om::{
     AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead,
     ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName, WriteContext,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::checksum::{PartChecksums, combine, etag_of, value_of};
 use crate::state::command::{Apply, DirectCall, ExpireUploads};
@@ -89,7 +88,7 @@ impl Apply for CreateUpload {
         // Refuse what Complete would refuse. The default retention is added then.
         lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
         let upload = self.context.write_id();
-        if txn.level >= FeatureLevel::V0_4 && self.attributes.copy_of().is_some() {
+        if self.attributes.copy_of().is_some() {
             abort_earlier_attempt(txn, &bucket, &self)?;
         }
 
@@ -171,13 +170,9 @@ fn footprint_with_parts(
     upload: WriteId,
     row: &UploadRow,
 ) -> Result<usize, StoreError> {
-    let mut bytes = stored_bytes(row);
-    if txn.level >= FeatureLevel::V0_4 {
-        let prefix = upload.to_row_key();
-        let parts = txn.rows::<PartRow>(PART, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
-        bytes += parts.iter().map(|(_, part)| part_footprint(part.size)).sum::<usize>();
-    }
-    Ok(bytes)
+    let prefix = upload.to_row_key();
+    let parts = txn.rows::<PartRow>(PART, &prefix, Some(&end_of(&prefix)), usize::MAX)?;
+    Ok(stored_bytes(row) + parts.iter().map(|(_, part)| part_footprint(part.size)).sum::<usize>())
 }
 
 /// Whether a new upload would replace an object for which no other upload is in progress.
@@ -223,7 +218,7 @@ impl Apply for CommitPart {
 
         let mut layout = blocks.own(txn, taken, &bucket, &self.key)?;
         let is_long = self.blocks.len() > PART_BLOCKS_MAX;
-        if layout.is_none() && is_long && txn.level >= FeatureLevel::V0_4 {
+        if layout.is_none() && is_long {
             let write_id = self.context.write_id();
             layout::append(txn, write_id, 0, &self.blocks)?;
             layout = Some(PartLayout { write_id, bytes: size, entries: self.blocks.len() as u64 });

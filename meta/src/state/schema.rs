@@ -64,8 +64,8 @@ pub(crate) const UPLOAD_DONE: Table = Table::new(9, "upload_done");
 pub(crate) const PART: Table = Table::new(10, "part");
 /// container, local id -> [`BlockRow`].
 pub(crate) const BLOCK: Table = Table::new(11, "block");
-/// container, local id, write id -> [`BlockRefRow`], for every owner but the first. Only entries of
-/// 0.3.0 add rows.
+/// container, local id, write id -> [`BlockRefRow`], for every owner but the first. Legacy rows:
+/// no command adds one.
 pub(crate) const BLOCK_REF: Table = Table::new(12, "block_ref");
 /// session id -> [`SessionRow`].
 pub(crate) const SESSION: Table = Table::new(13, "session");
@@ -99,8 +99,8 @@ pub(crate) const BUCKET_CONFIG: Table = Table::new(25, "bucket_config");
 pub(crate) const VERSION: Table = Table::new(26, "version");
 /// bucket id, key -> [`VersionOrder`]: where the version `null` is in `version`, if it is there.
 pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
-/// write id -> how many versions of a key have the data of this write, if there are several. Only
-/// entries of 0.3.0 add rows.
+/// write id -> how many versions of a key have the data of this write, if there are several. Legacy
+/// rows: no command adds one.
 pub(crate) const SHARED_WRITE: Table = Table::new(28, "shared_write");
 
 /// bucket id -> [`JournalRow`].
@@ -211,7 +211,7 @@ pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 pub(crate) const META_LIFECYCLE: &[u8] = b"lifecycle";
 /// The number 1 while an operator has paused lifecycle rules.
 pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
-/// [`ReconciliationRow`], from the feature level `V0_4` on. Without it a pass is due.
+/// [`ReconciliationRow`]. Without it a pass is due.
 pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
@@ -219,7 +219,7 @@ pub(crate) const META_RESTORED: &[u8] = b"restored";
 pub(crate) const META_RESTORED_HERE: &[u8] = b"restored_here";
 /// What has put the metadata in doubt, as a string, until an operator has confirmed it.
 pub(crate) const META_DOUBT: &[u8] = b"doubt";
-/// The time at which OM began anew or 0.3.0 salvaged its log, until an operator has confirmed that.
+/// The time at which OM began anew or its log was truncated, until an operator has confirmed that.
 pub(crate) const META_SALVAGED: &[u8] = b"salvaged";
 /// The number of orphans that were freed.
 pub(crate) const META_ORPHANS_FREED: &[u8] = b"orphans_freed";
@@ -275,7 +275,7 @@ pub(crate) struct DefaultsRow {
     pub(crate) group: OmGroupId,
 }
 
-/// Leaves out the defaults at the end, as 0.3.0 did not have these fields.
+/// Leaves out the defaults at the end. The state hash depends on that.
 impl Serialize for DefaultsRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { replication, version, is_closed, group } = *self;
@@ -967,7 +967,7 @@ pub(crate) struct LoanRow {
 pub(crate) struct DeletedRow {
     pub(crate) block: BlockId,
     pub(crate) freed_ms: UnixMs,
-    /// Its length in bytes, so that status need not read its row. Rows of 0.3.0 lack it.
+    /// Its length in bytes, so that status need not read its row. Legacy rows lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) length: Option<u64>,
 }
@@ -1066,8 +1066,8 @@ pub(crate) enum Work {
         /// The blocks that are left.
         blocks: Vec<BlockId>,
     },
-    /// Drop a write's references to the blocks of its `layout` rows, and the rows. Only entries of
-    /// 0.3.0 queue this.
+    /// Drop a write's references to the blocks of its `layout` rows, and the rows. Legacy work:
+    /// no command queues it.
     Layout {
         /// The write.
         write_id: WriteId,

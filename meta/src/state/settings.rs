@@ -5,7 +5,6 @@
 use wire::om::{
     ChangeSettings, EventType, Rejection, SettingsChange, SettingsChanged, WriteContext,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::Apply;
 use crate::state::{StateError, Txn, bucket, lock, version};
@@ -45,7 +44,6 @@ impl Apply for ChangeSettings {
                 // A new tag can make a lifecycle rule apply, and the source of a replica is not
                 // trusted. So that rule's days count from now.
                 if let Some(since_ms) = &mut row.rest.state.noncurrent_ms
-                    && txn.level >= FeatureLevel::V0_4
                     && row.rest.attributes.is_replica()
                     && tags.iter().any(|tag| !settings.tags.contains(tag))
                 {

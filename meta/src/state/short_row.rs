@@ -10,8 +10,8 @@
 //!  c1 n        PHRASES[n - 2]
 //! ```
 //!
-//! MessagePack never begins a value with c1, so rows of 0.3.0 stay readable as they are. A row can be
-//! read without any other, and this module need not know its fields.
+//! MessagePack never begins a value with c1, so legacy rows in plain MessagePack stay readable. A row
+//! can be read without any other, and this module need not know its fields.
 
 use std::borrow::Cow;
 

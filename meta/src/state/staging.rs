@@ -16,7 +16,6 @@
 use consensus::{Rows, StoreError};
 use wire::ids::{SessionId, WriteId};
 use wire::om::{Rejection, StageBlocks, WriteContext};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, DirectCall};
 use crate::state::loan::LoanChanges;
@@ -35,7 +34,7 @@ impl Apply for StageBlocks {
 
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (session, bytes) = (self.context.session, key::check_entries(&self.blocks)?);
-        let Some(first) = self.blocks.first().filter(|_| txn.level >= FeatureLevel::V0_4) else {
+        let Some(first) = self.blocks.first() else {
             return Err(Rejection::Invalid("these blocks cannot be staged".to_owned()).into());
         };
         let write_id = self.staged.unwrap_or(self.context.write_id());
@@ -69,7 +68,7 @@ pub(crate) fn find(
     session: SessionId,
     write_id: WriteId,
 ) -> Result<Option<StagedRow>, StoreError> {
-    if txn.level < FeatureLevel::V0_4 || write_id.session != session {
+    if write_id.session != session {
         return Ok(None);
     }
     txn.row(STAGED, &write_id.to_row_key())
@@ -90,10 +89,6 @@ pub(crate) fn release(
 
 /// Releases some of the writes that an ended session has staged. Returns whether there were any.
 pub(crate) fn release_some(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<bool, StoreError> {
-    if txn.level < FeatureLevel::V0_4 {
-        return Ok(false);
-    }
-
     let prefix = session.to_be_bytes();
     let rows = txn.rows::<StagedRow>(STAGED, &prefix, Some(&end_of(&prefix)), RELEASED_MAX)?;
     for row_key in rows.iter().filter_map(|(row_key, _)| row_key.first_chunk()) {

@@ -21,7 +21,6 @@ use wire::om::{
     FailureId, ListFailures, REPLICATION, Rejection, ReplicationStatus, SetBucketRules,
     Subscription, SubscriptionRef, SubscriptionRules, TargetAction, TargetKind, WriteContext,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::command::{Apply, SetTarget};
 use crate::state::schema::{
@@ -67,7 +66,7 @@ impl StoredSubscription {
         if is_finished(state) && state.dropped == 0 {
             return txn.delete(SUBSCRIPTION, &row_key).map(drop);
         }
-        if is_finished(state) && txn.level >= FeatureLevel::V0_4 {
+        if is_finished(state) {
             // It only reports its dropped events, and no quota counts its rules.
             let rules = SubscriptionRules::Notification(Vec::new());
             return txn.put(
@@ -322,12 +321,11 @@ impl Apply for SetBucketRules {
                             == (&state.bucket, &state.owner) =>
                 {
                     // People set a rule again after they have set up its target anew.
-                    if is_replication && txn.level >= FeatureLevel::V0_4 {
+                    if is_replication {
                         compare(txn, bucket.id, old_id)?;
                     }
                     continue;
                 }
-                Some(old) if is_replication && txn.level < FeatureLevel::V0_4 => old.delete(txn)?,
                 // What waits is kept. A comparison would not find every delete marker.
                 Some(old) => {
                     let Subscription { cursor, end, is_retrying, failures, dropped, found, .. } =
@@ -361,8 +359,7 @@ fn check_count(txn: &Txn<'_, '_>, new: &Subscription) -> Result<(), StateError> 
     let all = list(txn, None)?;
     let own = all.iter().map(|it| &it.row.state).filter(|it| it.owner == new.owner);
     let ended = own.filter(|it| it.end.is_some() && !is_finished(it));
-    if txn.level >= FeatureLevel::V0_4
-        && !new.is_replication
+    if !new.is_replication
         && ended.count() >= ENDED_PER_QUOTA_MAX
         && usage::account_quota(txn, &new.owner)?.bytes.is_some()
     {
@@ -413,7 +410,6 @@ impl Apply for AdvanceCursor {
                     // or that earlier versions are missing.
                     if is_known
                         && (failure.change.is_none() || failure.complete_before.is_some())
-                        && txn.level >= FeatureLevel::V0_4
                         && let Some(known) = txn.row::<FailedDelivery>(FAILURE, &row_key)?
                     {
                         failure.change = failure.change.or(known.change);
@@ -422,10 +418,8 @@ impl Apply for AdvanceCursor {
                     }
                     let value = encode(&failure);
                     txn.put_bytes(FAILURE, &row_key, &value)?;
-                    if txn.level >= FeatureLevel::V0_4 {
-                        let bytes = (row_key.len() + value.len()) as u64;
-                        journal.largest.failure = journal.largest.failure.max(bytes);
-                    }
+                    let bytes = (row_key.len() + value.len()) as u64;
+                    journal.largest.failure = journal.largest.failure.max(bytes);
                     state.failures += u64::from(!is_known);
                 }
                 None => state.failures -= u64::from(txn.delete(FAILURE, &row_key)?),

@@ -44,7 +44,7 @@ pub(super) fn replace_part(
 ) -> Result<(), StateError> {
     let row_key = upload_usage_key(upload);
     let Some(mut share) = txn.row::<UsageRow>(USAGE, &row_key)? else {
-        // A salvage of 0.3.0 may have lost the row.
+        // A legacy upload can lack the row.
         return usage::check_quota(txn, bucket, UsageRow::of_uploads(0, size as i64));
     };
 

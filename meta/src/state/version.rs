@@ -392,7 +392,7 @@ fn add_version(
             // Several markers of one command differ in their ordinals.
             let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
             // By its arrival, `mirror` tells its own marker from a client's.
-            let has_arrived = txn.given_time.is_some() && txn.level >= FeatureLevel::V0_4;
+            let has_arrived = txn.given_time.is_some();
             let marker = DeleteMarker {
                 arrived_ms: has_arrived.then_some(txn.now_ms),
                 owner: by,
@@ -474,9 +474,7 @@ pub(crate) fn remove(
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
         // The entry that locked it may have been lost.
         VersionRow::Object(_)
-            if bucket.lock.is_some()
-                && txn.level >= FeatureLevel::V0_4
-                && crate::state::hold::is_restore_unconfirmed(txn)? =>
+            if bucket.lock.is_some() && crate::state::hold::is_restore_unconfirmed(txn)? =>
         {
             return Err(Rejection::Unconfirmed.into());
         }

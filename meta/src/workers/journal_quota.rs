@@ -20,7 +20,6 @@ use platform::worker::{Progress, Spec, Worker};
 use wire::ids::BucketId;
 use wire::om::UserId;
 use wire::status::Failure;
-use wire::upgrade::FeatureLevel;
 
 use super::reclaim::propose;
 use super::spec;
@@ -33,7 +32,7 @@ use crate::state::{RowsExt, StateError, bucket, end_of, footprint, groups, journ
 
 /// How many bytes the journals of an account may take beyond its quota.
 const ALLOWANCE_BYTES: u64 = 2_000_000;
-/// The least charge for a row in bytes. Journals from 0.3.0 do not know the sizes of their rows.
+/// The least charge for a row in bytes. Legacy journals do not know the sizes of their rows.
 const ROW_BYTES_MIN: u64 = 100;
 /// Milliseconds between two turns. A journal can exceed its bound for this long.
 const INTERVAL_MS: u64 = 1000;
@@ -65,9 +64,6 @@ impl Worker for JournalQuota {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        if om.group().status().level < FeatureLevel::V0_4 {
-            return Ok(Progress::done(0));
-        }
         let commands = om.scan(|view, _| Ok(due(view))).await?.map_err(|error| om.fault(&error))?;
         let commands = commands.map_err(|error| failure_of(om.state_error(error)))?;
 

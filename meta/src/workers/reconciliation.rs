@@ -327,16 +327,13 @@ fn pause_ms(om: &Om) -> Result<u64, Failure> {
     Ok(if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms })
 }
 
-/// Stores the progress, if the feature level and the disk allow it. Otherwise work is repeated.
+/// Stores the progress, if the disk has room for it. Otherwise work is repeated.
 async fn save(
     om: &Om,
     memory: &LeaderMemory,
     running: Option<(ContainerId, ReconciliationPass)>,
     last: Option<ReconciliationPass>,
 ) -> Result<(), Failure> {
-    if om.group().status().level < FeatureLevel::V0_4 {
-        return Ok(());
-    }
     let progress = {
         let state = memory.reconciliation.state.lock();
         ReconciliationRow {

@@ -19,7 +19,6 @@ use wire::om::{
 use wire::operator::{
     DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, GetOmOverview, ListDamagedRows,
 };
-use wire::upgrade::{FeatureLevel, RaiseFeatureLevel};
 use wire::version_id::VersionIdKey;
 
 const PART: u64 = 5 << 20;
@@ -400,8 +399,7 @@ async fn damaged_versions_go_and_the_others_stay() {
         Err(CallError::Rejected(Rejection::DamagedRow))
     ));
 
-    // Of two calls with the same diagnosis, only one may take effect. 0.3.0 applied both.
-    fixture.call(RaiseFeatureLevel { level: FeatureLevel::V0_4 }).await.unwrap();
+    // Of two calls with the same diagnosis, only one may take effect.
     let call = || delete_damaged(&fixture, &bucket, "key");
     let (first, second) = tokio::join!(call(), call());
     let deleted: Vec<_> = first.into_iter().chain(second).collect();

@@ -488,7 +488,7 @@ impl Container {
 
         let offset = {
             let mut state = self.state.lock();
-            // 0.3.0 may have sealed the file inside a torn extent, which will be punched whole.
+            // A legacy file can be sealed inside a torn extent, which will be punched whole.
             let doomed = state.suspects.iter().chain(&state.to_punch);
             let end = doomed.map(|(_, extent)| extent.offset + extent.size).max();
             state.next_offset = state.next_offset.max(end.unwrap_or(0));

@@ -183,7 +183,7 @@ fn punchable_bytes(
 ) -> Result<u64, BlockError> {
     let reader = ExtentReader::new(container, local, *extent)?;
     if reader.has_header()? || reader.has_trailer()? {
-        // 0.3.0 may have put a repaired block into the unwritten rest of a torn extent.
+        // A legacy file can have a repaired block in the unwritten rest of a torn extent.
         let is_torn = extent.length == 0;
         return if is_torn { reader.bytes_before_next_header() } else { Ok(extent.size) };
     }

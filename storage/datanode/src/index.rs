@@ -147,7 +147,7 @@ pub(crate) struct ContainerRow {
     /// Which shard the replica is, if its container is coded.
     #[serde(default)]
     pub(crate) shard: Option<Shard>,
-    /// The rest of the file's header page. None in the rows of 0.3.0, and if that page was lost.
+    /// The rest of the file's header page. None in legacy rows, and if that page was lost.
     #[serde(skip)]
     pub(crate) header: Option<RowHeader>,
     /// Whether the file is sealed and exactly what the rows say, and nothing waits to be punched. A
@@ -720,8 +720,7 @@ fn container_row_crc(container: ContainerId, fields: &[u8]) -> u32 {
 }
 
 fn encode_container(container: ContainerId, row: &ContainerRow) -> Vec<u8> {
-    // An operator may go back to 0.3.0. That would take a longer array for damage and read the whole
-    // disk, but it ignores a second value.
+    // The format is two values in a row. Legacy rows lack the second one.
     let mut fields = message_pack::encode(row);
     message_pack::encode_to(&mut fields, &(row.header, row.is_settled));
     let mut bytes = container_row_crc(container, &fields).to_le_bytes().to_vec();

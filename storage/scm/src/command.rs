@@ -1,5 +1,5 @@
-//! The commands in SCM's Raft log. Variants and fields are only appended, never reordered, renamed
-//! or removed.
+//! The commands in SCM's Raft log. Variants are logged by name. Fields are only appended, never
+//! reordered or removed.
 //!
 //! Every random choice and the proposer's time are in the command, so that applying it is pure.
 //! A field `group` names the OM group that has asked for the command.
@@ -35,8 +35,6 @@ pub(crate) enum Command {
     RegisterDatanode(RegisterDatanode),
     /// Adds a token key.
     AddTokenKey(AddTokenKey),
-    /// Leaves out the replicas that did not acknowledge a writer's blocks.
-    DegradeContainer(DegradeContainer),
     /// Deletes a container that OM has declared empty.
     RetireContainer(RetireContainer),
     /// Invalidates replicas that have missed something, or may have.
@@ -55,8 +53,6 @@ pub(crate) enum Command {
     SetDatanode(SetDatanode),
     /// Removes a datanode that will not return.
     ForgetDatanode(ForgetDatanode),
-    /// Makes up for a lost end of this log.
-    MakeUpForLoss(MakeUpForLoss),
     /// Lists what a datanode has of a container as INVALID, so that it is not deleted without a
     /// read-back.
     KeepReplica(KeepReplica),
@@ -208,15 +204,6 @@ pub(crate) struct RegisterDatanode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DegradeContainer {
-    pub(crate) container: ContainerId,
-    /// The generation that the writer wrote to.
-    pub(crate) generation: Generation,
-    pub(crate) acknowledged: Vec<DatanodeId>,
-    pub(crate) now_ms: UnixMs,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetireContainer {
     pub(crate) container: ContainerId,
     #[serde(default, skip_serializing_if = "OmGroupId::is_first")]
@@ -303,16 +290,6 @@ pub(crate) struct ForgetDatanode {
     pub(crate) is_last: bool,
 }
 
-/// The first command after a damaged log was cut.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MakeUpForLoss {
-    /// Containers in which OM has leases or blocks.
-    pub(crate) containers: Vec<KnownContainer>,
-    /// A number that no container and no lease has exceeded.
-    pub(crate) last_number: u64,
-    pub(crate) now_ms: UnixMs,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AdoptReplicas {
     pub(crate) datanode: DatanodeId,
@@ -332,15 +309,6 @@ pub(crate) struct FoundReplica {
     pub(crate) deletion_done: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shard: Option<Shard>,
-}
-
-/// A container as OM knows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KnownContainer {
-    pub(crate) container: ContainerId,
-    pub(crate) generation: Generation,
-    pub(crate) replication: Replication,
-    pub(crate) members: Vec<DatanodeId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

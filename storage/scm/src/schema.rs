@@ -26,7 +26,7 @@ pub(crate) const CONTAINER: Table = Table::new(1, "container");
 pub(crate) const ACTIVE: Table = Table::new(2, "active");
 /// Datanodes by id.
 pub(crate) const DATANODE: Table = Table::new(3, "datanode");
-/// The pipelines of 0.3.0, by id.
+/// Legacy rows, which are only read: the pipelines that old leases refer to, by id.
 pub(crate) const PIPELINE: Table = Table::new(4, "pipeline");
 /// Leases not yet returned, by id.
 pub(crate) const LEASE: Table = Table::new(5, "lease");
@@ -227,7 +227,7 @@ pub(crate) struct LeaseRow {
     pub(crate) count: u64,
     /// OM's number of the request it answered.
     pub(crate) request: u64,
-    /// Whom it writes to. Leases of 0.3.0 have this in [`PIPELINE`].
+    /// Whom it writes to. Legacy leases have this in [`PIPELINE`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pipeline: Option<PipelineRow>,
 }

@@ -60,9 +60,9 @@ pub(crate) fn position_in_log(log: &dyn Log, applied: Position, index: u64) -> P
 }
 
 impl<R: Send + 'static> Driver<R> {
-    /// Logs the id of this leader, once the group's level allows that.
+    /// Logs the id of this leader, once the group has left the initial level.
     pub(super) fn propose_leader_id(&mut self, level: FeatureLevel) {
-        if level >= FeatureLevel::V0_4 && self.is_leader() && self.has_space_for(0) {
+        if level > FeatureLevel::INITIAL && self.is_leader() && self.has_space_for(0) {
             let proposed = self.node.propose(Vec::new(), history::encode(random_id()));
             self.stamps.needs_id = proposed.is_err();
         }

@@ -23,6 +23,7 @@ use platform::task::Spawner;
 use raft::RawNode;
 use raft::eraftpb::HardState;
 use tokio::sync::mpsc;
+use wire::upgrade::FeatureLevel;
 
 use super::keeper::StateKeeper;
 use super::{Group, GroupInner, GroupStatus};
@@ -33,6 +34,7 @@ use crate::driver::{
 };
 use crate::error::{LogError, OpenError};
 use crate::incoming::IncomingConfig;
+use crate::level;
 use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
 use crate::logger::raft_logger;
 use crate::machine::StateMachine;
@@ -69,6 +71,9 @@ const APPLY_TICKS: std::ops::RangeInclusive<Duration> =
 
 /// Slots in the raft thread's inbox for inputs other than proposals, such as wake-ups and a stop.
 const INBOX_EXTRA: usize = 1024;
+
+/// Bytes of entries that the search for obsolete commands reads at once.
+const SCAN_PAGE_BYTES: u64 = 64 << 10;
 
 /// What opening found.
 pub(super) struct RecoveredReplica {
@@ -113,11 +118,23 @@ pub(super) fn recover<M: StateMachine>(
     let mut log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
     finish_snapshot_install(&config.dir(), &state, &mut log, &mut progress)?;
     check_log_continues_state(&replica, &log, &progress)?;
-    // Until the upgrade, 0.3.0 may still have to rebuild the state from it.
-    if progress.level >= wire::upgrade::FeatureLevel::V0_4 {
-        replica.remove_copy()?;
+    if progress.level < FeatureLevel::BASELINE && last_obsolete_command(&log).is_some() {
+        return Err(OpenError::TooOld { dir: config.dir() });
     }
+    replica.remove_legacy_copy()?;
     Ok(RecoveredReplica { replica, reserve, state, progress, log })
+}
+
+/// Returns the index of the last obsolete command (see `level`) in a log that starts at the initial
+/// level.
+fn last_obsolete_command(log: &dyn Log) -> Option<u64> {
+    let (mut next, end) = (log.first_index(), log.last_index() + 1);
+    let pages = std::iter::from_fn(|| {
+        let page = (next < end).then(|| log.entries(next, end, SCAN_PAGE_BYTES).ok())??;
+        next += page.len() as u64;
+        Some(page)
+    });
+    level::last_obsolete_command(pages.flatten())
 }
 
 /// Returns the entries of a log, opened as by a sole voter that has applied nothing. For fuzzing.
@@ -320,7 +337,7 @@ pub(super) fn start<M: StateMachine>(
         log_keep_bytes: config.log_keep_bytes,
         scrub_ticks: config.scrub_interval.div_duration_f64(config.tick) as u64,
         stops_with_peers: config.stops_with_peers,
-        first_level: config.first_level,
+        first_level: config.first_level.max(FeatureLevel::BASELINE),
         founds_with_all: config.founds_with_all,
         stamps,
     };
@@ -472,7 +489,12 @@ fn make_node(
     let commit = found.commit.max(progress.applied_index);
     let hard_state = HardState { commit, ..found.clone() };
 
-    let store = LogStore::new(&config.name, Box::new(log), hard_state, progress.conf_state.clone());
+    // An upgraded store's log can still start with obsolete commands. A new replica could not apply
+    // them, so it must get a snapshot.
+    let obsolete = (log.first_index() == 1).then(|| last_obsolete_command(&log)).flatten();
+    let mut store =
+        LogStore::new(&config.name, Box::new(log), hard_state, progress.conf_state.clone());
+    store.hide_through(obsolete.unwrap_or(0).min(progress.applied_index));
     RawNode::new(&raft_config, store, &raft_logger())
         .map_err(|error| OpenError::Config(error.to_string()))
 }

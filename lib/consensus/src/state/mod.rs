@@ -51,7 +51,8 @@ use wire::recovery::{LogCursor, Position};
 use wire::upgrade::FeatureLevel;
 
 use crate::error::{OpenError, StoreError};
-use crate::log::{ReplicaIdentity, open_as_stored};
+use crate::level;
+use crate::log::{LogSurvey, ReplicaIdentity, open_as_stored};
 use crate::replica::io_error;
 use crate::space::SpaceReserve;
 use crate::store::{
@@ -239,9 +240,7 @@ impl StateFile {
 
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
-        if found.level > FeatureLevel::newest() {
-            refuse_unsupported(&*config.disk, found.level)?;
-        }
+        reject_newer(&*config.disk, found.level)?;
         let identity = ReplicaIdentity { cluster_id: found.cluster_id, raft_id: found.raft_id };
         if identity != config.identity {
             return Err(OpenError::Foreign {
@@ -252,11 +251,10 @@ impl StateFile {
         }
 
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
-        refuse_unsupported(&*config.disk, progress.level)?;
-        if progress.level != found.level {
-            let stored = state.store_level(progress.level);
-            stored.map_err(|error| unusable(config, error))?;
-        } else if found.tables != Table::names_at(config.tables, found.level) {
+        if !level::is_recent_enough(progress.level, progress.state_hash) {
+            return Err(OpenError::TooOld { dir: config.dir() });
+        }
+        if found.tables != Table::names_at(config.tables, found.level) {
             return Err(OpenError::Tables { path: config.path(), found: found.tables });
         }
 
@@ -349,19 +347,30 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
     Ok(read_row::<ProgressRow>(&opened, PROGRESS)?.applied_index)
 }
 
-/// Checks the level of the replica in a directory, and only reads its state. One that cannot be read
+/// Checks the level of the replica in a directory, and only reads its files. One that cannot be read
 /// passes, because opening it says better what is wrong.
 ///
 /// # Errors
 /// [`OpenError::TooOld`] or [`OpenError::Format`] if it needs another program.
 pub fn check_level(disk: &dyn DiskIo) -> Result<(), OpenError> {
-    let level = match read_own_rows(disk) {
-        // A newer program may have changed the other row.
-        Ok((identity, _)) if identity.level > FeatureLevel::newest() => identity.level,
-        Ok((identity, Some(progress))) => progress_of(progress, identity.level).level,
-        _ => return Ok(()),
+    let Ok((IdentityRow { level, cluster_id, raft_id, .. }, progress)) = read_own_rows(disk) else {
+        return Ok(());
     };
-    refuse_unsupported(disk, level)
+    // A newer program may have changed the other row.
+    reject_newer(disk, level)?;
+    let Some(progress) = progress.filter(|_| level < FeatureLevel::BASELINE) else { return Ok(()) };
+    let progress = progress_of(progress, level);
+
+    // A replica that was killed before its first checkpoint has commands, but no rows.
+    let has_obsolete_commands = || {
+        let checkpoint = (progress.applied_index, progress.applied_term);
+        LogSurvey::read(disk, ReplicaIdentity { cluster_id, raft_id }, checkpoint)
+            .is_ok_and(|log| level::last_obsolete_command(log.kept()).is_some())
+    };
+    if !level::is_recent_enough(level, progress.state_hash) || has_obsolete_commands() {
+        return Err(OpenError::TooOld { dir: PathBuf::from(disk.name()) });
+    }
+    Ok(())
 }
 
 /// Reads the rows of this module at the last checkpoint, without opening the state.
@@ -427,13 +436,13 @@ pub(crate) fn read_all_rows(
     Ok(hash)
 }
 
-fn refuse_unsupported(disk: &dyn DiskIo, level: FeatureLevel) -> Result<(), OpenError> {
-    let (dir, known) = (PathBuf::from(disk.name()), FeatureLevel::newest());
-    match level {
-        _ if level.is_supported() => Ok(()),
-        _ if level < known => Err(OpenError::TooOld { dir }),
-        _ => Err(OpenError::Format { path: dir.join(STATE), found: level.0, known: known.0 }),
+fn reject_newer(disk: &dyn DiskIo, level: FeatureLevel) -> Result<(), OpenError> {
+    let known = FeatureLevel::newest();
+    if level <= known {
+        return Ok(());
     }
+    let path = PathBuf::from(disk.name()).join(STATE);
+    Err(OpenError::Format { path, found: level.0, known: known.0 })
 }
 
 /// Returns the progress that a read transaction sees.
@@ -499,7 +508,7 @@ fn progress_of(row: ProgressRow, level: FeatureLevel) -> AppliedProgress {
         installed: row.installed,
         members: row.members,
         position: row.position,
-        level: snapshot::level_of_file(level, state_hash),
+        level,
     }
 }
 
@@ -687,6 +696,13 @@ mod tests {
         }
     }
 
+    /// Returns an empty state that may get rows.
+    fn create(disk: &SimulatedDisk) -> StateFile {
+        let state = StateFile::create(&config(disk, TABLES)).unwrap();
+        state.store_level(FeatureLevel::BASELINE).unwrap();
+        state
+    }
+
     fn put(state: &StateFile, row_key: &str, index: u64) {
         let state_hash = state.view().unwrap().progress().unwrap().state_hash;
         let mut batch = state.batch(state_hash).unwrap();
@@ -713,7 +729,7 @@ mod tests {
     #[test]
     fn a_crash_goes_back_to_the_checkpoint_and_rows_agree_with_progress() {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         after_crash(&disk, |_, progress| assert_eq!(progress.applied_index, 0));
 
         put(&state, "apple", 1);
@@ -739,7 +755,7 @@ mod tests {
         for good_syncs in 0..2 {
             for toss in 0..20 {
                 let disk = SimulatedDisk::new(64 << 20);
-                let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+                let state = create(&disk);
                 DiskIo::sync_names(&disk).unwrap();
                 put(&state, "apple", 1);
                 state.checkpoint().unwrap();
@@ -791,7 +807,7 @@ mod tests {
     #[test]
     fn a_large_amendment_is_flushed_in_steps_and_committed_atomically() {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         put(&state, "apple", 1);
         state.checkpoint().unwrap();
 
@@ -815,7 +831,7 @@ mod tests {
     #[test]
     fn a_failed_amendment_changes_nothing() {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         put(&state, "apple", 1);
 
         let mut progress = get_progress(&state).unwrap();
@@ -853,9 +869,9 @@ mod tests {
 
     #[test]
     fn a_state_below_the_baseline_is_refused_unless_it_is_new() {
-        for (level, has_rows) in [(1, false), (1, true), (2, false), (3, true)] {
+        for (level, has_rows) in [(1, false), (3, true), (4, false), (4, true), (5, true)] {
             let disk = SimulatedDisk::new(64 << 20);
-            let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+            let state = create(&disk);
             if has_rows {
                 let mut progress = get_progress(&state).unwrap();
                 state
@@ -868,15 +884,13 @@ mod tests {
             drop(state);
 
             let before = disk.contents(STATE);
-            assert_eq!(check_level(&disk).is_ok(), (level, has_rows) == (1, false));
+            let is_usable = matches!((level, has_rows), (4, false) | (5, _));
+            assert_eq!(check_level(&disk).is_ok(), is_usable);
             assert!(disk.contents(STATE) == before);
 
             match StateFile::open(&config(&disk, TABLES)) {
-                Ok((state, _)) => {
-                    let IdentityRow { level: stored, .. } = state.get_row(IDENTITY).unwrap();
-                    assert_eq!((level, has_rows, stored), (1, false, FeatureLevel::BASELINE));
-                }
-                Err(OpenError::TooOld { .. }) => assert!(level > 1 || has_rows),
+                Ok(_) => assert!(is_usable),
+                Err(OpenError::TooOld { .. }) => assert!(!is_usable),
                 Err(other) => panic!("{other}"),
             }
         }
@@ -905,7 +919,7 @@ mod tests {
     #[test]
     fn the_state_of_a_later_level_is_refused() {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         let later = FeatureLevel(FeatureLevel::newest().0 + 1);
         state.store_level(later).unwrap();
         drop(state);
@@ -924,7 +938,7 @@ mod tests {
     /// Returns the file after each checkpoint, and the rows after the last one.
     fn checkpoints() -> (Vec<Vec<u8>>, TableRows) {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         let (mut images, mut rows) = (Vec::new(), BTreeMap::new());
         let mut progress = AppliedProgress::default();
 
@@ -1095,7 +1109,7 @@ mod tests {
     #[test]
     fn a_scrub_takes_no_reused_page_for_damage() {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         let pinned = state.pin().unwrap();
 
         std::thread::scope(|scope| {
@@ -1115,7 +1129,7 @@ mod tests {
     /// become `corrupt_key`.
     fn disk_with_corrupt_key(corrupt_key: &[u8; 6]) -> SimulatedDisk {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         for (index, row_key) in ["apple", "banana", "cherry"].into_iter().enumerate() {
             put(&state, row_key, index as u64 + 1);
         }
@@ -1135,7 +1149,7 @@ mod tests {
     /// out of order, for which a page with several rows would be rejected.
     fn disk_with_misplaced_key(corrupt_key: &[u8; 6]) -> SimulatedDisk {
         let disk = SimulatedDisk::new(64 << 20);
-        let state = StateFile::create(&config(&disk, TABLES)).unwrap();
+        let state = create(&disk);
         let mut batch = state.batch(0).unwrap();
         for row_key in ["apple", "banana", "cherry"] {
             batch.put(FRUIT, row_key.as_bytes(), &[b'v'; 3000]).unwrap();
@@ -1365,7 +1379,7 @@ mod tests {
     fn identity_has_the_documented_bytes() {
         let disk = SimulatedDisk::new(64 << 20);
         let bytes =
-            message_pack::encode(&identity_row(&config(&disk, TABLES), FeatureLevel::BASELINE));
+            message_pack::encode(&identity_row(&config(&disk, TABLES), FeatureLevel::INITIAL));
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(text, "9404c410000000000000000000000000000000050191a56672756974");
     }

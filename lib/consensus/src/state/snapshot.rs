@@ -104,12 +104,6 @@ struct HeadRow {
     position: Position,
 }
 
-/// Returns the level of a state file or a snapshot with this format number and state hash. 0.3.0
-/// wrote the number 1 until a new replica had applied its first entries, and so had no rows.
-pub(super) fn level_of_file(format: FeatureLevel, state_hash: u128) -> FeatureLevel {
-    if format.0 == 1 && state_hash == 0 { FeatureLevel::BASELINE } else { format }
-}
-
 impl SnapshotHead {
     pub(crate) fn encode(&self) -> Bytes {
         let row = HeadRow {
@@ -157,8 +151,7 @@ impl SnapshotHead {
 
         let row: HeadRow = message_pack::decode(&checked[16..]).map_err(|_| damaged())?;
         let state_hash = u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1);
-        let level = level_of_file(level, state_hash);
-        if !level.is_supported() {
+        if !crate::level::is_recent_enough(level, state_hash) {
             return Err(SnapshotError::TooOld);
         }
         Ok(SnapshotHead {

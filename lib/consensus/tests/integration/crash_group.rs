@@ -5,14 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{COUNTER, REGISTER, Registers, open, propose, read};
-use consensus::{MemoryStore, Rows, StateMachine};
+use crate::common::{COUNTER, checked_hash, open, propose, read};
+use consensus::Rows;
 
 /// Tells the child where to work. Without it the child test does nothing.
 const DIR_VARIABLE: &str = "FERROZONE_CRASH_TEST_DIR";
@@ -101,16 +100,9 @@ async fn check(dir: &Path, step: &str) {
         .map_or(0, |bytes| u64::from_be_bytes(bytes.try_into().unwrap()));
     assert_eq!(counted, sum, "{step}: each command is applied once");
 
-    let mut again = MemoryStore::new(Registers::TABLES);
-    for table in [REGISTER, COUNTER] {
-        let mut visit = |row_key: &[u8], value: &[u8]| {
-            again.write(|batch| batch.put(table, row_key, value)).unwrap();
-            ControlFlow::Continue(())
-        };
-        view.scan(table, b"", None, &mut visit).unwrap();
-    }
-    assert_eq!(group.status().state_hash, again.state_hash(), "{step}");
     drop(view);
+
+    checked_hash(&group).await;
     group.shutdown().await;
 }
 

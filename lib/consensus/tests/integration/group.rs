@@ -3,7 +3,9 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::common::{COUNTER, REGISTER, Registers, config, copy_dir, open, propose, read};
+use crate::common::{
+    COUNTER, REGISTER, Registers, checked_hash, config, copy_dir, open, propose, read,
+};
 use bytes::Bytes;
 use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows, StoreError};
 use redb::ReadableTable;
@@ -43,7 +45,8 @@ async fn an_acknowledged_command_is_read_at_once() {
 
     let status = group.status();
     assert!(status.is_leader && status.leader == 1 && status.term == 1, "{status:?}");
-    assert_eq!((status.commit_index, status.applied_index, status.log_last_index), (53, 53, 53));
+    // The commands follow the leader's empty entry, the feature level and the leader's id.
+    assert_eq!((status.commit_index, status.applied_index, status.log_last_index), (55, 55, 55));
     group.shutdown().await;
 }
 
@@ -72,10 +75,10 @@ async fn many_proposers_share_the_log_and_everything_survives_restarts() {
             task.await.unwrap();
         }
 
-        let state_hash = group.status().state_hash;
+        let state_hash = checked_hash(&group).await;
         group.shutdown().await;
         let reopened = open(dir.path()).await;
-        assert_eq!(reopened.status().state_hash, state_hash);
+        assert_eq!(checked_hash(&reopened).await, state_hash);
 
         let view = reopened.read().await.unwrap();
         let mut count = 0;
@@ -334,15 +337,16 @@ async fn an_older_state_catches_up_from_the_log_to_the_same_hash() {
     for count in 0..500 {
         propose(&group, &format!("set r{} {count}", count % 70)).await;
     }
-    let expected = group.status();
-    assert_eq!(expected.checkpoint_index, 0);
+    let expected = checked_hash(&group).await;
+    // The only checkpoint is the one after the feature level.
+    assert!(group.status().checkpoint_index <= 3);
     group.shutdown().await;
 
     std::fs::copy(early.path().join("state.redb"), dir.path().join("state.redb")).unwrap();
     let group = Group::open(rare, Registers::new()).unwrap();
-    assert!(group.status().checkpoint_index < 3);
+    assert!(group.status().checkpoint_index <= 3);
     group.wait_leader().await.unwrap();
-    assert_eq!(group.status().state_hash, expected.state_hash);
+    assert_eq!(checked_hash(&group).await, expected);
     assert_eq!(read(&group, "r9").await, Some("499".to_owned()));
     group.shutdown().await;
 }
@@ -357,6 +361,8 @@ async fn a_replay_longer_than_every_queue_ends() {
     let empty = tempfile::tempdir().unwrap();
     let group = Group::open(rare.clone(), Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
+    // The checkpoint after the feature level must be complete before the file is copied.
+    propose(&group, "get nothing").await;
     std::fs::copy(dir.path().join("state.redb"), empty.path().join("state.redb")).unwrap();
 
     // More bytes than raft hands out at once, and than all of apply's inbox holds.
@@ -364,13 +370,13 @@ async fn a_replay_longer_than_every_queue_ends() {
     for count in 0..30 {
         propose(&group, &format!("set r{} {count} {long}", count % 3)).await;
     }
-    let expected = group.status();
+    let expected = checked_hash(&group).await;
     group.shutdown().await;
 
     std::fs::copy(empty.path().join("state.redb"), dir.path().join("state.redb")).unwrap();
     let group = Group::open(rare, Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
-    assert_eq!(group.status().state_hash, expected.state_hash);
+    assert_eq!(checked_hash(&group).await, expected);
     group.shutdown().await;
 }
 
@@ -386,6 +392,8 @@ async fn checkpoints_let_segments_be_recycled() {
     let status = group.status();
     assert!(status.log_first_index > 1000, "{status:?}");
     assert!(status.checkpoint_index + 1 >= status.log_first_index);
+
+    let expected = checked_hash(&group).await;
     group.shutdown().await;
-    assert_eq!(open(dir.path()).await.status().state_hash, status.state_hash);
+    assert_eq!(checked_hash(&open(dir.path()).await).await, expected);
 }

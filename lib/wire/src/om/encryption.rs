@@ -115,8 +115,8 @@ pub struct ListEncryptionKeys {}
 pub struct EncryptionKeyInfo {
     /// Its name.
     pub key: String,
-    /// The twelve-digit id of the account in whose buckets it encrypts. `aws/s3` and the keys of
-    /// version 0.3.0 have none, and encrypt in all buckets.
+    /// The twelve-digit id of the account in whose buckets it encrypts. `aws/s3` and legacy
+    /// keys have none, and encrypt in all buckets.
     pub account: Option<String>,
     /// When it was created.
     pub created_ms: UnixMs,

@@ -206,7 +206,7 @@ pub struct NotificationRule {
     pub prefix: String,
     /// Only keys that end with this.
     pub suffix: String,
-    /// Who has set it. None for the root of the bucket's owner, and in rules from 0.3.0.
+    /// Who has set it. None for the root of the bucket's owner, and in legacy rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<RuleAuthor>,
 }

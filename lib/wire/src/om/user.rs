@@ -243,7 +243,7 @@ pub struct TokenSession {
     /// Who began it, if it was begun with the token of a provider.
     pub web_identity: Option<WebIdentity>,
     /// Who began the first session of its chain, for logs: an ARN with its access key, or the
-    /// subject of a provider's token. It is empty in tokens of 0.3.0.
+    /// subject of a provider's token. It is empty in legacy tokens.
     #[serde(default)]
     pub obtained_by: String,
     /// Its session tags. They take the place of the role's tags with the same keys.

@@ -14,7 +14,6 @@ use wire::om::{
     InterveneInBucket, ListAccounts, MACHINES_ID, NOTIFICATION, REPLICATION, Rejection, TAGS,
     TAKEN_OVER, UserId, UserInfo, WATCHED, account_id,
 };
-use wire::upgrade::FeatureLevel;
 
 use super::keys;
 use super::rows::{self, account_key, id_key, no_such, refuse};
@@ -176,7 +175,7 @@ fn import(txn: &mut Txn<'_, '_>, user: UserInfo) -> Result<(), StateError> {
         return Ok(());
     }
 
-    // The configuration of 0.3.0 allowed any names, so only new ones are checked.
+    // Legacy accounts can have any names, so only new ones are checked.
     let number = account_id(&user.id.0);
     let mut new_names = Vec::new();
     if old.is_none() {
@@ -290,20 +289,18 @@ impl Apply for InterveneInBucket {
                 for kind in ACCESS_DOCUMENTS.iter().chain([&NOTIFICATION, &REPLICATION, &WATCHED]) {
                     bucket_config::remove(txn, row.id, &mut row.settings, kind)?;
                 }
-                if txn.level >= FeatureLevel::V0_4 {
-                    for kind in row.settings.documents.clone() {
-                        if ![&BLOCKED, &ENCRYPTION, &HAS_SNAPSHOTS, &TAGS].contains(&&kind) {
-                            bucket_config::remove(txn, row.id, &mut row.settings, &kind)?;
-                        }
+                for kind in row.settings.documents.clone() {
+                    if ![&BLOCKED, &ENCRYPTION, &HAS_SNAPSHOTS, &TAGS].contains(&&kind) {
+                        bucket_config::remove(txn, row.id, &mut row.settings, &kind)?;
                     }
-                    // The former owner's schedule would expire the snapshots.
-                    txn.delete(SCHEDULE, &row.id.to_be_bytes())?;
-                    for (_, snapshot) in &snapshots {
-                        snapshot_change::remove_links(txn, &snapshot.info)?;
-                    }
-                    let time = ByteBuf::from(message_pack::encode(&txn.now_ms));
-                    bucket_config::add(txn, row.id, &mut row.settings, TAKEN_OVER.clone(), time)?;
                 }
+                // The former owner's schedule would expire the snapshots.
+                txn.delete(SCHEDULE, &row.id.to_be_bytes())?;
+                for (_, snapshot) in &snapshots {
+                    snapshot_change::remove_links(txn, &snapshot.info)?;
+                }
+                let time = ByteBuf::from(message_pack::encode(&txn.now_ms));
+                bucket_config::add(txn, row.id, &mut row.settings, TAKEN_OVER.clone(), time)?;
 
                 bucket::remove_from_owner(txn, &row.owner.id, &found.name)?;
                 bucket::add_to_owner(txn, &owner.id, &found.name)?;

@@ -14,7 +14,6 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 use consensus::{Rows, StoreError};
 use wire::om::{EntityKind, FindPrincipals, FoundPrincipal, PrincipalLookup};
-use wire::upgrade::FeatureLevel;
 
 use super::rows;
 use crate::state::schema::{ACCESS, ACCESS_FORMER, EntityRow, access_row_key};
@@ -63,7 +62,7 @@ pub(super) fn note_change(
 ) -> Result<(), StoreError> {
     let entity = &row.entity;
     let is_principal = matches!(entity.kind, EntityKind::User | EntityKind::Role);
-    if txn.level < FeatureLevel::V0_4 || !is_principal || row.has_new_arn {
+    if !is_principal || row.has_new_arn {
         return Ok(());
     }
 

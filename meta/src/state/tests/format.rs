@@ -24,7 +24,6 @@ use wire::om::{
     SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
     WriteCondition, WriteContext,
 };
-use wire::upgrade::FeatureLevel;
 use wire::version_id::VersionIdKey;
 
 use wire::message_pack;
@@ -601,23 +600,6 @@ fn tables_text(core: &TestState, tables: &[consensus::Table]) -> String {
             .unwrap();
     }
     rows_text
-}
-
-#[test]
-fn the_log_of_the_baseline_gives_the_rows_of_the_baseline() {
-    let bytes_of = |text: &str| -> Vec<String> {
-        text.lines().map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()
-    };
-
-    let mut core = TestState::new();
-    core.level = FeatureLevel::BASELINE;
-    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_7.txt")) {
-        core.apply(Command::decode(&hex::decode(bytes).unwrap()).unwrap().1);
-    }
-    assert_eq!(
-        bytes_of(&rows_text(core)),
-        bytes_of(include_str!("../../../tests/fixtures/rows_7.txt"))
-    );
 }
 
 #[test]

@@ -7,13 +7,12 @@ use wire::om::{
     EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret,
     NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, TokenSession, UserId,
 };
-use wire::upgrade::FeatureLevel;
 
 use super::model::Workload;
 use super::{TestState, commit_key, user};
 use crate::state::command::{Command, EditEntities, EditReview};
-use crate::state::iam::{admin, names, principal};
-use crate::state::schema::{ACCESS, FOOTPRINT, FootprintRow};
+use crate::state::iam::{admin, names, principal, rows};
+use crate::state::schema::{ACCESS, EntityRow, FOOTPRINT, FootprintRow, encode};
 use crate::state::usage::{self, account_usage_key};
 use crate::state::{Reply, RowsExt, access};
 
@@ -165,7 +164,7 @@ fn a_call_that_changes_too_much_changes_nothing() {
     let reply = core.apply(edit_entities(2, (0..500).map(create).collect()));
     assert!(matches!(reply, Reply::Rejected(Rejection::Iam(IamErrorKind::LimitExceeded, _))));
 
-    let account = crate::state::iam::rows::account(&core.view(), &UserId("team".into())).unwrap();
+    let account = rows::account(&core.view(), &UserId("team".into())).unwrap();
     assert_eq!(account.entities.users, 2);
 }
 
@@ -227,7 +226,7 @@ fn what_a_user_has_changed_never_gets_admin_actions() {
             plant.request.is_privileged = is_planted_by_root;
             assert!(!matches!(core.apply(plant), Reply::Rejected(_)));
 
-            // The leader decides as apply did in 0.3.0.
+            // The leader's review and apply without one decide alike.
             let promotion = edit_entities(3, vec![promotion.clone()]);
             assert_eq!(admin::check(&core.view(), &promotion.request).is_ok(), is_planted_by_root);
             let reply = core.apply(promotion);
@@ -288,14 +287,15 @@ fn an_account_without_entities_has_no_footprint() {
 
 #[test]
 fn the_holder_of_an_arn_at_the_upgrade_never_changes() {
-    let mut core = TestState::new();
-    core.level = FeatureLevel::BASELINE;
-    for command in commands("none").into_iter().take(2) {
-        assert!(!matches!(core.apply(command), Reply::Rejected(_)));
+    let (mut core, account) = (team(), wire::om::account_id("team"));
+    // Legacy rows lack the flag.
+    for name in ["a", "b"] {
+        let row_key = format!("entity\0{account}\0user\0{name}").into_bytes();
+        let row: EntityRow = core.view().row(ACCESS, &row_key).unwrap().unwrap();
+        let legacy = encode(&EntityRow { has_new_arn: false, ..row });
+        core.store.write(|batch| batch.put(ACCESS, &row_key, &legacy)).unwrap();
     }
-    core.level = FeatureLevel::V0_4;
 
-    let account = wire::om::account_id("team");
     let holders = |core: &TestState, lookup| {
         let arn = |path: &str| format!("arn:aws:iam::{account}:user/{path}");
         let names = ["a", "B", "c", "moved/a"].map(arn).into();

@@ -50,7 +50,7 @@ fn keys(view: &ReadView) -> Vec<(Vec<u8>, KeyRow)> {
 }
 
 /// The rows of `version`, with bucket, key and place.
-fn versions(view: &ReadView) -> Vec<((BucketId, KeyName), VersionOrder, VersionRow)> {
+pub(super) fn versions(view: &ReadView) -> Vec<((BucketId, KeyName), VersionOrder, VersionRow)> {
     let mut rows = Vec::new();
     view.scan(VERSION, &[], None, &mut |row_key, value| {
         let (bucket, key) = row_key.split_first_chunk().unwrap();

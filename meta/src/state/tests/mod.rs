@@ -6,6 +6,7 @@ mod groups;
 mod iam;
 mod invariants;
 mod journal;
+mod legacy;
 mod lifecycle;
 mod listing;
 mod locks;

@@ -21,12 +21,14 @@ use wire::version_id::VersionIdKey;
 
 use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,
-    user,
+    legacy, user,
 };
 use crate::state::bucket::{self, s3_volume};
 use crate::state::command::{self, Command};
 use crate::state::loan::first_of;
-use crate::state::schema::{BLOCK, BlockRow, LEASE, LOAN, LeaseRow, VersionRow};
+use crate::state::schema::{
+    BLOCK, BLOCK_REF, BlockRow, DELETED, HOLDER, LEASE, LOAN, LeaseRow, SHARED_WRITE, VersionRow,
+};
 use crate::state::{Bucket, Reply, RowsExt, lease, version, version_listing};
 
 /// The names of the keys. Some have common prefixes, and some a zero byte, which row keys escape.
@@ -576,7 +578,7 @@ proptest! {
     fn no_block_is_lost_or_held_twice(
         is_versioned in any::<bool>(),
         ops in ops(),
-        ops_of_0_3 in proptest::option::of(ops()),
+        legacy_ops in proptest::option::of(ops()),
         sizes in proptest::collection::vec(1usize..30, 1..8),
     ) {
         let mut workload = Workload::new();
@@ -584,9 +586,10 @@ proptest! {
             workload.set_versioning(workload.session(false), true);
         }
 
-        workload.core.level = wire::upgrade::FeatureLevel::BASELINE;
-        ops_of_0_3.iter().flatten().for_each(|op| workload.step(op.clone()));
-        workload.core.level = wire::upgrade::FeatureLevel::newest();
+        if let Some(legacy_ops) = &legacy_ops {
+            legacy_ops.iter().for_each(|op| workload.step(op.clone()));
+            legacy::convert(&mut workload.core);
+        }
         for op in ops {
             workload.step(op);
             workload.check();
@@ -612,12 +615,37 @@ proptest! {
         workload.gone += before + workload.core.hand_over() as usize;
 
         workload.check();
-        if ops_of_0_3.is_none() {
+        if legacy_ops.is_none() {
             workload.check_batches(&sizes);
         }
         prop_assert_eq!(workload.gone, workload.lent.len());
         let blocks = workload.core.view().rows::<BlockRow>(BLOCK, &[], None, 1).unwrap();
         prop_assert!(blocks.is_empty());
+    }
+}
+
+#[test]
+fn legacy_copies_keep_their_blocks_until_the_last_one_is_deleted() {
+    for first_deleted in 0..3 {
+        let mut workload = Workload::new();
+        workload.set_versioning(workload.session(false), true);
+        workload.step(Op::Loan { session: false, count: 2 });
+        workload.step(Op::Commit { session: false, key: 0, blocks: 2, steal: false });
+        for to in [0, 4] {
+            workload.step(Op::Copy { session: false, from: 0, to });
+        }
+        legacy::convert(&mut workload.core);
+        let count = |workload: &Workload, table| workload.core.view().count_rows(table).unwrap();
+        assert_eq!([BLOCK_REF, SHARED_WRITE, HOLDER].map(|it| count(&workload, it)), [2, 1, 0]);
+
+        let mut versions = workload.versions();
+        versions.rotate_left(first_deleted);
+        for version in versions {
+            assert_eq!(count(&workload, DELETED), 0);
+            workload.remove(workload.session(false), vec![version]);
+            workload.check();
+        }
+        assert_eq!([BLOCK_REF, SHARED_WRITE, DELETED].map(|it| count(&workload, it)), [0, 0, 2]);
     }
 }
 

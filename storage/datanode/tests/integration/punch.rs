@@ -151,7 +151,7 @@ fn a_new_index_finds_a_block_inside_a_torn_extent() {
 #[test]
 fn a_suspect_is_punched_only_up_to_a_block_inside_it() {
     simulated(3, async {
-        // 0.3.0 could leave an index with both.
+        // A legacy index can have both.
         let (mut node, inside) = with_block_in_torn_extent().await;
         let (bytes, with_block) = (file(&node), node.disk.contents(INDEX).unwrap());
         node.disk.damage(NAME, offset_of(&node, 2), &[0; HEADER_BYTES]);

@@ -97,7 +97,7 @@ fn a_reader_finishes_in_the_old_file_and_the_new_one_needs_no_index() {
     });
 }
 
-/// Version 0.3.0 reserved more than it wrote if the length of a body was unknown.
+/// A legacy extent reserves more than its block if the length of the body was unknown.
 #[test]
 fn an_extent_that_is_larger_than_its_block_is_read_scrubbed_copied_and_rewritten() {
     simulated(1, async {

@@ -5,7 +5,6 @@ use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::recovery::OmEra;
 use wire::scm::{ContainerState, DiskReport, ReplicaCondition, ReplicaReport};
-use wire::upgrade::FeatureLevel;
 
 use super::ReplicationManager;
 use crate::command::{Command, RegisterDatanode, SetDatanode};
@@ -55,7 +54,7 @@ impl TestLeader {
     }
 
     fn apply(&mut self, command: Command) {
-        self.store.write(|batch| apply(batch, FeatureLevel::newest(), command)).unwrap();
+        self.store.write(|batch| apply(batch, command)).unwrap();
     }
 
     fn set(&mut self, number: u128, operational: OperationalState) {

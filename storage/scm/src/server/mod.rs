@@ -7,7 +7,7 @@
 //!   `visits`: goes through many containers.
 //!
 //! Invariants:
-//! * Whatever OM acts on (a lease, a degrade, the acceptance of a deletion) is applied before it is
+//! * Whatever OM acts on (a lease, the acceptance of a deletion) is applied before it is
 //!   answered.
 //! * Views that decide an answer to OM or an operator are linearizable.
 //! * A heartbeat needs no quorum, because what it is answered stays true for ever (see `orders`).

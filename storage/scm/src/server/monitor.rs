@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use wire::ids::DatanodeId;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::status::Failure;
-use wire::upgrade::FeatureLevel;
 
 use super::Scm;
 use super::leader::ScmLeader;
@@ -208,9 +207,8 @@ impl Scm {
 
     /// Proposes commands together, so that they share the syncs of the log.
     pub(crate) async fn propose_all(&self, mut commands: Vec<Command>) -> Result<(), Failure> {
-        let must_wait = |command: &Command| command.awaits_confirmation(FeatureLevel::V0_4);
-        if commands.iter().any(must_wait) && self.is_restore_unconfirmed()? {
-            commands.retain(|command| !must_wait(command));
+        if commands.iter().any(Command::awaits_confirmation) && self.is_restore_unconfirmed()? {
+            commands.retain(|command| !command.awaits_confirmation());
         }
         commands.iter().for_each(log_state_change);
 

@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn only_the_latest_and_current_report_names_a_program() {
         let mut reports = WorkerReports::new(0);
-        for program in ["0.3.0", "1.0.0"]
+        for program in ["0.5.0", "1.0.0"]
             .map(|version| ProgramVersion { version: version.to_owned(), ..ProgramVersion::own() })
         {
             let report = ReportProcess { program: program.clone(), ..paused_repair(1) };

@@ -27,7 +27,6 @@ use wire::block::Replication;
 use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::ContainerState;
-use wire::upgrade::FeatureLevel;
 
 use super::container::{FIRST_GENERATION, new_row, save_container};
 use super::{Reply, advance_clock, datanode, next_number};
@@ -92,7 +91,6 @@ pub(crate) fn find_serving(
 /// Logs a new container on STANDBY, whose shards are to be built from a CLOSED one.
 pub(super) fn begin(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     command: &BeginCoding,
 ) -> Result<Reply, StoreError> {
     let found = container(batch, command.container)?;
@@ -116,8 +114,7 @@ pub(super) fn begin(
 
     let now_ms = advance_clock(batch, command.now_ms)?;
     let (origin, mut origin_row) = related.remove(0);
-    let mut row =
-        new_row(batch, level, replication, command.members.clone(), FIRST_GENERATION, now_ms)?;
+    let mut row = new_row(batch, replication, command.members.clone(), FIRST_GENERATION, now_ms)?;
     row.coding.origin = Some(origin);
     (row.state, row.closing_ms) = (ContainerState::Standby, source.closing_ms);
     // A datanode takes a missing replica of the first generation for an empty one.

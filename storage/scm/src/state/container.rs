@@ -32,19 +32,12 @@ use wire::clock::UnixMs;
 use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::ContainerState;
-use wire::upgrade::FeatureLevel;
 
-use super::{
-    DegradeDecision, Reply, advance_clock, coding, datanode, last_number, lease, next_number,
-    pipeline,
-};
-use crate::command::{
-    CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, RetireContainer,
-    SealContainer,
-};
+use super::{Reply, advance_clock, coding, lease, next_number, pipeline};
+use crate::command::{CloseContainers, RaiseContainers, RetireContainer, SealContainer};
 use crate::schema::{
-    ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, META, REPLICATING,
-    ReplicaRow, ReplicaState, active_containers, container, load, meta, save,
+    ACTIVE, CONTAINER, CodingLinks, ContainerRow, DATANODE, DatanodeRow, REPLICATING, ReplicaRow,
+    ReplicaState, active_containers, container, load, meta, save,
 };
 
 /// The generation of a new container's replicas. A copy made later has a higher one.
@@ -63,13 +56,12 @@ pub(crate) const fn replicas_min(replication: Replication) -> usize {
 /// Opens a container on `members`.
 pub(super) fn open(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     group: OmGroupId,
     replication: Replication,
     members: Vec<DatanodeId>,
     now_ms: UnixMs,
 ) -> Result<(ContainerId, ContainerRow), StoreError> {
-    let row = new_row(batch, level, replication, members, FIRST_GENERATION, now_ms)?;
+    let row = new_row(batch, replication, members, FIRST_GENERATION, now_ms)?;
     let id = ContainerId(group.id(next_number(batch, meta::LAST_CONTAINER)?));
     save_container(batch, id, &row)?;
     Ok((id, row))
@@ -77,7 +69,6 @@ pub(super) fn open(
 
 pub(super) fn new_row(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     replication: Replication,
     members: Vec<DatanodeId>,
     generation: Generation,
@@ -95,14 +86,13 @@ pub(super) fn new_row(
             source: None,
         })
         .collect();
-    let base = if level < FeatureLevel::V0_4 { LocalId(0) } else { LocalId::LEVEL_5_BASE };
     Ok(ContainerRow {
         state: ContainerState::Open,
         replication,
-        pipeline: pipeline::create(batch, level, replication, members)?,
+        pipeline: pipeline::create(batch, members)?,
         generation,
         created_ms: now_ms,
-        next_local: LocalId(base.0 + 1),
+        next_local: LocalId(LocalId::LEVEL_5_BASE.0 + 1),
         last_deletion: 0,
         purged_deletion: 0,
         replicas,
@@ -148,62 +138,14 @@ pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<()
 /// CLOSING -> CLOSED if `sealed` names enough replicas.
 pub(super) fn seal(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     command: &SealContainer,
 ) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
-    let needs_all = level < FeatureLevel::V0_4 && !row.is_coded();
-    let awaits_replica = needs_all && row.valid().any(|it| !command.sealed.contains(&it.key()));
-    if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) && !awaits_replica
-    {
+    if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) {
         row.state = ContainerState::Closed;
         save_container(batch, command.container, &row)?;
     }
     Ok(Reply::Done)
-}
-
-/// Decides on a writer of 0.3.0 whose blocks are only on `acknowledged`. If the container is OPEN, the other
-/// replicas become INVALID and it takes no more writes. Later no replica is invalidated, because
-/// another writer may rely on it. The writer is then accepted only if no VALID replica lacks its
-/// blocks.
-pub(super) fn degrade(
-    batch: &mut WriteBatch<'_>,
-    command: &DegradeContainer,
-) -> Result<Reply, StoreError> {
-    let refused = Ok(Reply::Degraded(DegradeDecision::Refused));
-    let Some(mut row) = container(batch, command.container)? else { return refused };
-    if row.generation != command.generation || row.is_coded() {
-        return refused;
-    }
-
-    let has_it = |replica: &ReplicaRow| command.acknowledged.contains(&replica.datanode);
-    let holders: Vec<DatanodeId> =
-        row.valid().filter(|replica| has_it(replica)).map(|replica| replica.datanode).collect();
-    if datanode::slots(batch, &holders, row.replication)? < replicas_min(row.replication) {
-        return refused;
-    }
-
-    match row.state {
-        ContainerState::Open => {
-            let now_ms = advance_clock(batch, command.now_ms)?;
-            for replica in &mut row.replicas {
-                if replica.state == ReplicaState::Valid && !has_it(replica) {
-                    replica.state = ReplicaState::Invalid;
-                }
-            }
-            row.close(now_ms);
-            save_container(batch, command.container, &row)?;
-        }
-        ContainerState::Closing | ContainerState::Closed => {
-            if !row.valid().all(has_it) {
-                return refused;
-            }
-        }
-        ContainerState::Deleting | ContainerState::Deleted | ContainerState::Standby => {
-            return refused;
-        }
-    }
-    Ok(Reply::Degraded(DegradeDecision::Accepted))
 }
 
 /// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
@@ -261,40 +203,6 @@ pub(super) fn raise(
             row.close(now_ms);
         }
         save_container(batch, id, &row)?;
-    }
-    Ok(Reply::Done)
-}
-
-/// Makes up for a lost end of the log, and with it lost ids. Closes all open containers, continues
-/// numbers far beyond the last known ones, and restores containers that OM knows but the rest of
-/// the log does not.
-pub(super) fn make_up_for_loss(
-    batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
-    command: MakeUpForLoss,
-) -> Result<Reply, StoreError> {
-    let now_ms = advance_clock(batch, command.now_ms)?;
-    for id in active_containers(batch)? {
-        if let Some(mut row) = container(batch, id)?.filter(|row| row.state == ContainerState::Open)
-        {
-            row.close(now_ms);
-            save_container(batch, id, &row)?;
-        }
-    }
-
-    for known in command.containers {
-        if container(batch, known.container)?.is_some() {
-            continue;
-        }
-        let mut row =
-            new_row(batch, level, known.replication, known.members, known.generation, now_ms)?;
-        row.close(now_ms);
-        save_container(batch, known.container, &row)?;
-    }
-
-    for name in [meta::LAST_CONTAINER, meta::LAST_LEASE] {
-        let last = last_number(batch, name)?.max(command.last_number);
-        save(batch, META, name, &last)?;
     }
     Ok(Reply::Done)
 }

@@ -14,7 +14,6 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::ids::{ContainerId, LeaseId, LocalId, OmGroupId};
 use wire::scm::{ContainerState, Lease};
-use wire::upgrade::FeatureLevel;
 
 use super::restore::is_unconfirmed;
 use super::{Reply, advance_clock, container as containers, next_number, pipeline};
@@ -25,24 +24,19 @@ use crate::schema::{
 };
 
 /// Grants a lease.
-pub(super) fn grant(
-    batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
-    command: GrantLease,
-) -> Result<Reply, StoreError> {
+pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<Reply, StoreError> {
     let request_key = group_key(&command.request.to_be_bytes(), command.group);
     if let Some(id) = load::<LeaseId>(batch, REQUEST, &request_key)? {
         return Ok(Reply::Lease(Box::new(describe(batch, id)?)));
     }
 
     // An open container can lose a member when an operator has its datanode forgotten.
-    let has_own_pipeline = level >= FeatureLevel::V0_4;
     let has_members =
         |row: &ContainerRow| row.valid().count() >= containers::replicas_min(row.replication);
     let chosen = match command.container.filter(|id| id.group() == command.group) {
         Some(id) => container(batch, id)?
             .filter(|row| row.replication == command.replication && row.can_grant(command.count))
-            .filter(|row| !has_own_pipeline || has_members(row))
+            .filter(has_members)
             .map(|row| (id, row)),
         None => None,
     };
@@ -53,14 +47,9 @@ pub(super) fn grant(
     let now_ms = advance_clock(batch, command.now_ms)?;
     let (container_id, mut row) = match chosen {
         Some(found) => found,
-        None => containers::open(
-            batch,
-            level,
-            command.group,
-            command.replication,
-            command.members,
-            now_ms,
-        )?,
+        None => {
+            containers::open(batch, command.group, command.replication, command.members, now_ms)?
+        }
     };
     let first = row.next_local;
     row.next_local = LocalId(first.0 + command.count);
@@ -72,7 +61,7 @@ pub(super) fn grant(
         first,
         count: command.count,
         request: command.request,
-        pipeline: has_own_pipeline.then(|| row.writers()),
+        pipeline: Some(row.writers()),
     };
     save(batch, LEASE, &id.to_be_bytes(), &lease)?;
     save(batch, REQUEST, &request_key, &id)?;

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use consensus::{Entry, Restoration, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::scm::Lease;
-use wire::upgrade::FeatureLevel;
 use wire::worker::PauseWorker;
 
 pub(crate) use self::changes::RowChanges;
@@ -40,14 +39,6 @@ pub(crate) use self::token_key::live_keys;
 use crate::command::Command;
 use crate::schema::{META, TABLES, load, meta, save};
 
-/// The answer to a writer of 0.3.0 whose blocks were on some replicas only.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DegradeDecision {
-    /// All VALID replicas have the blocks now.
-    Accepted,
-    Refused,
-}
-
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
@@ -60,8 +51,6 @@ pub(crate) enum Reply {
     /// An earlier part of the batch is missing, because another batch with the same number came in
     /// between.
     OutOfOrder,
-    /// Whether a writer may leave out the replicas that did not acknowledge.
-    Degraded(DegradeDecision),
     /// Nothing was done, because the state has changed or never allowed it.
     Refused(&'static str),
 }
@@ -80,7 +69,7 @@ impl StateMachine for ScmState {
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
         let unknown = |_| StoreError::UnknownEntry { index: entry.index };
-        let reply = apply(batch, entry.level, Command::decode(entry.command).map_err(unknown)?)?;
+        let reply = apply(batch, Command::decode(entry.command).map_err(unknown)?)?;
         self.changes.record(batch, entry);
         Ok(reply)
     }
@@ -91,26 +80,21 @@ impl StateMachine for ScmState {
 }
 
 /// Applies one command.
-pub(crate) fn apply(
-    batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
-    command: Command,
-) -> Result<Reply, StoreError> {
-    if command.awaits_confirmation(level) && is_unconfirmed(batch)? {
+pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Reply, StoreError> {
+    if command.awaits_confirmation() && is_unconfirmed(batch)? {
         return Ok(Reply::Refused("the restore is not confirmed"));
     }
 
     match command {
-        Command::GrantLease(command) => lease::grant(batch, level, command),
+        Command::GrantLease(command) => lease::grant(batch, command),
         Command::ReturnLeases(command) => lease::give_back(batch, &command),
         Command::CloseContainers(command) => container::close(batch, &command),
-        Command::SealContainer(command) => container::seal(batch, level, &command),
+        Command::SealContainer(command) => container::seal(batch, &command),
         Command::LogDeletions(command) => deletion::log(batch, command),
         Command::PassDeletions(command) => deletion::pass(batch, &[command]),
         Command::PassManyDeletions(commands) => deletion::pass(batch, &commands),
         Command::RegisterDatanode(command) => datanode::register(batch, command),
         Command::AddTokenKey(command) => token_key::add(batch, &command),
-        Command::DegradeContainer(command) => container::degrade(batch, &command),
         Command::RetireContainer(command) => container::retire(batch, &command),
         Command::RaiseContainers(command) => container::raise(batch, &command),
         Command::InvalidateReplicas(command) => replica::invalidate(batch, &command),
@@ -122,16 +106,15 @@ pub(crate) fn apply(
         Command::ForgetReplicas(command) => replica::forget(batch, &command),
         Command::SetDatanode(command) => datanode::set(batch, &command),
         Command::ForgetDatanode(command) => datanode::forget(batch, &command),
-        Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, level, command),
         Command::StartScrub(now_ms) => start_scrub(batch, now_ms),
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
         Command::PauseWorker(command) => pause_worker(batch, command),
-        Command::AdoptReplicas(command) => restore::adopt(batch, level, &command),
+        Command::AdoptReplicas(command) => restore::adopt(batch, &command),
         Command::BeginOmEra(command) => om_era::begin(batch, &command),
         Command::ConfirmRestore => restore::confirm(batch),
         Command::SetFailureDomain(command) => datanode::set_domain(batch, &command),
         Command::SetCoding(policy) => coding::set_policy(batch, &policy),
-        Command::BeginCoding(command) => coding::begin(batch, level, &command),
+        Command::BeginCoding(command) => coding::begin(batch, &command),
         Command::EndCoding(command) => coding::end(batch, &command),
         Command::ActivateContainer(id) => coding::activate(batch, id),
         Command::DiscardStandby(id) => coding::discard(batch, id),

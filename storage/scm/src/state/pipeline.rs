@@ -1,53 +1,28 @@
 //! Pipelines: the datanodes that write an open container.
 //!
-//! Each container has a pipeline of its own, whose members are its replicas. Only entries of 0.3.0
-//! write the table `pipeline`, and only their leases read it.
+//! Each container has a pipeline of its own, whose members are its replicas. A lease stores them.
+//! Legacy leases refer to a row of the table `pipeline` instead, which is never written.
 //!
 //! Invariant: no datanode is in a pipeline twice.
 //!
 //! Not here: choosing the members (`placement`).
 
-use std::ops::ControlFlow;
-
 use consensus::{Rows, StoreError, WriteBatch};
-use wire::block::{Pipeline, Replication};
+use wire::block::Pipeline;
 use wire::ids::{DatanodeId, PipelineId};
-use wire::upgrade::FeatureLevel;
 
 use super::container::address;
 use super::next_number;
-use crate::schema::{
-    ContainerRow, LeaseRow, PIPELINE, PipelineRow, corrupt, load, meta, parse_number, save, scan,
-};
+use crate::schema::{ContainerRow, LeaseRow, PIPELINE, PipelineRow, corrupt, load, meta};
 
 /// Returns the number of a new container's pipeline.
 pub(super) fn create(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
-    replication: Replication,
     mut members: Vec<DatanodeId>,
 ) -> Result<PipelineId, StoreError> {
     members.sort();
     assert!(members.windows(2).all(|pair| pair[0] != pair[1]), "a datanode is twice in a pipeline");
-    if level >= FeatureLevel::V0_4 {
-        return next_number(batch, meta::LAST_PIPELINE).map(PipelineId);
-    }
-
-    let row = PipelineRow { replication, members };
-    let mut known = None;
-    scan(batch, PIPELINE, &[], None, |row_key, found: PipelineRow| {
-        if found == row {
-            known = Some(PipelineId(parse_number(PIPELINE, row_key)?));
-        }
-        Ok(if known.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    if let Some(id) = known {
-        return Ok(id);
-    }
-
-    let id = PipelineId(next_number(batch, meta::LAST_PIPELINE)?);
-    save(batch, PIPELINE, &id.to_be_bytes(), &row)?;
-    Ok(id)
+    next_number(batch, meta::LAST_PIPELINE).map(PipelineId)
 }
 
 impl ContainerRow {

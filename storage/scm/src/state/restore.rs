@@ -22,7 +22,6 @@ use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, OmGroupId};
 use wire::scm::ContainerState;
-use wire::upgrade::FeatureLevel;
 
 use super::container::{FIRST_GENERATION, new_row, save_container};
 use super::{Reply, advance_clock, last_number};
@@ -51,17 +50,16 @@ pub(crate) fn is_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
 
 impl Command {
     /// Whether it deletes or moves data, and so must wait until a restore is confirmed.
-    pub(crate) fn awaits_confirmation(&self, level: FeatureLevel) -> bool {
-        match self {
-            Self::BeginCopy(_) | Self::RebuildShard(_) => level < FeatureLevel::V0_4,
+    pub(crate) fn awaits_confirmation(&self) -> bool {
+        matches!(
+            self,
             Self::LogDeletions(_)
-            | Self::RetireContainer(_)
-            | Self::DeleteReplicas(_)
-            | Self::BeginCoding(_)
-            | Self::EndCoding(_)
-            | Self::DiscardStandby(_) => true,
-            _ => false,
-        }
+                | Self::RetireContainer(_)
+                | Self::DeleteReplicas(_)
+                | Self::BeginCoding(_)
+                | Self::EndCoding(_)
+                | Self::DiscardStandby(_)
+        )
     }
 }
 
@@ -161,7 +159,6 @@ fn level_deletions(
 /// Lists the replicas that a datanode has reported and the restored rows do not know.
 pub(super) fn adopt(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     command: &AdoptReplicas,
 ) -> Result<Reply, StoreError> {
     let Some(restore) = last_restore(batch)? else { return Ok(Reply::Done) };
@@ -174,12 +171,10 @@ pub(super) fn adopt(
 
         let mut row = match known {
             Some(row) => row,
-            None => {
-                match adopt_container(batch, level, found, vec![datanode], restore.floor, now_ms)? {
-                    Some(row) => row,
-                    None => continue,
-                }
-            }
+            None => match adopt_container(batch, found, vec![datanode], restore.floor, now_ms)? {
+                Some(row) => row,
+                None => continue,
+            },
         };
         if row.replication.code() != found.replication.code() && state == ReplicaState::Valid {
             row.replication = found.replication;
@@ -200,13 +195,12 @@ pub(super) fn adopt(
 /// if its origin is retired.
 fn adopt_container(
     batch: &mut WriteBatch<'_>,
-    level: FeatureLevel,
     found: &FoundReplica,
     members: Vec<DatanodeId>,
     floor: u64,
     now_ms: UnixMs,
 ) -> Result<Option<ContainerRow>, StoreError> {
-    let mut row = new_row(batch, level, found.replication, members, FIRST_GENERATION, now_ms)?;
+    let mut row = new_row(batch, found.replication, members, FIRST_GENERATION, now_ms)?;
     row.close(now_ms);
     row.skip_to(floor);
     let origin = found.shard.map(|shard| shard.origin).filter(|origin| *origin != found.container);

@@ -22,7 +22,6 @@ use wire::scm::{
     DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder, RepairReport,
     ReplicaCondition, ReplicaReport,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
@@ -208,7 +207,7 @@ impl ClusterModel {
 
         let text = format!("{command:?}");
         let (reply, has_changed_datanode) = self.store.write(|batch| {
-            let reply = apply(batch, FeatureLevel::newest(), command).unwrap();
+            let reply = apply(batch, command).unwrap();
             let ids = batch
                 .entry_keys(CONTAINER)
                 .into_iter()

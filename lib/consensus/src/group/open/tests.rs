@@ -1,4 +1,5 @@
 //! A crash at any step of taking over a snapshot leaves a directory that opens and keeps its vote.
+//! Obsolete commands are neither applied nor sent to peers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -50,6 +51,7 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
     let config = config(disk);
     let opened = recover::<NoopMachine>(&config).unwrap();
 
+    opened.state.store_level(FeatureLevel::BASELINE).unwrap();
     let mut batch = opened.state.batch(0).unwrap();
     (0..50_u32).for_each(|row| batch.put(FRUIT, &row.to_be_bytes(), b"from the leader").unwrap());
     let progress = AppliedProgress {
@@ -70,6 +72,10 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
     (source.head().encode(), pieces)
 }
 
+fn baseline() -> Bytes {
+    level::encode(FeatureLevel::BASELINE)
+}
+
 /// Returns the disk of a replica that has voted, and has entries that were never committed.
 fn follower(vote: &HardState) -> SimulatedDisk {
     let disk = SimulatedDisk::new(64 << 20);
@@ -78,7 +84,7 @@ fn follower(vote: &HardState) -> SimulatedDisk {
         .map(|index| RaftEntry {
             index,
             term: 1,
-            data: vec![7; 900].into(),
+            data: if index == 1 { baseline() } else { vec![7; 900].into() },
             ..RaftEntry::default()
         })
         .collect();
@@ -191,4 +197,58 @@ fn without_the_mark_a_log_that_does_not_fit_is_refused() {
 
     let Err(refused) = recover::<NoopMachine>(&config(Arc::new(disk))) else { panic!("it opened") };
     assert!(matches!(refused, OpenError::Log(LogError::Damaged { .. })), "{refused}");
+}
+
+/// Returns a replica with an empty state whose log has entries with this data.
+fn with_log(disk: &SimulatedDisk, data: &[Bytes]) -> RecoveredReplica {
+    let mut opened = recover::<NoopMachine>(&config(Arc::new(disk.clone()))).unwrap();
+    let entry = |(data, index): (&Bytes, u64)| RaftEntry {
+        index,
+        term: 1,
+        data: data.clone(),
+        ..RaftEntry::default()
+    };
+    let entries: Vec<_> = data.iter().zip(1..).map(entry).collect();
+    opened.log.append(&entries, &HardState { term: 1, ..HardState::default() }).unwrap();
+    opened.log.sync().unwrap();
+    opened
+}
+
+#[test]
+fn an_unapplied_obsolete_command_is_rejected_and_is_not_damage() {
+    let (command, initial) = (Bytes::from("command"), level::encode(FeatureLevel::INITIAL));
+    for (data, is_obsolete) in [
+        ([Bytes::new(), baseline(), command.clone()], false),
+        ([Bytes::new(), initial.clone(), baseline()], false),
+        ([Bytes::new(), initial, command.clone()], true),
+        ([Bytes::new(), command, baseline()], true),
+    ] {
+        let disk = SimulatedDisk::new(64 << 20);
+        drop(with_log(&disk, &data));
+
+        let opened = || recover::<NoopMachine>(&config(Arc::new(disk.clone()))).err();
+        for error in [crate::check_level(&disk).err(), opened()] {
+            assert_eq!(error.is_some(), is_obsolete, "{data:?}");
+            assert!(
+                error.is_none_or(|it| matches!(it, OpenError::TooOld { .. }) && !it.is_damage())
+            );
+        }
+    }
+}
+
+#[test]
+fn raft_sees_applied_obsolete_commands_as_compacted() {
+    let command = Bytes::from("command");
+    for (data, first_index) in [
+        ([Bytes::new(), baseline(), command.clone(), command.clone()], 1),
+        ([Bytes::new(), command.clone(), baseline(), command], 3),
+    ] {
+        let disk = SimulatedDisk::new(64 << 20);
+        let RecoveredReplica { log, .. } = with_log(&disk, &data);
+        let progress =
+            AppliedProgress { applied_index: 4, applied_term: 1, ..AppliedProgress::default() };
+
+        let node = make_node(&config(Arc::new(disk)), log, &progress).unwrap();
+        assert_eq!(node.raft.raft_log.first_index(), first_index);
+    }
 }

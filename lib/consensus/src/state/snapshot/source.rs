@@ -16,7 +16,6 @@ use tokio::time::timeout;
 use uuid::Uuid;
 use wire::clock::steady_ns;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use super::records::{PADDING, RowTotals, put_row};
 use super::{SNAPSHOT_PIECE_BYTES, SnapshotHead};
@@ -152,9 +151,7 @@ impl SnapshotSource {
             (records, self) = read.await.map_err(|_| SnapshotError::Died)?;
             let Some(mut records) = records? else { break };
 
-            // Programs that are at the baseline know no padding.
-            let is_silent = records.is_empty() && steady_ns() >= sent_ns + PADDING_NS;
-            if is_silent && self.head.level > FeatureLevel::BASELINE {
+            if records.is_empty() && steady_ns() >= sent_ns + PADDING_NS {
                 records = Bytes::from_static(PADDING);
             }
 

@@ -41,6 +41,7 @@ fn config_on(disk: Arc<dyn DiskIo>, raft_id: u64) -> StateConfig {
 /// Returns a state with this many rows, applied up to `index`.
 fn filled(disk: &SimulatedDisk, raft_id: u64, index: u64, rows: u32) -> StateFile {
     let state = StateFile::create(&config(disk, raft_id)).unwrap();
+    state.store_level(FeatureLevel::BASELINE).unwrap();
     put(&state, index, 0, 0..rows);
     state.checkpoint().unwrap();
     state
@@ -448,4 +449,16 @@ async fn a_reader_that_takes_nothing_releases_its_checkpoint() {
     assert_eq!(Arc::strong_count(state.database()), users);
     assert!(pieces.next().await.unwrap().is_ok());
     assert!(pieces.next().await.unwrap().unwrap_err().message.contains("took nothing"));
+}
+
+#[test]
+fn a_snapshot_from_before_the_baseline_is_rejected_unless_it_is_empty() {
+    for rows in [0, 1] {
+        let state = filled(&SimulatedDisk::new(64 << 20), 1, 5, rows);
+        state.store_level(FeatureLevel::INITIAL).unwrap();
+        match SnapshotHead::decode(&streamed(source(&state)).0) {
+            Ok(_) => assert_eq!(rows, 0),
+            Err(error) => assert!(rows == 1 && matches!(error, SnapshotError::TooOld), "{error}"),
+        }
+    }
 }

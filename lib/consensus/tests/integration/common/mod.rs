@@ -4,13 +4,14 @@
 pub(crate) mod net;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    Entry, Group, GroupConfig, GroupSurvey, ReadView, Restoration, Rows, StateMachine, StoreError,
-    Table, WriteBatch,
+    Entry, Group, GroupConfig, GroupSurvey, MemoryStore, ReadView, Restoration, Rows, StateMachine,
+    StoreError, Table, WriteBatch,
 };
 use wire::recovery::Era;
 
@@ -112,6 +113,24 @@ pub(crate) async fn open(dir: &Path) -> Group<Registers> {
 
 pub(crate) async fn propose(group: &Group<Registers>, command: &str) -> String {
     group.propose(Bytes::copy_from_slice(command.as_bytes())).await.unwrap()
+}
+
+/// Returns the hash of the state machine's own rows, without the row that each new leader adds.
+/// Checks that the group's state hash is that of all its rows.
+pub(crate) async fn checked_hash(group: &Group<Registers>) -> u128 {
+    // The leader's id is applied before this command.
+    propose(group, "get nothing").await;
+    let (view, mut copy) = (group.read().await.unwrap(), MemoryStore::new(Registers::TABLES));
+    let [_, own, all] = [REGISTER, COUNTER, HISTORY].map(|table| {
+        let mut visit = |row_key: &[u8], value: &[u8]| {
+            copy.write(|batch| batch.put(table, row_key, value)).unwrap();
+            ControlFlow::Continue(())
+        };
+        view.scan(table, b"", None, &mut visit).unwrap();
+        copy.state_hash()
+    });
+    assert_eq!(group.status().state_hash, all);
+    own
 }
 
 /// Reads a register linearizably.

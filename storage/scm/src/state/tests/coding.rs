@@ -8,7 +8,7 @@ use wire::scm::ContainerState;
 use super::*;
 use crate::command::{AdoptReplicas, BeginCoding, EndCoding, FoundReplica, RebuildShard};
 use crate::schema::{CodingPolicy, ReplicaState};
-use crate::state::{DegradeDecision, locate};
+use crate::state::locate;
 
 const ORIGIN: ContainerId = ContainerId(1);
 const CODED: ContainerId = ContainerId(2);
@@ -77,11 +77,9 @@ fn replicas_go_only_when_all_shards_are_built() {
     assert_eq!(served_by(&core), (2, vec![0, 1, 2, 3]));
     assert!(!core.container(1).has_kept_replicas());
 
-    // What serves is never discarded, and a late writer must write its block elsewhere.
+    // What serves is never discarded.
     core.apply_twice(&Command::DiscardStandby(CODED));
     assert_eq!(served_by(&core), (2, vec![0, 1, 2, 3]));
-    let refused = Reply::Degraded(DegradeDecision::Refused);
-    assert_eq!(core.apply(&degrade(1, 1, &[1, 2, 3], 10)), refused);
 }
 
 #[test]
@@ -151,7 +149,7 @@ fn the_last_replica_of_a_shard_goes_only_for_one_that_can_be_rebuilt() {
 }
 
 #[test]
-fn an_open_coded_container_is_never_degraded_and_closes_without_its_lost_shards() {
+fn an_open_coded_container_closes_without_its_lost_shards() {
     let mut core = TestScmState::new();
     let Command::GrantLease(lease) = grant(1, None, &[4, 1, 3, 2], 5) else { unreachable!() };
     let lease = command::GrantLease { replication: Replication::Coded(code()), ..lease };
@@ -160,8 +158,6 @@ fn an_open_coded_container_is_never_degraded_and_closes_without_its_lost_shards(
         assert_eq!(lease.pipeline.members[usize::from(shard.index)].id, shard.datanode);
     }
 
-    let refused = Reply::Degraded(DegradeDecision::Refused);
-    assert_eq!(core.apply(&degrade(1, 1, &[1, 2, 3, 4], 6)), refused);
     core.apply(&close(1, 7));
     core.apply(&seal(1, &[1]));
     assert_eq!(core.container(1).state, ContainerState::Closing);

@@ -13,9 +13,9 @@ use wire::message_pack;
 use wire::scm::ContainerState;
 
 use super::{
-    add_token_key, begin_copy, close, datanode, decommission, degrade, delete, delete_replicas,
-    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, make_up_for_loss,
-    pass, raise, register, replica_key, retire, seal, set_datanode,
+    add_token_key, begin_copy, close, datanode, decommission, delete, delete_replicas, end_copy,
+    forget_datanode, forget_replicas, give_back, grant, invalidate, pass, raise, register,
+    replica_key, retire, seal, set_datanode,
 };
 use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};
 use crate::schema::{
@@ -78,7 +78,6 @@ fn commands_of_the_third_version_decode() {
     let (container, replica) = (ContainerId(4), replica_key(3, 2));
     let commands = [
         ("set_datanode", decommission(3, 4)),
-        ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5)),
         ("keep_replica", Command::KeepReplica(KeepReplica { container, replica, index: 0 })),
         (
             "reinstate_replica",
@@ -130,9 +129,8 @@ fn commands_of_the_second_version_decode() {
     if let Command::RegisterDatanode(command) = &mut named {
         (command.node, command.rack) = ("d1".to_owned(), "r1".to_owned());
     }
-    let commands: [(&str, Command); 11] = [
+    let commands: [(&str, Command); 10] = [
         ("register_datanode", named),
-        ("degrade_container", degrade(4, 1, &[1, 2], 1_700_000_000_000)),
         ("retire_container", retire(4)),
         ("invalidate_replicas", invalidate(4, &[(3, 1)], 1_700_000_000_000)),
         ("begin_copy", begin_copy(4, (1, 1), 5)),

@@ -14,7 +14,6 @@ use consensus::{LogRecorder, MemoryStore, Rows};
 use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
-use wire::upgrade::FeatureLevel;
 
 use super::{Reply, apply};
 use crate::command::{self, Command};
@@ -46,7 +45,7 @@ impl TestScmState {
         // SCM's rows do not depend on the index.
         self.recorder.push(0, &command.encode());
         let command = Command::decode(&command.encode()).unwrap();
-        self.store.write(|batch| apply(batch, FeatureLevel::newest(), command)).unwrap()
+        self.store.write(|batch| apply(batch, command)).unwrap()
     }
 
     fn container(&self, id: u64) -> schema::ContainerRow {
@@ -148,15 +147,6 @@ fn replica_keys(members: &[(u64, u64)]) -> Vec<(DatanodeId, Generation)> {
     members.iter().map(|(number, generation)| replica_key(*number, *generation)).collect()
 }
 
-fn degrade(container: u64, generation: u64, acknowledged: &[u64], now_ms: u64) -> Command {
-    Command::DegradeContainer(command::DegradeContainer {
-        container: ContainerId(container),
-        generation: Generation(generation),
-        acknowledged: acknowledged.iter().map(|number| datanode(*number)).collect(),
-        now_ms,
-    })
-}
-
 fn retire(container: u64) -> Command {
     Command::RetireContainer(command::RetireContainer {
         container: ContainerId(container),
@@ -227,42 +217,4 @@ fn forget_datanode(number: u64, containers: &[u64], is_last: bool) -> Command {
         containers,
         is_last,
     })
-}
-
-/// Makes up for a loss. `known` are containers of one replica that OM knows, each with its
-/// datanodes.
-fn make_up_for_loss(known: &[(u64, &[u64])], last_number: u64, now_ms: u64) -> Command {
-    let known = known.iter().map(|(container, members)| command::KnownContainer {
-        container: ContainerId(*container),
-        generation: Generation(1),
-        replication: Replication::One,
-        members: members.iter().map(|number| datanode(*number)).collect(),
-    });
-    Command::MakeUpForLoss(command::MakeUpForLoss {
-        containers: known.collect(),
-        last_number,
-        now_ms,
-    })
-}
-
-/// The lost end of the log had containers 2 and up, and leases of container 1.
-#[test]
-fn no_id_is_granted_again_after_a_loss() {
-    let mut core = TestScmState::new();
-    core.apply(&register(1));
-    let Reply::Lease(first) = core.apply(&grant(1, None, &[1], 5)) else { panic!("refused") };
-
-    core.apply_twice(&make_up_for_loss(&[(1, &[1]), (2, &[1])], 100, 6));
-    for id in [1, 2] {
-        let row = core.container(id);
-        assert_eq!(
-            (row.state, row.valid().count()),
-            (wire::scm::ContainerState::Closing, 1),
-            "container {id}"
-        );
-    }
-
-    // This names container 1, which would have granted ids that were lent already.
-    let Reply::Lease(next) = core.apply(&grant(2, Some(1), &[1], 7)) else { panic!("refused") };
-    assert!(next.container.0 > 100 && next.id.0 > 100, "{next:?} after {first:?}");
 }

@@ -18,7 +18,6 @@ fn variant(value: &impl std::fmt::Debug) -> String {
 fn describe(command: &[u8], reply: &Reply) -> Vec<String> {
     let outcome = match reply {
         Reply::Refused(why) => format!("Refused: {why}"),
-        Reply::Degraded(decision) => variant(decision),
         reply => variant(reply),
     };
     vec![format!("{} {outcome}", variant(&Command::decode(command).unwrap()))]

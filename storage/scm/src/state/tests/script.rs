@@ -9,9 +9,9 @@ use goldenscript::{Command as Line, Context, Runner};
 use wire::ids::ContainerId;
 
 use super::{
-    Reply, TestScmState, add_token_key, begin_copy, close, decommission, degrade, delete,
-    delete_replicas, end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate,
-    pass, raise, register, retire, seal,
+    Reply, TestScmState, add_token_key, begin_copy, close, decommission, delete, delete_replicas,
+    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, pass, raise,
+    register, retire, seal,
 };
 use crate::schema::{LEASE, ReplicaState};
 use crate::state::{live_keys, locate};
@@ -93,16 +93,6 @@ impl Runner for ScriptRunner {
                 let done: Vec<_> = words.list("members").into_iter().zip(through).collect();
                 core.apply_twice(&pass(words.need("container"), &done))
             }
-            "degrade" => {
-                let generation = words.number("generation").unwrap_or(1);
-                let acknowledged = words.list("acknowledged");
-                core.apply_twice(&degrade(
-                    words.need("container"),
-                    generation,
-                    &acknowledged,
-                    now_ms,
-                ))
-            }
             "retire" => core.apply_twice(&retire(words.need("container"))),
             "raise" => core.apply_twice(&raise(&[words.need("container")], now_ms)),
             "invalidate" => core.apply_twice(&invalidate(
@@ -156,7 +146,6 @@ impl Runner for ScriptRunner {
             Reply::Done => "done\n".to_owned(),
             Reply::NoContainer => "no container\n".to_owned(),
             Reply::OutOfOrder => "out of order\n".to_owned(),
-            Reply::Degraded(degraded) => format!("{degraded:?}\n").to_lowercase(),
             Reply::Refused(why) => format!("refused: {why}\n"),
             Reply::Lease(lease) => {
                 let last = lease.first.0 + lease.count - 1;
@@ -259,11 +248,6 @@ fn deletion_batch_is_logged_once() {
 #[test]
 fn token_keys_rotate() {
     run("token_key/rotation");
-}
-
-#[test]
-fn writers_leave_out_who_did_not_acknowledge() {
-    run("container/degrade");
 }
 
 #[test]

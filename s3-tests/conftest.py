@@ -14,7 +14,8 @@ import pytest
 
 from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
-from harness.disk_set import QUICK_REPAIR, DiskServer, Nodes
+from harness.cluster import ALL_ROLES, Cluster
+from harness.disk_set import QUICK_REPAIR, DiskServer
 from harness.iam import Caller, with_alt
 from harness.joining import Node
 from harness.raw import Raw
@@ -93,15 +94,19 @@ def make_disk_server(tmp_path):
 
 
 @pytest.fixture
-def nodes(tmp_path, monkeypatch):
-    for section, settings in QUICK_REPAIR.items():
-        for key, value in settings.items():
-            monkeypatch.setenv(f"FERROZONE_{section}__{key}".upper(), str(value))
-    monkeypatch.setenv("FERROZONE_ROOT_USER", servers.ROOT_ACCESS_KEY)
-    monkeypatch.setenv("FERROZONE_ROOT_PASSWORD", servers.ROOT_SECRET_KEY)
-    nodes = Nodes(tmp_path / "cluster", tmp_path / "nodes.log")
-    yield nodes
-    nodes.kill(*nodes.running)
+def make_three_nodes(tmp_path):
+    """Makes a cluster of three nodes with all roles. Clients and commands use the first."""
+    made = []
+
+    def make(disks=1, config=QUICK_REPAIR):
+        cluster = Cluster(tmp_path / "cluster", config, roles=[ALL_ROLES] * 3, disks=disks)
+        cluster.gateway = cluster.nodes[0]
+        made.append(cluster)
+        return cluster
+
+    yield make
+    for cluster in made:
+        cluster.end()
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ import termios
 import pytest
 
 from harness import server as servers
-from harness.cluster import cluster_files
 from harness.iam import Caller, allow
 from harness.ports import free_ports
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
@@ -113,8 +112,7 @@ def test_a_server_is_found_while_its_configuration_is_edited(machine):
 
 
 def test_a_node_of_a_cluster_is_found_and_prints_its_advertised_address(machine):
-    cluster_files("init", machine.home / "cluster", "--hosts", f"127.0.0.2:{free_ports(1)[0]}")
-    machine.open(f"ferrozone server data --config cluster/*/node.toml {FREE_PORTS}").expect("Try:")
+    machine.serve(f"data --advertise 127.0.0.2:{free_ports(1)[0] + 2}")
     assert "://127.0.0.2:" in machine("ferrozone admin key create --user app")
     machine("ferrozone ls; ferrozone status --data-dir data")
 

@@ -9,7 +9,6 @@ import http.server
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 import threading
@@ -17,7 +16,6 @@ import threading
 import pytest
 
 from harness import server as servers
-from harness.cluster import cluster_files
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(servers.is_cluster(), reason="it uses no cluster")
@@ -27,7 +25,7 @@ OFFLINE = {"server", "recover", "ready", "disk", "cluster", "completions", "man"
 # They make and delete what names a server.
 OFFLINE |= {"login", "logout"}
 # They are about the files of a server, so URLs alone do not name one.
-LOCAL = {"env", "doctor"}
+LOCAL = {"env", "doctor", "admin om add-peer", "admin scm add-peer"}
 COMMON = ["--data-dir", "--config", "--endpoint", "--admin", "--cluster-file", "--ca", "--json"]
 COMMON += ["--profile"]
 
@@ -46,7 +44,6 @@ VALUES = {
     "TIME": "2026-01-01T00:00Z",
     "ACTION": "s3:GetObject",
     "PATH": "/api/v1/status",
-    "NODE_TOML": "node.toml",
     "FILE": "FILE",
 }
 # Arguments of the commands whose usage line does not say all that they need.
@@ -150,10 +147,6 @@ def test_every_command_goes_to_the_named_server_and_ends_alike(refusing, tmp_pat
     other_url = f"http://127.0.0.1:{other.getsockname()[1]}"
     write_data_dir(tmp_path / "ferrozone-data", other_url)
     write_data_dir(tmp_path / "named", refusing)
-    out = tmp_path / "cluster"
-    cluster_files("init", out, "--hosts", "127.0.0.2")
-    cluster_files("add", out, "--name", "b", "--host", "127.0.0.3", "--roles", "om,scm")
-    shutil.copy(tmp_path / "cluster/b/cluster.json", tmp_path / "named")
     (tmp_path / "policy").write_text("{}")
 
     url, flags = (refusing, []) if named_by == "variables" else (other_url, ["--data-dir", "named"])
@@ -164,7 +157,7 @@ def test_every_command_goes_to_the_named_server_and_ends_alike(refusing, tmp_pat
 
     def outcome(command):
         file = command.replace(" ", "-") if "backup" in command else "policy"
-        values = {"URL": refusing, "FILE": file, "node.toml": "cluster/b/node.toml"}
+        values = {"URL": refusing, "FILE": file}
         words = [values.get(word, word) for word in arguments_of(command)]
         done = subprocess.run(
             [servers.binary(), *command.split(), *words, *flags, "--json"],

@@ -6,16 +6,17 @@ import pathlib
 import resource
 import shutil
 import socket
+import ssl
 import subprocess
 import tempfile
 import threading
 import urllib.error
 import urllib.request
-import uuid
 
 import pytest
 
 from harness import server as servers
+from harness.cluster import ALL_ROLES, Node
 
 pytestmark = pytest.mark.skipif(
     servers.is_cluster(), reason="the checks do not depend on the cluster under test"
@@ -72,19 +73,6 @@ def preload(tmp_path):
         return {"LD_PRELOAD": str(tmp_path / "instead.so")}
 
     return preload
-
-
-def node(*peers, more=""):
-    """A gateway whose meta nodes have these ports."""
-    meta = "".join(
-        f'[[meta]]\nname = "m{n}"\nraft_id = {n}\naddress = "127.0.0.1:{port}"\n'
-        f'incarnation = "{uuid.uuid4()}"\n'
-        for n, port in enumerate(peers, 1)
-    )
-    return (
-        f'{more}\n[node]\nname = "g"\nroles = ["gateway"]\n[internal]\naddress = "127.0.0.1:9"\n'
-        f"{meta}"
-    )
 
 
 class Proxy:
@@ -220,14 +208,27 @@ def test_nodes_that_are_silent_or_live_in_another_time(doctor, tmp_path):
         def log_message(self, *words):
             pass
 
+    node = Node(tmp_path / "node", ALL_ROLES)
+    node.start().kill()
+    file = node.data / "cluster-node.json"
+    record = json.loads(file.read_text())
+    (tmp_path / "own.pem").write_text("".join(record["own"]))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "own.pem")
+
     with (
         http.server.ThreadingHTTPServer(("127.0.0.1", 0), Late) as late,
         socket.create_server(("127.0.0.1", 0)) as closed,
     ):
+        late.socket = tls.wrap_socket(late.socket, server_side=True)
         threading.Thread(target=late.serve_forever, daemon=True).start()
         port = closed.getsockname()[1]
         closed.close()
-        found = doctor(config=node(late.server_port, port))
+
+        # The node remembers these two as the other voters.
+        record["voters"] = {f"127.0.0.1:{late.server_port}": "m1", f"127.0.0.1:{port}": "m2"}
+        file.write_text(json.dumps(record))
+        found = doctor(*node.operated_by())
         late.shutdown()
     assert "s behind this machine's" in found["node m1"] and "no answer" in found["node m2"]
 

@@ -6,11 +6,12 @@ import time
 import pytest
 
 from harness.admin import admin, is_healthy, problems, run
+from harness.cluster import GATEWAY
 from harness.disk_set import DEADLINE_S, ferrozone
 from harness.iam import Caller, allow
 from harness.metrics import scrape, values
 from harness.minio import Mc
-from harness.om_groups import GATEWAY, GroupedStore
+from harness.om_groups import GroupedStore
 from harness.server import Server
 from harness.waiting import wait_until
 

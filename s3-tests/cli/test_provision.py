@@ -10,7 +10,7 @@ import pytest
 from harness import server as servers
 from harness.admin import admin
 from harness.authority import Authority
-from harness.cluster import START_DEADLINE_S, Cluster
+from harness.cluster import GATEWAY, VOTER, Cluster
 from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, deny, document, outcome, with_alt
 from harness.waiting import wait_until
 
@@ -525,21 +525,10 @@ def test_gateways_that_start_together_apply_the_same_file(tmp_path):
     file = tmp_path / "store.toml"
     file.write_text(EXAMPLE + "".join(user_with_key(f"u{n}", f"key{n}") for n in range(5)))
     (tmp_path / "secret").write_text(OTHER_SECRET)
-    cluster = Cluster(tmp_path / "cluster", roles=["meta"] + ["datanode"] * 3 + ["gateway"] * 3)
-    try:
-        for node in cluster.nodes:
-            variables = {"FERROZONE_PROVISION": str(file), "CI_SECRET": SECRET}
-            cluster.launch_node(node, variables if node.role == "gateway" else {})
-        wait_until(
-            "the start",
-            lambda: all(it.is_ready() or not it.is_alive() for it in cluster.nodes),
-            START_DEADLINE_S,
-        )
-        assert cluster.is_alive(), cluster.log()[-3000:]
+    with Cluster(tmp_path / "cluster", roles=[VOTER, GATEWAY]) as cluster:
+        cluster.join(3, GATEWAY, {"FERROZONE_PROVISION": str(file), "CI_SECRET": SECRET})
         assert Caller(cluster, "key4", OTHER_SECRET).arn.endswith("/u4")
         assert Caller(cluster, "ci-1", SECRET).writes("builds", "nightly/1") == OK
-    finally:
-        cluster.end()
 
 
 def test_a_schedule_of_snapshots_is_removed_only_by_false(make_store):

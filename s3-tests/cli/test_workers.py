@@ -8,7 +8,7 @@ import pytest
 
 from harness.admin import admin, problems, run
 from harness.clients import client_of, fresh_name
-from harness.cluster import Cluster
+from harness.cluster import DATANODE, GATEWAY, SOLE_VOTER, VOTER, Cluster
 from harness.waiting import wait_until
 
 QUICK_DELETION = {"om": {"delete_grace": "100ms", "deletion_interval": "100ms"}}
@@ -113,7 +113,7 @@ def test_a_pause_stops_deletion_and_survives_a_crash(make_server):
             return re.search(rb"ferrozone_meta_deletion_backlog_blocks [1-9]", response.read())
 
     # In a cluster, only OM's leader has this metric.
-    urls = [f"http://{node.admin}" for node in getattr(server, "nodes", [])] or [server.admin]
+    urls = [node.admin for node in getattr(server, "nodes", [server])]
     wait_until("the backlog in the metrics", lambda: any(map(has_backlog, urls)), 90)
     resume_deletion(server)
 
@@ -133,31 +133,24 @@ def test_both_ways_to_pause_lifecycle_rules_agree(make_server):
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(request, tmp_path):
+    """Starts nodes with the roles of the parameter, and a gateway."""
     timeouts = {"scm": {"stale_after": "6s", "dead_after": "8s", "repair_delay": "1s"}}
-    roles = ["meta"] * 3 + ["datanode"] * 4 + ["gateway"]
-    cluster = Cluster(tmp_path, {**QUICK_DELETION, **timeouts}, roles=roles)
-    # The tests kill other nodes, so commands go to the gateway.
-    cluster.operated_by = lambda: ["--config", str(cluster.config_file(cluster.nodes[-1]))]
-    try:
-        yield cluster.start()
-    finally:
-        cluster.end()
-
-
-def kill(cluster, name):
-    (node,) = (node for node in cluster.nodes if node.name == name)
-    node.process.kill()
-    node.process.wait(30)
+    roles = [*request.param, GATEWAY]
+    with Cluster(tmp_path, {**QUICK_DELETION, **timeouts}, roles=roles) as cluster:
+        # The tests kill other nodes, so commands go to the gateway.
+        cluster.operated = cluster.gateway
+        yield cluster
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("cluster", [[VOTER] * 3], indirect=True)
 def test_a_pause_survives_the_death_of_the_leader(cluster):
     admin(cluster, "workers", "pause", "deletion")
     free_a_block(cluster)
     leader = wait_for(cluster, "deletion", "paused")["node"]
 
-    kill(cluster, leader)
+    cluster.named(leader).kill()
     wait_until(
         "the dead leader's report to expire",
         lambda: all(
@@ -171,6 +164,7 @@ def test_a_pause_survives_the_death_of_the_leader(cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("cluster", [[SOLE_VOTER, *[DATANODE] * 4]], indirect=True)
 def test_paused_repair_copies_nothing_and_a_dead_node_is_unknown(cluster):
     # With shards on all four datanodes, none would be left to rebuild on.
     admin(cluster, "coding", "set", "off")
@@ -178,7 +172,7 @@ def test_paused_repair_copies_nothing_and_a_dead_node_is_unknown(cluster):
     free_a_block(cluster)
     holder = next(each["node"] for each in status(cluster)["datanodes"] if each["containers"])
 
-    kill(cluster, holder)
+    cluster.named(holder).kill()
     assert wait_for(cluster, "heartbeat", "unknown")["node"] == holder
     wait_until("a lost replica", lambda: status(cluster)["repair"]["under_replicated"], 60)
     for _ in range(3):

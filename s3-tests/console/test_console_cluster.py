@@ -26,10 +26,8 @@ WIDTHS = [1440, 390]
 
 @pytest.fixture
 def cluster(tmp_path):
-    cluster = Cluster(tmp_path / "cluster", {"console": {"address": "127.0.0.1:0"}})
-    cluster.start()
-    yield cluster
-    cluster.end()
+    with Cluster(tmp_path / "cluster") as cluster:
+        yield cluster
     shutil.rmtree(cluster.data)
 
 
@@ -123,14 +121,13 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
 
     page.find("[aria-label='Files to upload']").send_keys(str(film))
     node = cluster.of_role("datanode")[0]
-    node.process.kill()
-    node.process.wait(30)
+    node.kill()
     page.sees(f"Uploaded {FILES + 1:,} files")
     page.open("cluster")
     page.sees("1 of 3 datanodes does not answer.")
     assert body_of(s3, bucket, film.name) == film.read_bytes()
 
-    cluster.launch_node(node)
+    node.launch()
     page.sees("All datanodes answer.")
     page.sees("All have their replicas.")
 

@@ -16,7 +16,7 @@ import pytest
 
 from harness.authority import Authority
 from harness.clients import body_of, client_of, pattern
-from harness.cluster import Cluster
+from harness.cluster import ALL_ROLES, Cluster
 from harness.disks import small_disk
 from harness.metrics import Prometheus, running_prometheus, scrape, values
 from harness.ports import free_ports
@@ -190,6 +190,10 @@ def test_the_commands_of_the_manual(tmp_path):
         prometheus.query(requests)
 
 
+def instance_of(node):
+    return node.admin.removeprefix("http://")
+
+
 def configure_prometheus(directory, cluster):
     """Copies the shipped files. Only the targets and the durations change."""
     directory.mkdir()
@@ -198,9 +202,7 @@ def configure_prometheus(directory, cluster):
     (directory / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", rules))
 
     config = (SHIPPED / "prometheus.yml").read_text()
-    config = config.replace(
-        '["127.0.0.1:9001"]', json.dumps([node.admin for node in cluster.nodes])
-    )
+    config = config.replace('["127.0.0.1:9001"]', json.dumps(list(map(instance_of, cluster.nodes))))
     config = config.replace("evaluation_interval: 15s", "evaluation_interval: 2s")
     (directory / "prometheus.yml").write_text(config.replace("15s", "10s"))
     return directory
@@ -244,7 +246,7 @@ def check_dashboard(prometheus, s3):
         pytest.fail(f"no data for {[key for key in queries if not has_data(key)]}")
     print(f"{len(queries)} queries of the dashboard return data")
 
-    # Three meta nodes report these, and the dashboard must count them once.
+    # Three voters report these, and the dashboard must count them once.
     for key, expected in [
         (("Objects", "A"), [1]),
         (("Stored", "A"), [MIB]),
@@ -273,10 +275,11 @@ def fill_with_a_file(file):
 
 @pytest.fixture
 def cluster(tmp_path):
-    """A cluster whose nodes each have a small disk."""
+    """A cluster whose nodes each have a small disk for objects, and one for metadata."""
     files = Authority(tmp_path)
     console = {"address": "127.0.0.1:0", "certificate": str(files.certificate)}
     config = {
+        "metadata_dirs": ["meta"],
         "admin": {"metrics_token": TOKEN},
         "console": {**console, "key": str(files.key)},
         "datanode": {"reserve": "4MiB", "heartbeat_interval": "500ms"},
@@ -284,13 +287,11 @@ def cluster(tmp_path):
         "scm": {"container_size": "64MiB"},
         "om": {"deletion_interval": "1s"},
     }
-    roles = ["meta"] * 3 + ["datanode"] * 3 + ["gateway"]
-    cluster = Cluster(tmp_path / "nodes", merged(SMALL_SIZES, config), roles=roles)
-    cluster.data.mkdir()
+    cluster = Cluster(tmp_path / "nodes", merged(SMALL_SIZES, config), roles=[ALL_ROLES] * 3)
     with contextlib.ExitStack() as stack:
         for node in cluster.nodes:
-            size = (512 if node.role == "meta" else 192) * MIB
-            stack.enter_context(small_disk(cluster.data / node.name, size))
+            stack.enter_context(small_disk(node.data, 192 * MIB))
+            stack.enter_context(small_disk(node.directory / "meta", 512 * MIB))
         stack.callback(cluster.end)
         yield cluster.start()
 
@@ -299,7 +300,7 @@ def cluster(tmp_path):
 def test_prometheus_fires_for_full_disks_and_lost_nodes(cluster, tmp_path):
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="box")
-    metas, datanodes = cluster.of_role("meta"), cluster.of_role("datanode")
+    first, second, third = cluster.nodes
 
     with running_prometheus(configure_prometheus(tmp_path / "prometheus", cluster)) as prometheus:
 
@@ -308,6 +309,8 @@ def test_prometheus_fires_for_full_disks_and_lost_nodes(cluster, tmp_path):
 
             def fires():
                 found = [labels.get(label) for labels in prometheus.firing(f"Ferrozone{alert}")]
+                # A disk of a node with several is called NODE:/PATH.
+                found = [value and value.split(":/")[0] for value in found]
                 return sorted(found) == (sorted(expected) or [None])
 
             wait_for(f"Ferrozone{alert} for {expected}", fires)
@@ -318,7 +321,7 @@ def test_prometheus_fires_for_full_disks_and_lost_nodes(cluster, tmp_path):
         print("no alert fires or is pending")
 
         fill_with_objects(s3)
-        expect("DiskFull", "datanode", *(node.name for node in datanodes))
+        expect("DiskFull", "datanode", *(node.name for node in cluster.nodes))
         expect("OutOfSpace")
         expect("StatusCritical")
 
@@ -328,23 +331,22 @@ def test_prometheus_fires_for_full_disks_and_lost_nodes(cluster, tmp_path):
         wait_for("the end of the alerts", lambda: not prometheus.query(about_space))
         print("the alerts end when objects are deleted")
 
-        fill_with_a_file(cluster.data / metas[2].name / "filler")
+        fill_with_a_file(third.directory / "meta/filler")
         s3.put_object(Bucket="box", Key="small", Body=b"x")
-        expect("MetadataDiskFull", "voter", metas[2].name, metas[2].name)
-        (cluster.data / metas[2].name / "filler").unlink()
+        expect("MetadataDiskFull", "voter", third.name, third.name)
+        (third.directory / "meta/filler").unlink()
 
-        for node in (datanodes[0], metas[0]):
-            node.process.kill()
-        expect("NodeDown", "instance", datanodes[0].admin, metas[0].admin)
-        expect("DatanodeDown", "datanode", datanodes[0].name)
-        expect("VoterDown", "voter", metas[0].name, metas[0].name)
+        first.kill()
+        expect("NodeDown", "instance", instance_of(first))
+        expect("DatanodeDown", "datanode", first.name)
+        expect("VoterDown", "voter", first.name, first.name)
         expect("RedundancyReduced")
 
-        # The last meta node still answers, and serves nothing that only a leader knows.
-        metas[1].process.kill()
+        # The last voter still answers, and serves nothing that only a leader knows.
+        second.kill()
         expect("NoLeader", "group", "om", "scm")
         expect("StatusCritical")
-        text = scrape(f"http://{metas[2].admin}", TOKEN)
+        text = scrape(third.admin, TOKEN)
         assert values(text, "ferrozone_bucket_metrics_complete") == [0]
         for name in ("datanode_up", "disk_full", "objects", "bucket_objects", "failure_tolerated"):
             assert values(text, f"ferrozone_{name}") == []

@@ -3,16 +3,14 @@
 import contextlib
 import http.client
 import itertools
-import json
 import random
 import threading
 import time
 
 import pytest
 
-from harness.admin import admin
 from harness.clients import pattern, put
-from harness.cluster import Cluster
+from harness.cluster import Cluster, kill_together, start_together
 from harness.iam import Caller, allow, document, s3_arn
 from harness.ports import free_ports
 from harness.replicas import contents, listing, replicate, versioned_bucket
@@ -56,14 +54,6 @@ class Load:
         wait_until(f"{count} more writes", lambda: len(self.done) >= goal, 120 + count / 20)
 
 
-def leader_of(cluster):
-    info = json.loads(admin(cluster, "om", "members", "--json"))
-    (name,) = (
-        it["member"]["node"] for it in info["members"] if it["member"]["raft_id"] == info["raft_id"]
-    )
-    return next(node for node in cluster.nodes if node.name == name)
-
-
 @pytest.mark.timeout(300 + WRITES // 20)
 def test_no_event_is_missing_or_invented_while_gateways_and_leaders_die(tmp_path, make_webhook):
     with contextlib.ExitStack() as stack:
@@ -83,7 +73,7 @@ def test_no_event_is_missing_or_invented_while_gateways_and_leaders_die(tmp_path
         def write(number):
             connection = getattr(own, "connection", None)
             connection = connection or http.client.HTTPConnection(
-                random.choice(gateways).s3, timeout=60
+                *random.choice(gateways).address, timeout=60
             )
             own.connection, key = None, f"k{random.randrange(WRITES // 8)}"
             connection.request("PUT" if number % 5 else "DELETE", f"/{bucket}/{key}", b"")
@@ -96,13 +86,9 @@ def test_no_event_is_missing_or_invented_while_gateways_and_leaders_die(tmp_path
             for kill in range(KILLS):
                 load.wait_for_more(WRITES // KILLS)
                 # One of the two gateways delivers.
-                victims = [[gateways[0]], [leader_of(cluster)], [gateways[1]], gateways][kill % 4]
-                for node in victims:
-                    node.process.kill()
-                    node.process.wait()
-                for node in victims:
-                    cluster.launch_node(node)
-                    wait_until(f"{node.name} to be ready", node.is_ready, 120)
+                victims = [[gateways[0]], [cluster.om_leader()], [gateways[1]], gateways][kill % 4]
+                kill_together(victims)
+                start_together(victims)
         state = target.wait_until_idle(120 + WRITES // 100)
         stored = {(it["Key"], it["VersionId"]) for part in listing(s3, bucket) for it in part}
 

@@ -1,19 +1,16 @@
-"""One data disk with metadata elsewhere, nodes without a data disk, and linked directories."""
+"""One data disk with metadata elsewhere, the directories of nodes, and linked directories."""
 
 import pathlib
 import shutil
 import tempfile
-import types
 
 import pytest
 
 from faults.test_disk_set import fill
 from harness.admin import admin, problems
 from harness.clients import client_of, pattern
-from harness.cluster import cluster_files
 from harness.disk_set import DEADLINE_S, QUICK_REPAIR, check, ferrozone, unmounted
 from harness.metrics import scrape, values
-from harness.ports import free_ports
 from harness.server import SMALL_SIZES, merged
 from harness.waiting import wait_until
 
@@ -121,60 +118,36 @@ def test_an_only_data_disk_that_was_replaced_can_come_back(make_disk_server, tmp
     check(server.start(), bodies | new)
 
 
-def start_cluster(nodes, *words, settings=""):
-    """Starts three nodes, and returns the first of each one's ports."""
-    ports = free_ports(3)
-    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    cluster_files("init", nodes.out, "--hosts", hosts, *words)
-    names = [f"127.0.0.1-{port + 2}" for port in ports]
-    for file in map(nodes.file, names):
-        file.write_text(settings + file.read_text())
-    nodes.start(*names)
-    return ports
-
-
 @pytest.mark.slow
-def test_a_node_reads_its_own_replica(nodes):
-    ports = start_cluster(nodes)
-    nodes.wait_for_one_voter_each()
-    gateways = [types.SimpleNamespace(endpoint=f"http://127.0.0.1:{port}") for port in ports]
-    bodies = fill(gateways[0]) | {"long": pattern(9 << 20)}
-    client_of(gateways[0]).put_object(Bucket="box", Key="long", Body=bodies["long"])
+def test_a_node_reads_its_own_replica(make_three_nodes):
+    cluster = make_three_nodes().start()
+    cluster.wait_for_redundancy()
+    bodies = fill(cluster) | {"long": pattern(9 << 20)}
+    client_of(cluster).put_object(Bucket="box", Key="long", Body=bodies["long"])
 
     def read_bytes():
-        texts = [scrape(f"http://127.0.0.1:{port + 1}") for port in ports]
+        texts = [scrape(node.admin) for node in cluster.nodes]
         return [sum(values(text, "ferrozone_datanode_block_read_bytes_total")) for text in texts]
 
     expected = read_bytes()
-    for at, gateway in enumerate(gateways):
-        check(gateway, bodies)
+    for at, node in enumerate(cluster.nodes):
+        check(node, bodies)
         expected[at] += sum(map(len, bodies.values()))
         assert read_bytes() == expected
 
 
 @pytest.mark.slow
-def test_a_node_without_a_data_disk_replaces_its_voter(nodes):
-    (datanode,) = free_ports(1)
-    words = ["--datanodes", f"127.0.0.1:{datanode + 2}"]
-    start_cluster(nodes, *words, settings='metadata_dirs = ["ssd1", "ssd2"]\n')
-    home = nodes.out / nodes.asked
-    assert (home / "ssd1/om").exists() and not list(home.glob("*/disk1"))
+def test_a_node_replaces_its_voters_in_another_metadata_directory(make_three_nodes):
+    config = merged(QUICK_REPAIR, {"metadata_dirs": ["ssd1", "ssd2"]})
+    cluster = make_three_nodes(config=config).start()
+    home = cluster.nodes[1].directory
+    replicas = lambda name: list(home.glob(f"{name}/[os][mc]*/state.redb"))
+    lost, spare = sorted(["ssd1", "ssd2"], key=lambda name: not replicas(name))
+    assert len(replicas(lost)) == 2 and not replicas("data") and not list(home.glob("ssd?/disk1"))
 
-    shutil.rmtree((home / "ssd1").rename(home / "gone"))
-
-    def has_new_voters():
-        groups = [nodes.status()[name] or {"members": []} for name in ("om_group", "scm_group")]
-        active = [[m["is_active"] and m["role"] for m in group["members"]] for group in groups]
-        return len(list(home.glob("ssd2/[os][mc]*"))) == 2 and active == [["voter"] * 3] * 2
-
-    wait_until("the new voters", has_new_voters, DEADLINE_S)
-
-    # It does not leave its voters behind for another directory.
-    voter = next(nodes.out.glob("*/ssd1/om"))
-    text = nodes.file(nodes.asked).read_text().replace('["ssd1", "ssd2"]', '["new"]')
-    (home / "other.toml").write_text(text.replace('"data"', f'"{voter.parent}"'))
-    refused = ferrozone("server", "--config", home / "other.toml")
-    assert refused.returncode == 78 and "holds this node's metadata" in refused.stderr
+    shutil.rmtree((home / lost).rename(home / "gone"))
+    wait_until("the new voters", lambda: len(replicas(spare)) == 2, DEADLINE_S)
+    cluster.wait_for_voters(cluster.nodes)
 
 
 def test_the_parts_of_a_store_can_be_links_to_another_disk(make_server):

@@ -9,14 +9,12 @@ import random
 import shutil
 import signal
 import subprocess
-import types
 
 import botocore.exceptions
 import pytest
 
 from harness.admin import admin, problems
 from harness.clients import client_of, pattern
-from harness.cluster import cluster_files
 from harness.disk_set import (
     DEADLINE_S,
     QUICK_REPAIR,
@@ -30,8 +28,7 @@ from harness.disk_set import (
 )
 from harness.disks import cut_power, mount, mounted_disks, remount, signal_disk
 from harness.iam import OK, outcome
-from harness.ports import free_ports
-from harness.server import is_benchmark, merged, repetitions, to_toml
+from harness.server import is_benchmark, merged, repetitions
 from harness.waiting import wait_until
 
 
@@ -168,7 +165,9 @@ def test_one_disk_grows_to_four_and_can_then_be_lost(make_disk_server):
 
 
 @pytest.mark.parametrize("disks", [1, 4, pytest.param(5, marks=pytest.mark.slow)])
-def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, nodes, disks):
+def test_a_server_grows_to_a_cluster_and_can_then_be_lost(
+    make_disk_server, make_three_nodes, disks
+):
     server, bodies, versions = versioned_plain_server(make_disk_server)
     (first,) = server.disks
     if disks > 1:
@@ -178,82 +177,72 @@ def test_a_server_grows_to_a_cluster_and_can_then_be_lost(make_disk_server, node
         versions = versions_of(server)
         server.stop()
 
-    def start(name, port, directories, *words):
-        s3, admin_address, internal = (f"127.0.0.1:{port + offset}" for offset in range(3))
-        config = {
-            "disks": list(map(str, directories)),
-            "node": {"name": name},
-            "s3": {"address": s3},
-            "admin": {"address": admin_address},
-            "console": {"address": "127.0.0.1:0"},
-        }
-        nodes.file(name).parent.mkdir(parents=True)
-        nodes.file(name).write_text(to_toml(config))
-        nodes.start(name, words=["--advertise", internal, *words])
+    # The new nodes have as many disks as the first, which gets those of the server.
+    cluster = make_three_nodes(disks)
+    a, b, c = cluster.nodes
+    for node in cluster.nodes:
+        del node.environment["FERROZONE_PEERS"], node.environment["FERROZONE_JOIN"]
+    paths = [json.dumps(list(map(str, it.disks))) for it in (a, server)]
+    a.config_path.write_text(a.config_path.read_text().replace(*paths))
 
-    ports = free_ports(3)
-    start("a", ports[0], server.disks)
-    assert max(nodes.member_counts()) == {1: 1, 4: 3, 5: 5}[disks]
+    a.start()
+    members = [cluster.ask(group, "members")["members"] for group in ("om", "scm")]
+    assert max(map(len, members)) == {1: 1, 4: 3, 5: 5}[disks]
+    for node in (b, c):
+        node.start(cluster.token())
+    cluster.wait_for_redundancy()
 
-    # The new nodes have as many disks as the first.
-    token = json.loads(ferrozone("cluster", "token", "--json", *nodes.operated_by()).stdout)
-    for name, port in zip("bc", ports[1:]):
-        start(name, port, [disk.name for disk in server.disks], "--join", token["token"])
-    nodes.wait_for_one_voter_each()
-
-    nodes.kill("a")
+    a.kill()
     for disk in server.disks:
         shutil.rmtree(disk)
-    server.endpoint = f"http://127.0.0.1:{ports[1]}"
-    check(server, bodies)
-    assert versions_of(server) == versions
-    check(server, fill(server))
+    check(b, bodies)
+    assert versions_of(b) == versions
+    check(b, fill(b))
 
 
-def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(nodes):
-    ports = free_ports(3)
-    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    cluster_files("init", nodes.out, "--hosts", hosts, "--data-dir", "d{1...3}", "--tls")
-    a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
-    gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
-
-    nodes.start(a, b, c)
-    nodes.wait_for_one_voter_each()
+def test_a_node_of_a_cluster_replaces_the_voter_of_a_lost_disk(make_three_nodes):
+    cluster = make_three_nodes(disks=3).start()
+    a, b, c = cluster.nodes
+    cluster.wait_for_redundancy()
     # Shards would have no spare disk to be rebuilt on.
-    admin(nodes, "coding", "set", "off")
-    bodies = fill(gateway)
+    admin(cluster, "coding", "set", "off")
+    bodies = fill(cluster)
+
+    def om_replicas(node):
+        return {file.parent for file in node.directory.glob("d?/om*/state.redb")}
+
+    def wait_for_new_voter(node, old):
+        wait_until("a new voter", lambda: om_replicas(node) - {old}, DEADLINE_S)
+        cluster.wait_for_redundancy()
 
     # One node loses the disk with its voters while it runs, and another while it is stopped.
-    shutil.rmtree((nodes.out / a / "d1").rename(nodes.out / "gone"))
-    wait_until("a new voter", lambda: list((nodes.out / a).glob("d*/om.*")), DEADLINE_S)
-    nodes.wait_for_one_voter_each()
-    nodes.kill(b)
-    shutil.rmtree(nodes.out / b / "d1")
-    nodes.start(b)
-    wait_until("a new voter", lambda: list((nodes.out / b).glob("d*/om.*")), DEADLINE_S)
-    nodes.wait_for_one_voter_each()
+    [old] = om_replicas(a)
+    shutil.rmtree(old.parent.rename(a.directory / "gone"))
+    wait_for_new_voter(a, old)
+    [old] = om_replicas(b)
+    b.kill()
+    shutil.rmtree(old.parent)
+    wait_for_new_voter(b.start(), old)
 
     # Every node knows the disks of the others.
-    nodes.asked = c
-    unused = lambda: {disk["path"].split(":")[0] for disk in nodes.status()["disk_set"]["unused"]}
-    wait_until("the unused disks of both", lambda: unused() == {a, b}, DEADLINE_S)
-    assert len(nodes.status()["disk_set"]["on_one_device"]) == 3
-    nodes.asked = b
+    cluster.operated = c
+    unused = lambda: {disk["path"].split(":")[0] for disk in cluster.status()["disk_set"]["unused"]}
+    wait_until("the unused disks of both", lambda: unused() == {a.name, b.name}, DEADLINE_S)
+    assert len(cluster.status()["disk_set"]["on_one_device"]) == 3
+    cluster.operated = b
 
     # The two new voters are a majority.
-    nodes.kill(c)
-    check(gateway, bodies := bodies | fill(gateway))
+    [old] = om_replicas(c)
+    c.kill()
+    check(a, bodies := bodies | fill(a))
 
     # A node that has lost all its disks gets a voter with a new raft id.
-    for disk in (nodes.out / c).glob("d?"):
+    for disk in c.disks:
         shutil.rmtree(disk)
-    nodes.start(c)
-    wait_until("a new voter", lambda: list((nodes.out / c).glob("d*/om.*")), DEADLINE_S)
-    nodes.wait_for_one_voter_each()
-    assert not list((nodes.out / c).glob("d*/om"))
-    nodes.kill(a)
-    gateway.endpoint = f"http://127.0.0.1:{ports[2]}"
-    check(gateway, bodies | fill(gateway))
+    wait_for_new_voter(c.start(), old)
+    assert not old.exists()
+    a.kill()
+    check(c, bodies | fill(c))
 
 
 @pytest.mark.parametrize("lost", [0, 1])

@@ -14,14 +14,12 @@ import random
 import shutil
 import signal
 import struct
-import types
 import urllib.parse
 
 import pytest
 
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of
-from harness.cluster import cluster_files
 from harness.damage import flip, read_outcome
 from harness.disk_set import (
     CLIENT_ERRORS,
@@ -35,7 +33,6 @@ from harness.disk_set import (
     unmounted,
 )
 from harness.disks import cut_power, mounted_disks, remount
-from harness.ports import free_ports
 from harness.server import merged, repetitions
 from harness.waiting import wait_until
 
@@ -446,30 +443,27 @@ def test_a_restore_without_a_disk_discards_only_the_empty_origin(make_disk_serve
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(nodes):
-    ports = free_ports(3)
-    hosts = ",".join(f"127.0.0.1:{port + 2}" for port in ports)
-    cluster_files("init", nodes.out, "--hosts", hosts, "--data-dir", "d{1...4}")
-    a, b, c = (f"127.0.0.1-{port + 2}" for port in ports)
-    gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
-    nodes.start(a, b, c)
-    nodes.wait_for_one_voter_each()
-    wait_until("the code", lambda: ask(nodes, "coding", "status")["code"] == "rs-5-4")
+def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(make_three_nodes):
+    cluster = make_three_nodes(disks=4).start()
+    _, b, c = cluster.nodes
+    cluster.wait_for_redundancy()
+    wait_until("the code", lambda: ask(cluster, "coding", "status")["code"] == "rs-5-4")
 
-    bodies = put_all_kinds(gateway)
-    code_all(nodes, "rs-5-4")
-    [stored] = ask(nodes, "coding", "status")["stored"]
+    bodies = put_all_kinds(cluster)
+    code_all(cluster, "rs-5-4")
+    # The containers that were opened while the nodes joined are replicated, and empty.
+    [stored] = [it for it in ask(cluster, "coding", "status")["stored"] if it["blocks"]]
     assert (stored["data_disk_losses"], stored["disk_losses"], stored["node_losses"]) == (4, 1, 1)
-    admin(nodes, "workers", "pause", "repair")
+    admin(cluster, "workers", "pause", "repair")
 
-    nodes.kill(c)
-    spare = [disk for disk in (nodes.out / b).glob("d?") if not list(disk.glob("om*"))]
+    c.kill()
+    spare = [disk for disk in b.disks if not list(disk.glob("om*"))]
     disk = max(spare, key=lambda disk: len(list(disk.rglob("*.container"))))
-    nodes.kill(b)
+    b.kill()
     shutil.rmtree(disk)
-    nodes.start(b)
-    wait_until("a leader", lambda: read_outcome(client_of(gateway), "key0"), DEADLINE_S)
-    check_with_ranges(gateway, bodies)
+    b.start()
+    wait_until("a leader", lambda: read_outcome(client_of(cluster), "key0"), DEADLINE_S)
+    check_with_ranges(cluster, bodies)
 
 
 @pytest.mark.slow

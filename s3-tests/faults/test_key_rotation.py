@@ -14,7 +14,6 @@ import pytest
 
 from harness.admin import admin
 from harness.clients import body_of
-from harness.cluster import Cluster
 from harness.disk_set import ferrozone, unmounted
 from harness.hosts import DEADLINE_S
 from harness.iam import OK, Caller, allow, outcome
@@ -342,27 +341,6 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
     for secrets in (before, after):
         wait_until("a leader", lambda: outcome(away.root().s3.list_buckets) == OK)
         secrets.check(away)
-
-
-@pytest.mark.slow
-def test_a_cluster_from_files_gets_a_new_key_by_hand(tmp_path):
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start()
-        secrets = Secrets(Caller(cluster))
-        session = secrets.user.session()
-        assert "own steps" in ferrozone("cluster", "rotate-key", *cluster.operated_by()).stderr
-        cluster.stop()
-
-        key = os.urandom(32).hex()
-        for file in tmp_path.rglob("cluster.json"):
-            old = json.loads(file.read_text())
-            file.write_text(json.dumps({**old, "key": key, "former_keys": [old["key"]]}))
-        cluster.start()
-        secrets.check(cluster)
-        assert session.at(cluster).reads(secrets.bucket) == INVALID_TOKEN
-    finally:
-        cluster.end()
 
 
 @pytest.mark.slow

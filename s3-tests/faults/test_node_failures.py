@@ -7,7 +7,6 @@ threads, sockets and signals. To time a failover:
 """
 
 import contextlib
-import functools
 import json
 import pathlib
 import shutil
@@ -19,9 +18,9 @@ import time
 import pytest
 
 from harness import server as servers
-from harness.admin import admin, run
+from harness.admin import admin
 from harness.clients import body_of, client_of, pattern
-from harness.cluster import Cluster, cluster_files
+from harness.cluster import DATANODE, GATEWAY, VOTER, Cluster
 from harness.disk_set import CLIENT_ERRORS, QUICK_REPAIR
 from harness.waiting import wait_until
 
@@ -34,103 +33,60 @@ FAILOVERS = 9
 STALL_MAX_S = 3
 
 
-class Operator:
-    """Runs admin commands through the first gateway, which these tests leave running."""
+def datanodes(cluster):
+    return {it["datanode"]["id"]: it for it in cluster.ask("datanode", "list")}
 
-    def __init__(self, cluster):
-        self.cluster = cluster
 
-    def operated_by(self):
-        return ["--config", str(self.cluster.config_file(self.cluster.of_role("gateway")[0]))]
+def wait_for_all_nodes(cluster):
+    """Waits until the cluster can tolerate the next failure."""
+    cluster.wait_for_voters(cluster.of_role("om"))
+    for node in cluster.of_role("om"):
+        node.wait_until_ready("caught-up")
 
-    def ask(self, *words):
-        """Returns the JSON output of a command. Retries, because an election may be in progress."""
+    are_live = lambda: {it["liveness"] for it in datanodes(cluster).values()} == {"live"}
+    wait_until("live datanodes", are_live, DEADLINE_S, POLL_S)
 
-        def output():
-            done = run(self, *words, "--json")
-            return done.returncode == 0 and done.stdout
 
-        return json.loads(wait_until(" ".join(words), output, DEADLINE_S, POLL_S))
+def wait_for_three_replicas(cluster, without):
+    """Waits until every container with data has three good replicas, none on this datanode."""
 
-    def node(self, name):
-        return next(node for node in self.cluster.nodes if node.name == name)
+    def is_good(replica):
+        state = replica["state"], replica["liveness"], replica["is_unhealthy"]
+        return state == ("valid", "live", False) and replica["datanode"] != without
 
-    def om_leader(self):
-        def leader():
-            members = self.ask("om", "members")["members"]
-            return next((it["member"]["node"] for it in members if it["is_leader"]), None)
+    def is_repaired():
+        items = cluster.ask("get", "/api/v1/containers?max=1000")["items"]
+        used = [it for it in items if any(replica["used_bytes"] for replica in it["replicas"])]
+        counts = [sum(map(is_good, it["replicas"])) for it in used]
+        return counts and min(counts) >= 3
 
-        return self.node(wait_until("a leader of OM", leader, DEADLINE_S, POLL_S))
+    wait_until("three replicas of every container", is_repaired, DEADLINE_S, POLL_S)
 
-    def datanodes(self):
-        return {it["datanode"]["id"]: it for it in self.ask("datanode", "list")}
 
-    def containers(self):
-        """Returns the containers that hold data."""
-        items = self.ask("get", "/api/v1/containers?max=1000")["items"]
-        return [it for it in items if any(replica["used_bytes"] for replica in it["replicas"])]
+def wipe(cluster, node):
+    """Kills a node and deletes its disk. Returns the id of its datanode."""
+    [lost] = (id for id, it in datanodes(cluster).items() if it["node"] == node.name)
+    node.kill()
+    shutil.rmtree(node.data)
+    return lost
 
-    def wait_for_voters(self):
-        """Waits until both groups have exactly the cluster's meta nodes as active voters."""
-        expected = sorted((node.name, "voter", True) for node in self.cluster.of_role("meta"))
 
-        def members(group):
-            return sorted(
-                (it["member"]["node"], it["role"], it["is_leader"] or it["is_active"])
-                for it in self.ask(group, "members")["members"]
-            )
-
-        is_complete = lambda: members("om") == members("scm") == expected
-        wait_until("all voters", is_complete, DEADLINE_S, POLL_S)
-
-    def wait_for_all_nodes(self):
-        """Waits until the cluster can tolerate the next failure."""
-        self.wait_for_voters()
-        for node in self.cluster.of_role("meta"):
-            has_caught_up = functools.partial(servers.is_ready, f"http://{node.admin}", "caught-up")
-            wait_until(f"{node.name} to catch up", has_caught_up, DEADLINE_S)
-
-        are_live = lambda: {it["liveness"] for it in self.datanodes().values()} == {"live"}
-        wait_until("live datanodes", are_live, DEADLINE_S, POLL_S)
-
-    def wait_for_three_replicas(self, without):
-        """Waits until every container has three good replicas, none on the datanode `without`."""
-
-        def is_good(replica):
-            state = replica["state"], replica["liveness"], replica["is_unhealthy"]
-            return state == ("valid", "live", False) and replica["datanode"] != without
-
-        def is_repaired():
-            counts = [sum(map(is_good, it["replicas"])) for it in self.containers()]
-            return counts and min(counts) >= 3
-
-        wait_until("three replicas of every container", is_repaired, DEADLINE_S, POLL_S)
-
-    def restart(self, node):
-        self.cluster.launch_node(node)
-        wait_until(f"{node.name} to be ready", node.is_ready, DEADLINE_S)
+def wait_until_dead(cluster, datanode):
+    is_dead = lambda: datanodes(cluster)[datanode]["liveness"] == "dead"
+    wait_until("the lost datanode to be declared dead", is_dead, DEADLINE_S, POLL_S)
 
 
 @pytest.fixture
 def start_cluster(tmp_path):
-    """Starts a cluster with three meta nodes, and returns it with its operator."""
-    started = []
+    """Starts three voters and these other nodes. Commands go to a gateway."""
+    with contextlib.ExitStack() as stack:
 
-    def start(config=None, datanodes=3, gateways=1):
-        roles = ["meta"] * 3 + ["datanode"] * datanodes + ["gateway"] * gateways
-        cluster = Cluster(tmp_path, config, roles=roles)
-        started.append(cluster.start())
-        return cluster, Operator(cluster)
+        def start(config=None, others=(GATEWAY,)):
+            cluster = Cluster(tmp_path, config, roles=[*[VOTER] * 3, *others])
+            cluster.operated = cluster.gateway
+            return stack.enter_context(cluster)
 
-    yield start
-    for cluster in started:
-        cluster.end()
-
-
-def kill(*nodes):
-    for node in nodes:
-        node.process.kill()
-        node.process.wait()
+        yield start
 
 
 def store(s3, prefix, count, size):
@@ -152,7 +108,7 @@ class CheckedLoad:
             "AWS_ACCESS_KEY_ID": servers.ROOT_ACCESS_KEY,
             "AWS_SECRET_ACCESS_KEY": servers.ROOT_SECRET_KEY,
         }
-        urls = [f"http://{node.s3}" for node in cluster.of_role("gateway")]
+        urls = [node.endpoint for node in cluster.of_role("gateway")]
         self.slowest_s = 0
         self.process = subprocess.Popen(
             [pathlib.Path(servers.binary()).with_name("checked-load"), *urls],
@@ -191,28 +147,28 @@ class CheckedLoad:
 
 @pytest.mark.benchmark
 def test_responses_are_linearizable_while_nodes_fail(start_cluster):
-    cluster, operator = start_cluster({"s3": {"witness": True}}, datanodes=4, gateways=2)
-    first, second, *_ = cluster.of_role("datanode")
+    cluster = start_cluster({"s3": {"witness": True}}, [DATANODE] * 2 + [GATEWAY] * 2)
+    *_, first, second = cluster.of_role("datanode")
 
     with contextlib.closing(CheckedLoad(cluster)) as load:
         assert load.wait_for_requests() == []
 
         # Clients must not notice the absence of one node.
-        for choose in (operator.om_leader, lambda: first):
+        for choose in (cluster.om_leader, lambda: first):
             node = choose()
-            kill(node)
-            assert load.wait_for_requests() == [], f"{node.role} killed"
-            operator.restart(node)
-            operator.wait_for_all_nodes()
+            node.kill()
+            assert load.wait_for_requests() == [], f"{node.name} killed"
+            node.start()
+            wait_for_all_nodes(cluster)
 
         # A paused leader resumes in the belief that it still leads.
-        for choose in (operator.om_leader, lambda: second):
+        for choose in (cluster.om_leader, lambda: second):
             node = choose()
             node.process.send_signal(signal.SIGSTOP)
-            assert load.wait_for_requests() == [], f"{node.role} paused"
+            assert load.wait_for_requests() == [], f"{node.name} paused"
             node.process.send_signal(signal.SIGCONT)
-            assert load.wait_for_requests() == [], f"{node.role} resumed"
-            operator.wait_for_all_nodes()
+            assert load.wait_for_requests() == [], f"{node.name} resumed"
+            wait_for_all_nodes(cluster)
 
         print(f"the slowest request took {load.slowest_s:.1f} s")
         assert load.slowest_s < STALL_MAX_S or not servers.is_benchmark()
@@ -229,7 +185,7 @@ def test_responses_are_linearizable_while_nodes_fail(start_cluster):
 
 @pytest.mark.benchmark
 def test_writes_resume_after_the_leader_is_killed(start_cluster):
-    cluster, operator = start_cluster()
+    cluster = start_cluster()
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="box")
     store(s3, "key", 1, 8)
@@ -240,71 +196,70 @@ def test_writes_resume_after_the_leader_is_killed(start_cluster):
 
     seconds = []
     for _ in range(FAILOVERS):
-        leader = operator.om_leader()
-        kill(leader)
+        leader = cluster.om_leader()
+        leader.kill()
         killed = time.monotonic()
         wait_until("a write after the failover", is_written, DEADLINE_S)
         seconds.append(time.monotonic() - killed)
-        operator.restart(leader)
-        operator.wait_for_voters()
+        leader.start()
+        cluster.wait_for_voters(cluster.of_role("om"))
 
     median = statistics.median(seconds)
     print(f"\nwrites resumed after {median:.2f} s (median), and {max(seconds):.2f} s at worst")
     assert median < STALL_MAX_S or not servers.is_benchmark()
 
 
-def test_a_lost_datanode_is_replaced_and_can_then_serve_everything_alone(start_cluster):
-    cluster, operator = start_cluster(QUICK_REPAIR)
+def test_a_wiped_node_rejoins_and_gets_all_data(start_cluster):
+    cluster = start_cluster(QUICK_REPAIR)
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="box")
     bodies = store(s3, "before", 12, 3 << 20)
 
-    lost_id, lost = next(iter(operator.datanodes().items()))
-    node = operator.node(lost["node"])
-    kill(node)
-    shutil.rmtree(cluster.data / node.name)
+    node, *others = voters = cluster.of_role("om")
+    lost = wipe(cluster, node)
     bodies |= store(s3, "meanwhile", 3, 3 << 20)
 
-    # The same machine returns with empty disks, as a new datanode.
-    operator.restart(node)
-    is_dead = lambda: operator.datanodes()[lost_id]["liveness"] == "dead"
-    wait_until("the lost datanode to be declared dead", is_dead, DEADLINE_S, POLL_S)
-    operator.wait_for_three_replicas(without=lost_id)
-    admin(operator, "datanode", "forget", lost_id)
-    assert len(operator.datanodes()) == 3 and lost_id not in operator.datanodes()
+    # The same machine returns with an empty disk, as a new datanode with new voters.
+    node.start()
+    wait_until_dead(cluster, lost)
+    wait_for_three_replicas(cluster, without=lost)
+    admin(cluster, "datanode", "forget", lost)
+    assert len(datanodes(cluster)) == 3 and lost not in datanodes(cluster)
+    cluster.wait_for_voters(voters)
 
-    # Only the new replicas can serve these reads.
-    kill(*(other for other in cluster.of_role("datanode") if other is not node))
+    # Only the new replicas can serve these reads. One of the others must stay for the quorum.
+    others[0].kill()
+    for file in others[1].data.rglob("*.container"):
+        file.write_bytes(b"")
     check(s3, bodies)
 
 
-def test_a_lost_meta_node_is_replaced_through_a_snapshot(start_cluster):
-    cluster, operator = start_cluster(QUICK_REPAIR)
+def test_a_lost_voter_is_replaced_through_a_snapshot(start_cluster):
+    cluster = start_cluster(QUICK_REPAIR)
     s3 = client_of(cluster)
     s3.create_bucket(Bucket="box")
     bodies = {}
 
     def is_log_truncated():
         bodies.update(store(s3, f"small{len(bodies)}-", 200, 10))
-        return operator.ask("om", "members")["log_first_index"] > 1
+        return cluster.ask("om", "members")["log_first_index"] > 1
 
     wait_until("OM to truncate its log", is_log_truncated, DEADLINE_S)
 
-    node = operator.om_leader()
-    kill(node)
-    shutil.rmtree(cluster.data / node.name)
-    lost, node.name = node.name, "replacement"
-    words = ["--name", node.name, "--host", node.internal, "--roles", "om,scm,admin"]
-    cluster_files("add", cluster.directory / "cluster", *words)
+    lost = cluster.om_leader()
+    others = [node for node in cluster.of_role("om") if node is not lost]
+    datanode = wipe(cluster, lost)
     bodies |= store(s3, "meanwhile", 3, 3 << 20)
+    wait_until("the new leader to truncate its log", is_log_truncated, DEADLINE_S)
 
-    cluster.launch_node(node)
-    for verb, peer in [("add-peer", str(cluster.config_file(node))), ("remove-peer", lost)]:
-        for group in ("scm", "om"):
-            admin(operator, group, verb, peer)
-    operator.wait_for_voters()
+    # These are the steps of the manual.
+    wait_until_dead(cluster, datanode)
+    admin(cluster, "datanode", "forget", lost.name)
+    [replacement] = cluster.join(1, VOTER)
+    cluster.wait_for_voters([*others, replacement])
+    assert "a snapshot is installed" in replacement.log()
 
     # With one of the old nodes down, there is no quorum without the new one.
-    kill(next(other for other in cluster.of_role("meta") if other is not node))
+    others[0].kill()
     bodies |= store(s3, "after", 3, 3 << 20)
     check(s3, bodies)

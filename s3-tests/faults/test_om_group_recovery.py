@@ -9,9 +9,10 @@ import pytest
 
 from harness.admin import admin, problems, run
 from harness.clients import body_of, keys_of, pattern, put
+from harness.cluster import ALL_ROLES, GATEWAY, start_together
 from harness.disk_set import DEADLINE_S
 from harness.iam import OK, Caller, outcome
-from harness.om_groups import ALL_ROLES, GATEWAY, GroupedStore, start_together
+from harness.om_groups import GroupedStore
 from harness.server import SMALL_SIZES, merged
 from harness.waiting import wait_until
 

@@ -8,8 +8,9 @@ import pytest
 
 from harness.admin import admin, run
 from harness.clients import client_of
+from harness.cluster import ALL_ROLES, GATEWAY, names_of, start_together
 from harness.disk_set import DEADLINE_S, ferrozone
-from harness.om_groups import ALL_ROLES, GATEWAY, GroupedStore, names_of, start_together
+from harness.om_groups import GroupedStore
 from harness.server import SMALL_SIZES, binary, merged
 from harness.waiting import wait_until
 

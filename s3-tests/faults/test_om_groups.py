@@ -34,10 +34,7 @@ from harness.targets import Stream, Target, key_of, notify
 from harness.waiting import wait_until
 
 GROUPS = range(3)
-CONFIG = merged(
-    SMALL_SIZES,
-    {"om": {"log_segment": "4MiB", "lifecycle_day": "1s", "lifecycle_day_in_cluster": True}},
-)
+CONFIG = merged(SMALL_SIZES, {"om": {"log_segment": "4MiB", "lifecycle_day": "1s"}})
 NO_BUCKET = (404, "NoSuchBucket")
 TAKEN = (409, "BucketAlreadyExists")
 EXCEEDED = (403, "QuotaExceeded")

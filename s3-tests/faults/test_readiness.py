@@ -4,13 +4,12 @@ import ctypes
 import mmap
 import os
 import pathlib
-import urllib.request
 
 import pytest
 
 from harness.admin import admin
 from harness.clients import client_of
-from harness.cluster import Cluster
+from harness.cluster import Cluster, kill_together
 from harness.disk_set import QUICK_REPAIR, DiskServer, unmounted
 from harness.disks import mounted_disks
 from harness.iam import OK
@@ -22,24 +21,16 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path):
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start()
-        gone = cluster.of_role("meta")[:2]
-        left = [node for node in cluster.nodes if node not in gone]
-        for node in gone:
-            node.process.kill()
-            node.process.wait()
+    with Cluster(tmp_path) as cluster:
+        gone, left = cluster.nodes[:2], cluster.nodes[2:]
+        kill_together(gone)
 
         wait_until("no ready node", lambda: not any(node.is_ready() for node in left))
-        for node in left:
-            urllib.request.urlopen(f"http://{node.admin}/healthz/live").close()
+        assert all(node.is_ready("live") for node in left)
 
         # The other one stays away, and may be the one that a node asks first.
-        cluster.launch_node(gone[0])
+        gone[0].launch()
         wait_until("ready nodes", lambda: all(node.is_ready() for node in left))
-    finally:
-        cluster.end()
 
 
 def test_the_health_check_of_a_container_says_whether_the_node_can_serve(hosts):

@@ -22,7 +22,7 @@ import pytest
 from faults.test_disk import MIB
 from harness.admin import admin, is_healthy, problems
 from harness.clients import pattern
-from harness.cluster import Cluster
+from harness.cluster import ALL_ROLES, Cluster
 from harness.damage import flip
 from harness.disks import small_disk
 from harness.metadata_files import PAGE, checkpoint_index, live_pages, records_before
@@ -255,11 +255,9 @@ def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tm
 @pytest.mark.slow
 def test_a_replica_with_peers_whose_scrub_finds_damage_is_replaced(tmp_path):
     scrubbing = merged(SMALL_SIZES, {"om": {"state_scrub_interval": "6s"}})
-    cluster = Cluster(tmp_path, scrubbing, roles=["meta"] * 3 + ["datanode", "gateway"])
-    try:
-        cluster.start()
-        home = cluster.data / cluster.nodes[1].name
-        state = home / "scm" / "state.redb"
+    with Cluster(tmp_path, scrubbing, roles=[ALL_ROLES] * 3) as cluster:
+        home = cluster.nodes[1].data
+        [state] = home.glob("scm*/state.redb")
 
         # The replica has this page in its cache, so only a scrub reads it again.
         def is_replaced():
@@ -267,13 +265,11 @@ def test_a_replica_with_peers_whose_scrub_finds_damage_is_replaced(tmp_path):
                 for page in live_pages(state):
                     if page.table == "datanode":
                         overwrite(state, page.offset + page.length - 4, b"rot!")
-            return list(home.glob("scm.*")) and not state.exists()
+            return list(home.glob("scm.*/state.redb")) and not state.exists()
 
         wait_until("the new replica", is_replaced, 90)
         wait_until("all is well", lambda: is_healthy(cluster), 90)
         assert cluster.is_alive()
-    finally:
-        cluster.end()
 
 
 def range_in_use(directory, target, draw):

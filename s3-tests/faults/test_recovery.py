@@ -11,16 +11,15 @@ import re
 import shutil
 import signal
 import subprocess
-import types
 
 import pytest
 
-from faults.test_directories import start_cluster
 from faults.test_disk_set import fill
 from faults.test_erasure_coding import SIZES, code_all, put
 from faults.test_restore import stored
 from harness.admin import admin, problems
 from harness.clients import client_of, keys_of, refusal
+from harness.cluster import start_together
 from harness.disk_set import CLIENT_ERRORS, DEADLINE_S, QUICK_REPAIR, Writers, check, ferrozone
 from harness.disks import cut_power, mounted_disks, small_disk
 from harness.iam import Caller
@@ -449,33 +448,30 @@ def test_a_recovery_without_room_changes_nothing(make_disk_server, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_cluster_that_has_lost_two_of_three_nodes_is_recovered(nodes):
-    ports = start_cluster(nodes)
-    nodes.wait_for_one_voter_each()
-    a, b, c = nodes.running
-    gateway = types.SimpleNamespace(endpoint=f"http://127.0.0.1:{ports[0]}")
-    bodies = fill(gateway, **ENCRYPTED)
+def test_a_cluster_that_has_lost_two_of_three_nodes_is_recovered(make_three_nodes):
+    cluster = make_three_nodes().start()
+    cluster.wait_for_redundancy()
+    a, b, c = cluster.nodes
+    bodies = fill(cluster, **ENCRYPTED)
 
-    recover = lambda *words: ferrozone("recover", "--config", nodes.file(a), *words)
-    nodes.kill(a)
-    wait_until("a leader", lambda: "the store serves" in recover("--yes").stderr, DEADLINE_S)
-    nodes.start(a)
-    nodes.wait_for_one_voter_each()
-    nodes.kill(a, b, c)
+    a.kill()
+    wait_until("a leader", lambda: "the store serves" in a.recover("--yes").stderr, DEADLINE_S)
+    a.start()
+    cluster.wait_for_redundancy()
+    cluster.kill()
 
     # One node is wiped, and the other only seems lost.
-    shutil.rmtree(nodes.out / b / "data")
-    assert f"--lost {min(b, c)} --lost {max(b, c)} --yes" in recover("--yes").stderr
-    assert recover("--lost", b, "--lost", c, "--yes", "--open").returncode == 0
-    nodes.start(a)
-    check_all(gateway, bodies)
+    shutil.rmtree(b.data)
+    lost = ["--lost", b.name, "--lost", c.name, "--yes"]
+    assert " ".join(lost) in a.recover("--yes").stderr
+    assert a.recover(*lost, "--open").returncode == 0
+    check_all(a.start(), bodies)
 
-    nodes.start(b, c)
-    nodes.asked = a
-    is_live = lambda node: node["liveness"] == "live"
-    wait_until("all nodes", lambda: sum(map(is_live, nodes.status()["datanodes"])) == 3, DEADLINE_S)
-    assert recover("--confirm").returncode == 0
-    wait_until("three voters", lambda: nodes.member_counts() == [3, 3], DEADLINE_S)
-    assert list((nodes.out / c).glob("data/replaced-*/om"))
-    check_all(gateway, bodies | fill(gateway))
-    assert not json.loads(admin(nodes, "reconcile", "status", "--json"))["hold"]
+    start_together([b, c])
+    live = lambda: sum(it["liveness"] == "live" for it in cluster.status()["datanodes"])
+    wait_until("all nodes", lambda: live() == 3, DEADLINE_S)
+    assert a.recover("--confirm").returncode == 0
+    cluster.wait_for_voters(cluster.nodes)
+    assert list(c.data.glob("replaced-*/om*"))
+    check_all(cluster, bodies | fill(cluster))
+    assert not cluster.ask("reconcile", "status")["hold"]

@@ -14,7 +14,7 @@ import pytest
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, pattern
-from harness.cluster import Cluster
+from harness.cluster import DATANODE, GATEWAY, SOLE_VOTER, Cluster
 from harness.damage import flip, read_outcome
 from harness.server import SMALL_SIZES, merged, repetitions
 from harness.waiting import wait_until
@@ -33,7 +33,7 @@ def make_cluster(tmp_path):
     made = []
 
     def make(datanodes, bodies=BODIES, config=SMALL_SIZES):
-        roles = ["meta"] + ["datanode"] * datanodes + ["gateway"]
+        roles = [SOLE_VOTER, *[DATANODE] * datanodes, GATEWAY]
         cluster = Cluster(tmp_path / "cluster", config, roles=roles)
         made.append(cluster)
         cluster.start()
@@ -73,18 +73,15 @@ def block_of(cluster, key="x"):
 
 
 def valid_nodes(cluster):
-    nodes = {node.name: node for node in cluster.nodes}
     replicas = sorted(block_of(cluster)["replicas"], key=lambda replica: replica["datanode"])
-    return [nodes[replica["node"]] for replica in replicas if replica["state"] == "valid"]
+    return [cluster.named(replica["node"]) for replica in replicas if replica["state"] == "valid"]
 
 
 def location_of(cluster, node, key):
     """Returns the file of the key's container on a node, and where the whole body is in it, or
     -1.
     """
-    (path,) = (cluster.data / node.name).rglob(
-        f"{block_of(cluster, key)['container']:016x}.container"
-    )
+    (path,) = node.data.rglob(f"{block_of(cluster, key)['container']:016x}.container")
     return path, path.read_bytes().rfind(BODIES[key])
 
 
@@ -204,7 +201,7 @@ def test_a_crash_during_a_repair_loses_nothing(make_cluster, step):
     cluster, (a, b, c) = make_cluster(3)
     a.process.terminate()
     a.process.wait(40)
-    cluster.launch_node(a, {"FERROZONE_FAILPOINT": step})
+    a.launch({"FERROZONE_FAILPOINT": step})
     wait_until("the datanode's start", a.is_ready, DEADLINE_S)
 
     # Only the datanode that crashes has the second chunk.
@@ -213,7 +210,7 @@ def test_a_crash_during_a_repair_loses_nothing(make_cluster, step):
         flip(path, at + offset)
     admin(cluster, "scrub", "start")
     a.process.wait(DEADLINE_S)
-    cluster.launch_node(a)
+    a.launch()
     wait_repaired(cluster)
 
 
@@ -251,15 +248,14 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
     # Each datanode dies at its first repair, before or after the commit, and is started again.
     def arm(node, kills):
         step = ["datanode_repair_synced", "datanode_repair_committed"][kills // 3 % 2]
-        cluster.launch_node(node, {"FERROZONE_FAILPOINT": step})
+        node.launch({"FERROZONE_FAILPOINT": step})
 
     admin(cluster, "workers", "pause", "repair")
     admin(cluster, "scrub", "start")
     for kills in range(14):
         node = nodes[kills % 3]
         wait_until("the datanode's start", node.is_ready, DEADLINE_S)
-        node.process.kill()
-        node.process.wait(40)
+        node.kill()
         arm(node, kills)
     admin(cluster, "workers", "resume", "repair")
     kills = 14
@@ -271,7 +267,7 @@ def test_one_scrub_repairs_a_thousand_flipped_bytes_across_twenty_kills(make_clu
         assert node.process.returncode == -signal.SIGABRT, "it did not die in a repair"
         # A replica takes two batches, so a datanode's second death can be in its last batch.
         assert kills > 17 or whole_blocks() < 1200, "the kills came too late to test anything"
-        arm(node, kills) if kills < 18 else cluster.launch_node(node)
+        arm(node, kills) if kills < 18 else node.launch()
 
     wait_until("the repair", lambda: whole_blocks() == 1200 and is_healthy(cluster), 3 * DEADLINE_S)
     s3 = client_of(cluster)
@@ -288,7 +284,7 @@ def test_one_damaged_block_in_a_large_container_costs_few_writes(make_cluster):
     config = merged(SMALL_SIZES, {"scm": {"container_size": "2GiB"}})
     cluster, nodes = make_cluster(4, bodies, config)
     name = f"{block_of(cluster)['container']:016x}.container"
-    (path,) = (cluster.data / nodes[0].name).rglob(name)
+    (path,) = nodes[0].data.rglob(name)
     size = path.stat().st_size
     assert size > len(fillers) * len(filler)
     with open(path, "rb") as file:
@@ -361,9 +357,3 @@ def test_three_replicas_are_refused_on_one_datanode(make_server):
         assert done.returncode == 3 and "need three datanodes" in done.stderr, words
     s3.put_object(Bucket="box", Key="x", Body=b"still written")
     assert is_healthy(server)
-
-
-def test_a_single_server_does_not_start_with_three_replicas(make_server):
-    server = make_server({"om": {"replication": "three"}})
-    assert not server.try_start()
-    assert "a single server has one datanode" in server.log()

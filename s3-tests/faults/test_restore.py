@@ -14,7 +14,7 @@ import pytest
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, keys_of, pattern, refusal
-from harness.cluster import Cluster
+from harness.cluster import DATANODE, GATEWAY, SOLE_VOTER, Cluster
 from harness.damage import flip
 from harness.disk_set import CLIENT_ERRORS
 from harness.server import SMALL_SIZES, binary, merged
@@ -365,7 +365,7 @@ def make_cluster(tmp_path):
     made = []
 
     def make(datanodes, config, gateways=1):
-        roles = ["meta"] + ["datanode"] * datanodes + ["gateway"] * gateways
+        roles = [SOLE_VOTER] + [DATANODE] * datanodes + [GATEWAY] * gateways
         made.append(Cluster(tmp_path / "cluster", config, roles=roles))
         return made[-1].start()
 
@@ -385,32 +385,20 @@ def holders(cluster, key, state="valid"):
     return [node for node in cluster.of_role("datanode") if node.name in names]
 
 
-def kill(node):
-    node.process.kill()
-    node.process.wait(30)
-
-
-def start(cluster, node):
-    cluster.launch_node(node)
-    wait_until(f"the start of {node.name}", node.is_ready, DEADLINE_S)
-
-
 def recover_meta(cluster, *words):
-    (meta,) = cluster.of_role("meta")
-    done = ferrozone(
-        "recover", "--config", cluster.config_file(meta), cluster.data / meta.name, *words
-    )
+    done = cluster.nodes[0].recover(*words)
     assert done.returncode == 0, done
 
 
 def restore_cluster(cluster, backup):
-    """Gives the meta node an empty disk and a backup. The other nodes keep running."""
-    (meta,) = cluster.of_role("meta")
-    kill(meta)
-    shutil.rmtree(cluster.data / meta.name)
-    (cluster.data / meta.name).mkdir()
+    """Replaces all metadata of the sole voter with a backup. The other nodes keep running."""
+    meta = cluster.nodes[0]
+    meta.kill()
+    for names in ("om*", "scm*", "backup-*"):
+        for directory in meta.data.glob(names):
+            shutil.rmtree(directory)
     recover_meta(cluster, "--only", backup, "--yes", "--open")
-    start(cluster, meta)
+    meta.start()
 
 
 @pytest.mark.slow
@@ -455,15 +443,15 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     assert all(holders(cluster, key) == staying for key in old)
 
     # A new term shows whether datanodes that keep running obey the restored SCM.
-    (meta,) = cluster.of_role("meta")
+    (meta,) = cluster.of_role("om")
     for _ in range(2):
-        kill(meta)
-        start(cluster, meta)
+        meta.kill()
+        meta.start()
     wait_until("the datanodes", lambda: is_healthy(cluster), DEADLINE_S)
     reconcile(cluster)
 
     absent = staying[-1]
-    kill(absent)
+    absent.kill()
     restore_cluster(cluster, backup)
 
     def is_on(nodes):
@@ -484,15 +472,15 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     assert is_on(staying[:-1]) and stored(cluster.data, late) == set(late)
 
     # The late datanode is adopted too, and each replica serves every key alone.
-    start(cluster, absent)
+    absent.start()
     wait_until("the adoption of the late datanode", lambda: is_on(staying), DEADLINE_S)
     for alone in staying:
         others = [node for node in staying if node is not alone]
         for node in others:
-            kill(node)
+            node.kill()
         check_bodies(cluster, old)
         for node in others:
-            start(cluster, node)
+            node.start()
 
     def has_equal_deletion_numbers(key):
         replicas = block_of(cluster, key)["replicas"]
@@ -514,8 +502,10 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
 @pytest.mark.slow
 def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_cluster):
     config = merged(QUICK_DEATH, {"scm": {"repair_bandwidth": "1MiB"}})
-    cluster = make_cluster(2, config)
+    cluster = make_cluster(1, config)
+    # A second datanode would otherwise raise the default to three replicas.
     admin(cluster, "om", "set-replication", "one")
+    cluster.join(1, DATANODE)
     bodies = put(with_bucket(cluster), ["key"], size=4 << 20)
     (source,) = holders(cluster, "key")
 
@@ -524,14 +514,14 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     backup = cluster.directory / "cluster.backup"
     admin(cluster, "backup", str(backup))
     assert holders(cluster, "key", "copying") == [target], "the backup came too late"
-    wait_until("the move", lambda: not stored(cluster.data / source.name, bodies), DEADLINE_S)
+    wait_until("the move", lambda: not stored(source.data, bodies), DEADLINE_S)
 
     # The only replica stays away until SCM has given up its datanode, and the operator confirms.
-    kill(target)
+    target.kill()
     restore_cluster(cluster, backup)
     wait_until("its death", lambda: problem_about(cluster, f"{target.name} is dead"), DEADLINE_S)
     recover_meta(cluster, "--confirm")
-    start(cluster, target)
+    target.start()
 
     wait_until("the adoption", lambda: holders(cluster, "key") == [target], DEADLINE_S)
     wait_until("all is well", lambda: is_healthy(cluster), DEADLINE_S)
@@ -542,7 +532,7 @@ def wait_for_root_key_checks(cluster):
     """Waits until each gateway has compared its root key with OM's from beginning to end."""
 
     def turns(gateway):
-        with urllib.request.urlopen(f"http://{gateway.admin}/metrics", timeout=10) as metrics:
+        with urllib.request.urlopen(f"{gateway.admin}/metrics", timeout=10) as metrics:
             found = re.search(
                 r'worker_turns_total\{.*"root-key".*\} (\d+)', metrics.read().decode()
             )
@@ -561,9 +551,9 @@ def test_a_root_key_that_was_replaced_does_not_come_back_with_a_backup(make_clus
 
     # The other gateway keeps running with the old key.
     gateway, keys = cluster.of_role("gateway")[0], ("NEWROOTKEY", "new-root-secret-key")
-    kill(gateway)
-    cluster.environment |= dict(zip(("FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD"), keys))
-    start(cluster, gateway)
+    gateway.kill()
+    gateway.environment |= dict(zip(("FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD"), keys))
+    gateway.start()
     wait_for_root_key_checks(cluster)
     restore_cluster(cluster, backup)
 

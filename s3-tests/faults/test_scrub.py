@@ -15,7 +15,7 @@ import pytest
 
 from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, pattern
-from harness.cluster import Cluster
+from harness.cluster import DATANODE, GATEWAY, SOLE_VOTER, VOTER, Cluster
 from harness.damage import find_on_disk, flip, read_outcome
 from harness.raw import Raw
 from harness.server import SMALL_SIZES, merged
@@ -216,13 +216,10 @@ def test_the_lost_file_of_an_open_container_is_noticed(make_server):
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    """Starts three meta nodes and three datanodes, each with a replica of all keys."""
+def cluster(request, tmp_path):
+    """Starts nodes with the roles of the parameter. Three datanodes have a replica of all keys."""
     timeouts = {"scm": {"stale_after": "6s", "dead_after": "15s"}}
-    roles = ["meta"] * 3 + ["datanode"] * 3 + ["gateway"]
-    cluster = Cluster(tmp_path / "cluster", merged(SMALL_SIZES, timeouts), roles=roles)
-    try:
-        cluster.start()
+    with Cluster(tmp_path, merged(SMALL_SIZES, timeouts), roles=request.param) as cluster:
         s3 = store(cluster)
 
         # The first container may have been opened before all datanodes had registered.
@@ -238,26 +235,22 @@ def cluster(tmp_path):
         wait_until("the seal", lambda: block_of(cluster, "torn")["state"] == "Closed", DEADLINE_S)
         wait_until("a healthy cluster", lambda: is_healthy(cluster), DEADLINE_S)
         yield cluster
-    finally:
-        cluster.end()
 
 
 def block_of(cluster, key):
     return json.loads(admin(cluster, "where", f"s3://box/{key}", "--json"))["blocks"][0]
 
 
-def kill(node):
-    node.process.kill()
-    node.process.wait(30)
-
-
 @pytest.mark.slow
+@pytest.mark.parametrize("cluster", [[VOTER] * 3 + [GATEWAY]], indirect=True)
 def test_a_request_outlives_a_datanode_and_the_leader_of_scm(cluster):
-    datanode = cluster.of_role("datanode")[0]
-    kill(datanode)
+    datanode = cluster.of_role("datanode")[-1]
+    datanode.kill()
     request = start_scrub(cluster)
-    admin(cluster, "scm", "transfer-leader")
-    cluster.launch_node(datanode)
+    members = cluster.ask("scm", "members")["members"]
+    followers = [it["member"]["node"] for it in members if not it["is_leader"]]
+    admin(cluster, "scm", "transfer-leader", "--to", min(followers))
+    datanode.launch()
 
     def requests():
         datanodes = json.loads(admin(cluster, "get", "/api/v1/scrub"))["datanodes"]
@@ -269,10 +262,11 @@ def test_a_request_outlives_a_datanode_and_the_leader_of_scm(cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("cluster", [[SOLE_VOTER, *[DATANODE] * 3, GATEWAY]], indirect=True)
 def test_status_while_datanodes_are_away(cluster):
     away, *others = cluster.of_role("datanode")
     admin(cluster, "datanode", "maintenance", away.name, "--wait")
-    kill(away)
+    away.kill()
     wait_until(
         "a warning although the absence is planned",
         lambda: any("does not report" in problem["what"] for problem in problems(cluster)),
@@ -282,7 +276,7 @@ def test_status_while_datanodes_are_away(cluster):
 
     # The only intact copy of a key is on the datanode that is away.
     for path, at in find_on_disk(cluster, BODIES["hurt"][:64]):
-        if away.name not in str(path):
+        if not path.is_relative_to(away.data):
             flip(path, at)
     start_scrub(cluster)
 
@@ -295,12 +289,12 @@ def test_status_while_datanodes_are_away(cluster):
     assert read_outcome(client_of(cluster), "hurt") is None
 
     for node in others:
-        kill(node)
+        node.kill()
     wait_until("all keys", lambda: named(cluster) == ([], sorted(BODIES), []), DEADLINE_S)
     assert "delete" not in advice(cluster)
 
     for node in [away, *others]:
-        cluster.launch_node(node)
+        node.launch()
     s3 = client_of(cluster)
     wait_until("the key", lambda: read_outcome(s3, "hurt") == BODIES["hurt"], DEADLINE_S)
 

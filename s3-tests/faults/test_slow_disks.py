@@ -19,7 +19,7 @@ import pytest
 
 from harness.admin import admin, is_healthy
 from harness.clients import body_of, client_of, pattern, set_versioning
-from harness.cluster import Cluster
+from harness.cluster import DATANODE, GATEWAY, SOLE_VOTER, Cluster
 from harness.disks import cut_power, mounted_disks, signal_disk
 from harness.replicas import replicate, versioned_bucket
 from harness.server import is_benchmark
@@ -45,12 +45,11 @@ class SlowCluster(Cluster):
     """A cluster whose datanodes have a slow disk each."""
 
     def __init__(self, directory, disks, config):
-        super().__init__(directory, config, roles=["meta", *["datanode"] * len(disks), "gateway"])
+        super().__init__(directory, config, roles=[SOLE_VOTER, *[DATANODE] * len(disks), GATEWAY])
         self.datanodes = self.of_role("datanode")
         self.disks = disks
-        self.data.mkdir()
         for node, disk in zip(self.datanodes, self.disks):
-            (self.data / node.name).symlink_to(disk)
+            node.data.symlink_to(disk)
 
     def written_mib(self, number):
         device = self.disks[number].stat().st_dev
@@ -230,7 +229,7 @@ def test_no_block_is_acknowledged_by_one_node_alone(make_cluster):
     check_all(cluster, ["two"])
 
     cluster.datanodes[2].process.kill()
-    cluster.launch_node(cluster.datanodes[1])
+    cluster.datanodes[1].launch()
     wait_until("its start", cluster.datanodes[1].is_ready, DEADLINE_S)
     check_all(cluster, ["two"])
 
@@ -308,7 +307,7 @@ def test_a_new_disk_takes_its_share(make_cluster):
     os.sync()
     before, written_before = cluster.used_percent(), written_mib()
     cluster.nodes.append(cluster.datanodes[4])
-    cluster.launch_node(cluster.datanodes[4])
+    cluster.datanodes[4].launch()
 
     def is_balanced():
         used = cluster.used_percent()

@@ -9,10 +9,9 @@ import subprocess
 import pytest
 
 from harness.clients import client_of
-from harness.cluster import cluster_files
-from harness.disk_set import check, ferrozone
+from harness.cluster import ALL_ROLES, Node
+from harness.disk_set import check
 from harness.disks import small_disk
-from harness.ports import free_ports
 
 BODIES = {"key": b"kept"}
 
@@ -89,19 +88,18 @@ def test_a_start_without_one_disk_keeps_the_note_of_the_others(make_disk_server,
     assert f"nothing is mounted at {places[1]}" in server.refusal()
 
 
-def test_a_node_of_a_cluster_keeps_its_note_beside_its_key(nodes, volumes, tmp_path, state):
-    (port,) = free_ports(1)
-    places = [tmp_path / f"mnt{number}" for number in range(3)]
-    words = ["--hosts", f"127.0.0.1:{port + 2}", "--data-dir", f"{tmp_path}/mnt{{0...2}}/data"]
-    cluster_files("init", nodes.out, *words)
-    (file,) = nodes.out.glob("*/node.toml")
+def test_a_node_of_a_cluster_keeps_its_note_in_the_marker_directory(volumes, tmp_path, state):
+    markers = tmp_path / "markers"
+    node = Node(tmp_path / "node", ALL_ROLES, {"cluster": {"marker_dir": str(markers)}}, disks=3)
+    places = node.disks
     with mounted(volumes, places):
-        nodes.start(file.parent.name)
-        nodes.kill(file.parent.name)
+        node.start().kill()
 
-    refused = ferrozone("server", "--config", file)
-    assert refused.returncode == 78 and f"delete {file.parent}/disks-" in refused.stderr
-    assert not list(state.glob("disks-*"))
+    try:
+        assert not node.try_start() and node.process.returncode == 78
+    finally:
+        node.end()
+    assert f"delete {markers}/disks-" in node.log() and not list(state.glob("disks-*"))
     assert not [path for place in places for path in place.iterdir()]
 
 

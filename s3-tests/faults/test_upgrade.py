@@ -8,24 +8,18 @@ import json
 import os
 import pathlib
 import subprocess
-import sys
 import tarfile
 import threading
-import types
 
-import boto3
-import botocore.config
 import pytest
 
-from harness import server as servers
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of, pattern, put_by_upload, set_versioning
+from harness.cluster import ALL_ROLES, GATEWAY
 from harness.disk_set import ferrozone
 from harness.iam import Caller
 from harness.ports import free_ports
 from harness.server import (
-    ROOT_ACCESS_KEY,
-    ROOT_SECRET_KEY,
     SMALL_SIZES,
     binary,
     merged,
@@ -38,7 +32,6 @@ RELEASES = ["0.4.0"]
 NEWEST_LEVEL = 6
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
-CLUSTER_FILES = pathlib.Path(__file__).parents[2] / "dev/cluster_files.py"
 DEADLINE_S = 120
 # The first index of a log at which voters compare the hashes of their rows.
 HASHED_INDEX = 10_000
@@ -168,85 +161,18 @@ def old_server(make_server, release):
     return server
 
 
-class MixedCluster:
-    """Nodes with all roles, each of which runs the program that it is told."""
+def wait_until_whole(cluster):
+    """Waits as the manual says, until status names nothing but the upgrade itself."""
+    harmless = ("% full", "not finalized", "backup")
 
-    def __init__(self, directory):
-        self.directory, self.out = directory, directory / "cluster"
-        self.ports = dict(zip("abcde", free_ports(5)))
-        self.running = {}
-        self.environment = {
-            "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
-            "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
-            "FERROZONE_OM__LOG_SEGMENT": "64KiB",
-            "FERROZONE_DATANODE__RESERVE": "0",
-        }
-        self.prepare("init", "--hosts", ",".join(map(self.host, "abc")), self.out)
+    def obstacles():
+        found = (problem["what"] for problem in cluster.status()["problems"])
+        return [what for what in found if not any(words in what for words in harmless)]
 
-    def prepare(self, *words):
-        subprocess.run([sys.executable, CLUSTER_FILES, *words], check=True, capture_output=True)
-
-    def host(self, node):
-        return f"127.0.0.1:{self.ports[node] + 2}"
-
-    def name(self, node):
-        return self.host(node).replace(":", "-")
-
-    def file(self, node):
-        return self.out / self.name(node) / "node.toml"
-
-    def operated_by(self):
-        return ["--config", str(self.file("a"))]
-
-    def add(self, node, roles):
-        words = [self.out, "--host", self.host(node), "--name", self.name(node)]
-        self.prepare("add", *words, "--roles", roles)
-
-    def launch(self, node, program):
-        with open(self.directory / f"{node}.log", "ab") as log:
-            words = [program, "server", "--config", self.file(node)]
-            self.running[node] = subprocess.Popen(
-                words, stdout=log, stderr=log, env=self.environment
-            )
-
-    def wait_until_ready(self, node, check="ready"):
-        def is_ready():
-            assert self.running[node].poll() is None, self.log(node)[-2000:]
-            return servers.is_ready(f"http://127.0.0.1:{self.ports[node] + 1}", check)
-
-        wait_until(f"the node {node}", is_ready, DEADLINE_S)
-
-    def stop(self, node):
-        self.running[node].terminate()
-        assert self.running.pop(node).wait(60) == 0
-
-    def wait_until_whole(self):
-        """Waits as the manual says, until status names nothing but the upgrade itself."""
-
-        def is_whole():
-            done = run(self, "status", "--json")
-            found = json.loads(done.stdout)["problems"] if done.returncode == 0 else None
-            harmless = ("% full", "not finalized", "backup")
-            self.problems = found
-            return found is not None and all(any(h in p["what"] for h in harmless) for p in found)
-
-        try:
-            wait_until("a whole cluster", is_whole, DEADLINE_S, pause_s=0.5)
-        except AssertionError as error:
-            raise AssertionError(self.problems) from error
-
-    def log(self, node):
-        return (self.directory / f"{node}.log").read_text(errors="replace")
-
-    def client(self, node):
-        return boto3.client(
-            "s3",
-            endpoint_url=f"http://127.0.0.1:{self.ports[node]}",
-            region_name=servers.REGION,
-            aws_access_key_id=ROOT_ACCESS_KEY,
-            aws_secret_access_key=ROOT_SECRET_KEY,
-            config=botocore.config.Config(retries={"mode": "standard"}),
-        )
+    try:
+        wait_until("a whole cluster", lambda: not obstacles(), DEADLINE_S, pause_s=0.5)
+    except AssertionError as error:
+        raise AssertionError(obstacles()) from error
 
 
 class Load(threading.Thread):
@@ -254,7 +180,9 @@ class Load(threading.Thread):
 
     def __init__(self, cluster):
         super().__init__(daemon=True)
-        self.clients = {node: cluster.client(node) for node in "abc"}
+        self.clients = {
+            node: client_of(node, retries={"mode": "standard"}) for node in cluster.nodes
+        }
         self.avoided, self.is_running = None, True
         self.rounds, self.errors, self.bodies = 0, [], {}
 
@@ -280,37 +208,29 @@ class Load(threading.Thread):
         assert not self.errors
 
 
-@pytest.fixture
-def mixed(tmp_path):
-    cluster = MixedCluster(tmp_path)
-    yield cluster
-    for process in cluster.running.values():
-        process.kill()
-        process.wait()
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_nodes_go_forward_back_and_forward_under_load(mixed):
+def test_nodes_go_forward_back_and_forward_under_load(make_three_nodes):
     old, new = (PREVIOUS, binary()) if PREVIOUS else (binary(), next_binary())
     level = NEWEST_LEVEL if PREVIOUS else NEWEST_LEVEL + 1
-    for node in "abc":
-        mixed.launch(node, old)
-    for node in "abc":
-        mixed.wait_until_ready(node)
-    mixed.client("a").create_bucket(Bucket="load")
+    mixed = make_three_nodes(config={"om": {"log_segment": "64KiB"}, "datanode": {"reserve": "0"}})
+    a, b, c = mixed.nodes
+    for node in mixed.nodes:
+        node.program = old
+    client_of(mixed.start()).create_bucket(Bucket="load")
+    admin(mixed, "coding", "set", "off")
     load = Load(mixed)
     load.start()
 
     def replace(nodes, program):
         for node in nodes:
-            mixed.wait_until_whole()
+            wait_until_whole(mixed)
             load.avoided = node
             load.go_on(2)
-            mixed.stop(node)
+            node.stop()
             load.go_on()
-            mixed.launch(node, program)
-            mixed.wait_until_ready(node, "caught-up")
+            node.program = program
+            node.launch().wait_until_ready("caught-up")
             load.avoided = None
             load.go_on()
 
@@ -320,32 +240,33 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
         return obstacle in done.stderr
 
     # Both programs make the same rows of one log. The voters compare them at regular indices.
-    replace("a", new)
-    applied = lambda: json.loads(admin(mixed, "om", "members", "--json"))["applied_index"]
+    replace([a], new)
+    applied = lambda: mixed.ask("om", "members")["applied_index"]
     assert applied() < HASHED_INDEX
     while applied() <= HASHED_INDEX:
         bench = ["bench", "put", "--sizes", "0", "--connections", "16", "--duration", "5s"]
-        assert ferrozone(*bench, "--config", mixed.file("b")).returncode == 0
+        assert ferrozone(*bench, *b.served_by()).returncode == 0
     load.go_on()
-    mixed.wait_until_whole()
-    assert not [node for node in "abc" if "hold different rows" in mixed.log(node)]
+    wait_until_whole(mixed)
+    assert "hold different rows" not in mixed.log()
     wait_until("a refusal", lambda: refusal_to_finalize("runs an older"))
-    replace("bc", new)
+    replace([b, c], new)
 
-    # A follower with the old program gets a snapshot from a leader with the new one.
-    has_forgotten = lambda: (
-        json.loads(admin(mixed, "om", "members", "--json"))["log_first_index"] > 1
-    )
+    # A follower with the old program gets a snapshot from a leader with the new one. A fourth node
+    # becomes a voter when one of the others is decommissioned.
+    has_forgotten = lambda: mixed.ask("om", "members")["log_first_index"] > 1
     wait_until("a log without its beginning", has_forgotten, DEADLINE_S, pause_s=0.5)
-    mixed.add("d", "om,scm,admin")
-    mixed.launch("d", old)
-    for group in ("scm", "om"):
-        admin(mixed, group, "add-peer", str(mixed.file("d")))
-    assert "a snapshot is installed" in mixed.log("d")
-    wait_until("a refusal", lambda: refusal_to_finalize(f"{mixed.name('d')} runs an older"))
+    d = mixed.new_node(ALL_ROLES)
+    d.program = old
+    d.start(mixed.token())
+    admin(mixed, "datanode", "decommission", c.name, "--wait")
+    mixed.wait_for_voters([a, b, d])
+    admin(mixed, "datanode", "recommission", c.name)
+    assert "a snapshot is installed" in d.log()
+    wait_until("a refusal", lambda: refusal_to_finalize(f"{d.name} runs an older"))
 
-    replace("cba", old)
-    replace("abcd", new)
+    replace([c, b, a], old)
+    replace([a, b, c, d], new)
     assert levels(mixed) == {level - 1}
     wait_until("the advice to finalize", lambda: is_finalization_advised(mixed))
     print(admin(mixed, "upgrade", "status"), admin(mixed, "upgrade", "finalize"))
@@ -353,18 +274,19 @@ def test_nodes_go_forward_back_and_forward_under_load(mixed):
     load.go_on()
 
     # The old program neither starts nor joins now.
-    mixed.stop("d")
-    mixed.launch("d", old)
-    assert mixed.running["d"].wait(60) != 0 and f"has format {level}" in mixed.log("d")
-    mixed.launch("d", new)
-    mixed.add("e", "gateway,admin")
-    mixed.launch("e", old)
-    wait_until("a refusal", lambda: "was upgraded to feature level" in mixed.log("e"), DEADLINE_S)
+    d.stop()
+    d.program = old
+    assert d.launch().process.wait(60) != 0 and f"has format {level}" in d.log()
+    d.program = new
+    d.launch()
+    e = mixed.new_node(GATEWAY)
+    e.program = old
+    assert not e.try_start(mixed.token()) and "is too old for this cluster" in e.log()
 
-    mixed.wait_until_whole()
+    wait_until_whole(mixed)
     load.is_running = False
     load.join()
     assert not load.errors
-    reader = client_of(types.SimpleNamespace(endpoint=f"http://127.0.0.1:{mixed.ports['c']}"))
+    reader = client_of(c)
     assert all(body_of(reader, "load", key) == body for key, body in load.bodies.items())
     print(f"{load.rounds} rounds, {len(load.errors)} errors, {len(load.bodies)} objects read back")

@@ -25,17 +25,14 @@ def client_of(
     config.setdefault("signature_version", "s3v4")
     config.setdefault("connect_timeout", 10)
     config.setdefault("read_timeout", 60)
+    config.setdefault("retries", {"total_max_attempts": 1, "mode": "standard"})
     return boto3.client(
         "s3",
         endpoint_url=server.endpoint,
         region_name=region,
         aws_access_key_id=access_key,
         aws_secret_access_key=secret_key,
-        config=botocore.client.Config(
-            retries={"total_max_attempts": 1, "mode": "standard"},
-            max_pool_connections=32,
-            **config,
-        ),
+        config=botocore.client.Config(max_pool_connections=32, **config),
     )
 
 

@@ -1,6 +1,5 @@
 """One server on several disks, and what tests do to it."""
 
-import collections
 import contextlib
 import itertools
 import json
@@ -182,62 +181,3 @@ class Writers:
 
     def longest_pause(self):
         return max(after - before for before, after in itertools.pairwise(sorted(self.times)))
-
-
-class Nodes:
-    """The nodes of a cluster, each started by hand from its `out/NAME/node.toml`."""
-
-    def __init__(self, out, log_path):
-        self.out, self.log_path, self.running = out, log_path, {}
-
-    def start(self, *names, words=()):
-        for name in names:
-            with open(self.log_path, "ab") as log:
-                command = [binary(), "server", "--config", self.file(name), *words]
-                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
-        self.asked = names[0]
-        is_up = lambda: ferrozone("admin", *self.operated_by(), "om", "show").returncode == 0
-        wait_until(f"the node {self.asked}", is_up, DEADLINE_S)
-
-    def file(self, name):
-        return self.out / name / "node.toml"
-
-    def operated_by(self):
-        return ["--config", str(self.file(self.asked))]
-
-    def kill(self, *names):
-        for process in map(self.running.pop, names):
-            process.kill()
-            process.wait()
-
-    def status(self):
-        return json.loads(admin(self, "status", "--json"))
-
-    def member_counts(self):
-        """Returns the number of members of OM and of SCM."""
-
-        def counts():
-            status = self.status()
-            groups = [status["om_group"], status["scm_group"]]
-            return all(groups) and [len(group["members"]) for group in groups]
-
-        return wait_until("both groups", counts, DEADLINE_S)
-
-    def wait_for_one_voter_each(self):
-        def is_spread():
-            status = self.status()
-            groups = [status["om_group"], status["scm_group"]]
-            members = [member for group in groups if group for member in group["members"]]
-            addresses = [m["member"]["address"] for m in members if m["is_active"]]
-            return (
-                len(members) == 6
-                and all(member["role"] == "voter" for member in members)
-                and list(collections.Counter(addresses).values()) == [2, 2, 2]
-                and status["summary"].startswith(("Any one node may fail", "Some directories"))
-                and not any(self.repair()[kind] for kind in ("under_replicated", "misplaced"))
-            )
-
-        wait_until("a replica of everything on each node", is_spread, DEADLINE_S)
-
-    def repair(self):
-        return json.loads(admin(self, "repair", "--json"))

@@ -6,93 +6,44 @@ stopping one of their groups takes no data away.
 
 import contextlib
 import json
-import pathlib
 import signal
 
-from harness import cluster
 from harness.admin import admin, run
 from harness.clients import client_of, fresh_name
-from harness.disk_set import DEADLINE_S, ferrozone
-from harness.ports import free_ports
-from harness.server import Server, merged
+from harness.cluster import ALL_ROLES, GATEWAY, Cluster, names_of, start_together
+from harness.disk_set import DEADLINE_S
 from harness.waiting import wait_until
 
-GATEWAY = ("gateway", "admin")
-ALL_ROLES = ("om", "scm", "datanode", *GATEWAY)
-
+# A group stops before the gateways of other nodes.
 EXPECTED_WARNINGS = [
-    *cluster.EXPECTED_WARNINGS,
-    (
-        r"an OM group stopped answering|session could not be ended|not there to end the session",
-        "a group stops before the gateways of other nodes",
-    ),
+    r"an OM group stopped answering|session could not be ended|not there to end the session"
 ]
 
 
-class Node(Server):
-    """A node of a joined cluster. It keeps its ports when it starts again."""
-
-    def __init__(self, directory, roles, config, environment):
-        self.name = directory.name
-        config = merged(config or {}, {"node": {"name": self.name, "roles": list(roles)}})
-        super().__init__(directory, config, environment)
-        [self.s3_port] = free_ports(1)
-        self.admin_port = self.s3_port + 1
-        self.environment["FERROZONE_ADVERTISE"] = f"127.0.0.1:{self.s3_port + 2}"
-
-    def wait_until_ready(self):
-        wait_until(f"the readiness of {self.name}", self._ready_or_dead, DEADLINE_S)
-        assert self.is_alive(), f"{self.name} ended at its start:\n{self.log()[-3000:]}"
-
-    def expected_warnings(self):
-        return [*super().expected_warnings(), *EXPECTED_WARNINGS]
-
-
-def start_together(nodes, environment=None):
-    for node in [node.launch(environment) for node in nodes]:
-        node.wait_until_ready()
-
-
-class GroupedStore:
-    """A store whose group N has `sizes[N]` nodes. It runs during a `with` block.
+class GroupedStore(Cluster):
+    """A store whose group N has `sizes[N]` nodes.
 
     `groups[N]` lists the nodes on which group N was founded. Clients and commands use the first
-    node, which also answers for the attributes of a `Server` that are not defined here.
+    node, and all others join it with a token.
     """
 
     def __init__(self, directory, sizes=(1, 1, 1), config=None, environment=None, roles=GATEWAY):
-        self.directory = pathlib.Path(directory)
-        self.sizes, self.roles, self.settings = sizes, roles, (config, environment)
-        self.nodes, self.groups = [], []
-        self.first = self._new_node(ALL_ROLES)
-
-    def __getattr__(self, name):
-        return getattr(self.first, name)
-
-    def __enter__(self):
-        return self.start()
-
-    def __exit__(self, *_):
-        self.end()
-
-    def _new_node(self, roles):
-        # node1 is the default name, which a joined node replaces with its address.
-        directory = self.directory / f"node{len(self.nodes) + 1 if self.nodes else 0}"
-        self.nodes.append(Node(directory, roles, *self.settings))
-        return self.nodes[-1]
+        super().__init__(directory, config, environment, [ALL_ROLES])
+        self.sizes, self.roles, self.groups = sizes, roles, []
+        [self.first] = self.nodes
+        self.data = self.first.data
+        del self.first.environment["FERROZONE_PEERS"], self.first.environment["FERROZONE_JOIN"]
 
     def start(self, environment=None):
         """Starts all nodes and waits until all groups serve. The first start founds them."""
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self.end)
-            start_together(self.nodes, environment)
-            if not self.groups:
-                self._found()
-            self.wait_for_groups()
+            super().start(environment).wait_for_groups()
             on_failure.pop_all()
         return self
 
-    def _found(self):
+    def form(self, environment):
+        start_together(self.nodes, environment)
         self.s3 = client_of(self)
         self.groups.append([self.first, *self.join(self.sizes[0] - 1, ALL_ROLES)])
         has_voters = lambda: [len(it["members"]) for it in self.listed()] == [self.sizes[0]]
@@ -104,11 +55,7 @@ class GroupedStore:
 
     def join(self, count=1, roles=None):
         """Starts further nodes, which have no group yet, and returns them."""
-        made = ferrozone("cluster", "token", "--json", *self.operated_by())
-        assert made.returncode == 0, made.stderr
-        nodes = [self._new_node(roles or self.roles) for _ in range(count)]
-        start_together(nodes, {"FERROZONE_JOIN": json.loads(made.stdout)["token"]})
-        return nodes
+        return super().join(count, roles or self.roles)
 
     def add_group(self, nodes):
         admin(self, "om-group", "add", "--nodes", names_of(nodes))
@@ -176,22 +123,5 @@ class GroupedStore:
         for node in reversed(self.nodes):
             node.stop()
 
-    def end(self):
-        for node in self.nodes:
-            node.end()
-
-    kill = end
-
-    def is_alive(self):
-        return all(node.is_alive() for node in self.nodes)
-
-    def log(self):
-        return "".join(node.log() for node in self.nodes)
-
     def check_log(self, expected=()):
-        for node in self.nodes:
-            node.check_log(expected)
-
-
-def names_of(nodes):
-    return ",".join(node.name for node in nodes)
+        super().check_log([*EXPECTED_WARNINGS, *expected])

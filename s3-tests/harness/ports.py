@@ -9,8 +9,8 @@ import tempfile
 # Below the range for outgoing connections, so that a server's ports are still free when it starts
 # again.
 PORTS = range(20_000, 32_000)
-# Ports that a server needs at most.
-GROUP = 3
+# Ports that a node needs: S3, the admin API, the internal port and the console.
+GROUP = 4
 
 
 def worker_number():
@@ -18,7 +18,7 @@ def worker_number():
 
 
 # A port is not given twice, because the server that has it may not be running at the moment.
-CANDIDATES = iter(PORTS[:: GROUP + 1])
+CANDIDATES = iter(PORTS[::GROUP])
 # For the same reason a process locks one byte of this file for each of its groups of ports, until
 # it ends.
 LOCKS = os.open(
@@ -27,7 +27,7 @@ LOCKS = os.open(
 
 
 def free_ports(count):
-    """Finds `count` groups of three consecutive ports and returns their first ports."""
+    """Finds `count` groups of four consecutive ports and returns their first ports."""
     found = []
     for port in CANDIDATES:
         if reserve(port) and all(is_free(port + offset) for offset in range(GROUP)):

@@ -156,6 +156,8 @@ class Server:
     # With 0, each start takes another port.
     s3_port = admin_port = 0
     start_deadline_s = 30
+    # The binary of the next start, if it is not the one under test.
+    program = None
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
@@ -193,7 +195,7 @@ class Server:
         }
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(
-                [*self.wrapper(), binary(), "server", *self.directories()]
+                [*self.wrapper(), self.program or binary(), "server", *self.directories()]
                 + ["--config", str(self.config_path)]
                 + ["--s3-addr", f"127.0.0.1:{self.s3_port}"]
                 + ["--admin-addr", f"127.0.0.1:{self.admin_port}"],

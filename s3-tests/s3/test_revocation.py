@@ -1,11 +1,9 @@
 """Three gateways with warm caches: a change of access counts at the very next request on each."""
 
-import types
-
 import pytest
 
 from harness.clients import keys_of
-from harness.cluster import Cluster
+from harness.cluster import GATEWAY, VOTER, Cluster
 from harness.iam import DENIED, OK, UNKNOWN_KEY, Caller, allow, deny, document, outcome, trust
 
 pytestmark = pytest.mark.slow
@@ -24,13 +22,10 @@ S3 = allow("s3:*")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    roles = ["meta"] * 3 + ["datanode"] * 3 + ["gateway"] * 3
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"), roles=roles)
-    try:
-        yield cluster.start()
+    roles = [VOTER] * 3 + [GATEWAY] * 3
+    with Cluster(tmp_path_factory.mktemp("cluster"), roles=roles) as cluster:
+        yield cluster
         cluster.check_log()
-    finally:
-        cluster.end()
 
 
 @pytest.fixture(scope="module")
@@ -40,10 +35,7 @@ def root(cluster):
 
 def everywhere(cluster, *callers):
     """Returns each caller for each gateway."""
-    gateways = [
-        types.SimpleNamespace(endpoint=f"http://{node.s3}", admin=f"http://{node.admin}")
-        for node in cluster.of_role("gateway")
-    ]
+    gateways = cluster.of_role("gateway")
     return [caller.at(gateway) for caller in callers for gateway in gateways]
 
 

@@ -46,7 +46,6 @@ SETTINGS = {
     "FERROZONE_OM__CACHE": "4MiB",
     "FERROZONE_OM__DELETE_GRACE": "30s",
     "FERROZONE_OM__LIFECYCLE_DAY": "10s",
-    "FERROZONE_OM__LIFECYCLE_DAY_IN_CLUSTER": "true",
     "FERROZONE_SCM__CODING_DELAY": "5s",
     # A node that is killed or paused returns before this.
     "FERROZONE_SCM__DEAD_AFTER": "40s",

@@ -145,8 +145,8 @@ PORTS = itertools.cycle(random.sample(range(10_000, 30_000, 5), 4000))
 
 
 def free_port():
-    """Returns a port that is free, as are the two after it."""
-    return next(port for port in PORTS if not any(listens(port + step) for step in range(3)))
+    """Returns a port that is free, as are the three after it."""
+    return next(port for port in PORTS if not any(listens(port + step) for step in range(4)))
 
 
 # --- Where the bytes go ---------------------------------------------------------------------------

@@ -33,7 +33,7 @@ import time
 
 from coding import used_mib
 from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, SIGNED_CURL, Server, least_disturbed
-from disks import CLUSTER_FILES, DISKS, ENVIRONMENT, STARTERS, device_mib
+from disks import DISKS, ENVIRONMENT, JOIN_SECRET, STARTERS, device_mib
 
 NETWORK = ROOT / "dev/bench/slow-network/network"
 KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
@@ -364,21 +364,19 @@ class Hosts:
         numbers = ",".join(map(str, hosts))
         self.tell("delay", numbers, numbers, delay_ms)
 
-        if kind == "server":
-            voters, nodes = (",".join(map(address, part)) for part in (hosts[:3], hosts[3:]))
-            run(CLUSTER_FILES, "init", base / "cluster", "--hosts", voters, "--datanodes", nodes)
         for host in hosts:
+            environment = dict(ENVIRONMENT)
             if kind == "server":
-                node = base / "cluster" / address(host)
-                config = node / "node.toml"
-                if nodes:
-                    config.write_text(config.read_text().replace('"scm", ', '"scm", "datanode", '))
-                command = [arguments.binary, "server", node / "data", "--config", config]
+                command = [arguments.binary, "server", base / f"d{host}"]
+                command += ["--advertise", address(host), "--join", JOIN_SECRET]
+                command += ["--peers", ",".join(map(address, hosts[:3]))]
+                if host not in hosts[:3]:
+                    environment["FERROZONE_NODE__ROLES"] = '["datanode", "admin"]'
             else:
                 drives = [f"http://{address(number)}:9000{base}/d{number}" for number in hosts]
                 command = [arguments.minio, "server", *drives, "--address", ":9000"]
             command = [NETWORK, "run", self.rig, str(host), *command]
-            server = Server(f"node-{host}", base / "log", command, 9000, lambda: True, ENVIRONMENT)
+            server = Server(f"node-{host}", base / "log", command, 9000, lambda: True, environment)
             stack.callback(server.stop)
         self.last_server = server
 

@@ -8,8 +8,8 @@ are the limit and not the processors. Prints a Markdown table.
 
 A cell is KIND:DISKS:MIB_PER_SECOND:SEEK_MS:CLIENTS. Each gets fresh disks from slow-disks/disks.
 
-    cluster   one datanode process for each disk, three replicas, two gateways; the one meta node
-              is on the machine's own disk
+    cluster   one datanode process for each disk, three replicas, two gateways; the first one
+              also has all metadata, on the machine's own disk
     server    `ferrozone server` on all disks: three replicas, and the metadata on three of them
     minio     one process on all disks, with its default erasure code
 
@@ -41,7 +41,7 @@ from compare import ACCESS_KEY, MIB, ROOT, SECRET_KEY, Server, answers, free_por
 
 OBJECT_MIB = 8
 DISKS = ROOT / "dev/bench/slow-disks/disks"
-CLUSTER_FILES = ROOT / "dev/cluster_files.py"
+JOIN_SECRET = os.urandom(32).hex()
 SECTOR_BYTES = 512
 # GETs are measured up to this many clients. More of them would read the same objects.
 GET_CLIENTS_MAX = 32
@@ -125,25 +125,21 @@ def evicting(disks):
 
 def start_cluster(arguments, base, disks, stack):
     """Starts the processes, and returns the gateways with the ports of their metrics."""
-    ports = set()
-    while len(ports) < len(disks) + 3:
-        ports.add(free_port())
-    meta, *others = ports
-    gateways, datanodes = others[:2], others[2:]
+    ports = [free_port() for _ in range(len(disks) + 2)]
+    gateways, founder = ports[-2:], ports[0]
+    roles = [["om", "scm", "datanode"], *[["datanode"]] * (len(disks) - 1), *[["gateway"]] * 2]
+    directories = [*(disk / "data" for disk in disks), *(base / str(port) for port in gateways)]
+    joining = {"FERROZONE_PEERS": f"127.0.0.1:{founder + 2}", "FERROZONE_JOIN": JOIN_SECRET}
 
-    words = ["init", base / "cluster"]
-    for option, group in ("--hosts", [meta]), ("--datanodes", datanodes), ("--gateways", gateways):
-        words += [option, ",".join(f"127.0.0.1:{port + 2}" for port in group)]
-    subprocess.run([CLUSTER_FILES, *words], check=True)
-
-    directories = {port: disk / "data" for port, disk in zip(datanodes, disks)}
     servers = {}
-    for port in [meta, *datanodes, *gateways]:
-        config = base / f"cluster/127.0.0.1-{port + 2}/node.toml"
-        data = directories.get(port, config.parent / "data")
-        command = [arguments.binary, "server", data, "--config", config]
+    for port, own_roles, data in zip(ports, roles, directories):
+        environment = {**ENVIRONMENT, **joining}
+        environment["FERROZONE_NODE__ROLES"] = json.dumps([*own_roles, "admin"])
+        if port == founder:
+            environment["FERROZONE_METADATA_DIRS"] = json.dumps([str(base / "metadata")])
+        command = [arguments.binary, "server", data, "--advertise", f"127.0.0.1:{port + 2}"]
         ready = lambda port=port: answers(f"http://127.0.0.1:{port + 1}/healthz/ready")
-        servers[port] = Server(f"node-{port}", base / "log", command, port, ready, ENVIRONMENT)
+        servers[port] = Server(f"node-{port}", base / "log", command, port, ready, environment)
         stack.callback(servers[port].stop)
     return [(servers[port], port + 1) for port in gateways]
 

@@ -64,11 +64,10 @@ pub(crate) struct Arguments {
     /// Only tests whose name contains this.
     #[arg(short, long, value_name = "WORD")]
     keyword: Option<String>,
-    /// Use three meta nodes, three datanodes and two gateways, and test through one of the
-    /// gateways.
+    /// Use three nodes with metadata and data, and two gateways. Test through one of the gateways.
     #[arg(long)]
     cluster: bool,
-    /// Use such a cluster with this many OM groups. Each further one runs on a datanode.
+    /// Use such a cluster with this many OM groups. Each further one runs on a gateway.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=4))]
     om_groups: Option<u8>,
 }
@@ -183,10 +182,11 @@ impl Target {
         day: &str,
         om_groups: u8,
     ) -> Result<Self> {
-        let topology = Topology { metas: 3, datanodes: 3, gateways: 2 };
+        let topology = Topology { metas: 3, datanodes: 0, gateways: om_groups.max(2).into() };
         let settings =
             [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
-        let mut cluster = Cluster::create(binary, directory, topology, &settings)?;
+        let mut cluster =
+            Cluster::create(Program::new(binary, &settings), directory.to_owned(), topology)?;
         cluster.start_all()?;
 
         let gateway = &cluster.names(Role::Gateway)[0];
@@ -228,9 +228,9 @@ impl Target {
 
 /// Returns the names of the nodes on which an OM group runs.
 fn nodes_of(cluster: &Cluster, om_group: u8) -> Vec<String> {
-    match usize::from(om_group).checked_sub(1) {
-        None => cluster.names(Role::Meta),
-        Some(datanode) => vec![cluster.names(Role::Datanode).swap_remove(datanode)],
+    match om_group {
+        0 => cluster.names(Role::Meta),
+        _ => vec![cluster.names(Role::Gateway).swap_remove(om_group.into())],
     }
 }
 

@@ -1,9 +1,10 @@
-//! A cluster of processes on loopback, whose files `dev/cluster_files.py` writes.
+//! A cluster of processes that join one another by a shared secret and `--peers`. Each node has a
+//! loopback address of its own, which is also its name.
 //!
 //! ```text
-//!   DIRECTORY/cluster/NODE/        node.toml, keys and certificates
-//!   DIRECTORY/cluster/NODE/data/   the node's data
-//!   DIRECTORY/log/NODE.log         its output
+//!   DIRECTORY/NODE/node.toml    its roles
+//!   DIRECTORY/NODE/data/        its data and keys
+//!   DIRECTORY/NODE/server.log   its output
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,39 +15,54 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use client::failover::OmClient;
-use client::http::{OmStub, Transport};
+use client::http::tls::{ClusterCertificates, Tls};
+use client::http::{OmStub, Transport, TransportConfig};
 use client::service::OmService;
 use s3_client::{Config, Credentials, Endpoint, PayloadMode, S3Client};
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 
-use crate::network::{PortAllocator, get, is_ready};
-use crate::process::{Directory, Output, Process, Program, START_TIMEOUT, stdout_of};
+use crate::network::{free_host, get, is_ready};
+use crate::process::{Directory, Output, Process, Program, START_TIMEOUT};
 use crate::stopwatch::wait_until;
 
 /// Time limit of a client's request. A request that takes longer counts as failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The secret of `--peers`. The nodes listen only on loopback.
+const JOIN_SECRET: &str = "the secret of a cluster for tests and benchmarks";
+
 /// What a node does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Runs OM and SCM.
+    /// Runs OM and SCM, and stores blocks.
     Meta,
-    /// Stores blocks.
+    /// Only stores blocks.
     Datanode,
-    /// Serves S3.
+    /// Only serves S3.
     Gateway,
+}
+
+impl Role {
+    /// Returns the value of `node.roles`.
+    const fn setting(self) -> &'static str {
+        match self {
+            Self::Meta => r#"["om", "scm", "datanode", "admin"]"#,
+            Self::Datanode => r#"["datanode", "admin"]"#,
+            Self::Gateway => r#"["gateway", "admin"]"#,
+        }
+    }
 }
 
 /// The number of nodes of each role.
 #[derive(Debug, Clone, Copy)]
 pub struct Topology {
-    /// Nodes with OM and SCM.
+    /// Nodes with OM, SCM and a datanode. At most five of them get voters.
     pub metas: usize,
-    /// Nodes that store blocks.
+    /// Further nodes that store blocks.
     pub datanodes: usize,
     /// Nodes that serve S3.
     pub gateways: usize,
@@ -57,7 +73,7 @@ pub struct Topology {
 pub struct Node {
     /// What it does.
     pub role: Role,
-    /// The name of its directory.
+    /// Its name, which is also its IP address and the name of its directory.
     pub name: String,
     /// The address that other nodes call.
     pub internal: String,
@@ -81,64 +97,68 @@ struct ClusterFile {
     key: String,
 }
 
+/// The certificates in `cluster-node.json`, each with its key.
+#[derive(Deserialize)]
+struct NodeFile {
+    authority: (String, String),
+    own: (String, String),
+}
+
+/// The contents of `credentials.json`.
+#[derive(Deserialize)]
+struct CredentialsFile {
+    access_key: String,
+    secret_key: String,
+}
+
 /// The files and processes of a cluster.
 pub struct Cluster {
     /// By node name. It is the first field, so that processes end before their files are deleted.
     processes: BTreeMap<String, Process>,
     program: Program,
     nodes: Vec<Node>,
+    /// The value of `--peers`: the first meta nodes.
+    peers: String,
     directory: Directory,
 }
 
 impl Cluster {
-    /// Runs `cluster_files.py init` with these arguments. The caller starts the nodes by name.
-    pub fn init(
+    /// Prepares the nodes of a cluster without starting them.
+    pub fn create(
         program: Program,
         directory: impl AsRef<Path> + Send + Sync + 'static,
-        arguments: &[&str],
+        topology: Topology,
     ) -> Result<Self> {
-        let files = directory.as_ref().join("cluster");
-        ensure!(!files.exists(), "{} exists already", files.display());
-        std::fs::create_dir_all(directory.as_ref().join("log")).context("make the directory")?;
-
-        cluster_files("init", &files, arguments)?;
-        Ok(Self {
+        let mut cluster = Self {
             processes: BTreeMap::new(),
             program,
             nodes: Vec::new(),
+            peers: String::new(),
             directory: Box::new(directory),
-        })
-    }
-
-    /// Makes the files of a cluster whose nodes have one role each and free ports. Every process
-    /// gets `settings` as environment variables.
-    pub fn create(
-        binary: &Path,
-        directory: &Path,
-        topology: Topology,
-        settings: &[(&str, &str)],
-    ) -> Result<Self> {
-        let mut ports = PortAllocator::default();
-        let mut nodes = Vec::new();
+        };
         let roles = std::iter::repeat_n(Role::Meta, topology.metas)
             .chain(std::iter::repeat_n(Role::Datanode, topology.datanodes))
             .chain(std::iter::repeat_n(Role::Gateway, topology.gateways));
         for role in roles {
-            // A node uses three ports in a row. The last one names it.
-            let first = ports.three()?;
-            let [s3, admin, internal] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", first + n));
-            nodes.push(Node { role, name: internal.replace(':', "-"), internal, s3, admin });
+            cluster.add(role)?;
         }
 
-        let [metas, datanodes, gateways] =
-            [Role::Meta, Role::Datanode, Role::Gateway].map(|role| {
-                let of_role = nodes.iter().filter(|node| node.role == role);
-                of_role.map(|node| node.internal.as_str()).collect::<Vec<_>>().join(",")
-            });
+        cluster.peers = cluster.names(Role::Meta).join(",");
+        Ok(cluster)
+    }
 
-        let arguments = ["--hosts", &metas, "--datanodes", &datanodes, "--gateways", &gateways];
-        let cluster = Self::init(Program::new(binary, settings), directory.to_owned(), &arguments)?;
-        Ok(Self { nodes, ..cluster })
+    /// Prepares one more node, which joins at its first start. Returns its name.
+    pub fn add(&mut self, role: Role) -> Result<String> {
+        let name = free_host();
+        let directory = self.directory().join(&name);
+        ensure!(!directory.exists(), "{} exists already", directory.display());
+        std::fs::create_dir_all(&directory).context("make the node's directory")?;
+        let config = format!("data_dir = \"data\"\n[node]\nroles = {}\n", role.setting());
+        std::fs::write(directory.join("node.toml"), config).context("write node.toml")?;
+
+        let [s3, admin, internal] = [9000, 9001, 9002].map(|port| format!("{name}:{port}"));
+        self.nodes.push(Node { role, name: name.clone(), internal, s3, admin });
+        Ok(name)
     }
 
     /// Returns the cluster's directory, in which commands run.
@@ -148,7 +168,7 @@ impl Cluster {
 
     /// Returns the path of a node's file.
     pub fn file(&self, name: &str, file: &str) -> PathBuf {
-        self.directory().join("cluster").join(name).join(file)
+        self.directory().join(name).join(file)
     }
 
     /// Runs a command against a node. `line` is split at blanks.
@@ -158,7 +178,7 @@ impl Cluster {
         Output::of(command.current_dir(self.directory()))
     }
 
-    /// Returns the nodes of the topology. A cluster made by [`Self::init`] has none.
+    /// Returns all nodes, also those that are down.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
@@ -175,19 +195,38 @@ impl Cluster {
 
     /// Returns the log file of a node.
     pub fn log(&self, name: &str) -> PathBuf {
-        self.directory().join("log").join(format!("{name}.log"))
+        self.file(name, "server.log")
     }
 
-    /// Starts every node of the topology and waits until the gateways serve.
+    /// Starts every node and waits until all are ready and all meta nodes vote.
     pub fn start_all(&mut self) -> Result<()> {
         let names: Vec<String> = self.nodes.iter().map(|node| node.name.clone()).collect();
         for name in &names {
             self.start(name)?;
         }
-        for name in self.names(Role::Gateway) {
-            self.wait_ready(&name, START_TIMEOUT)?;
+        for name in &names {
+            self.wait_ready(name, START_TIMEOUT)?;
         }
-        Ok(())
+
+        let metas = self.names(Role::Meta);
+        let expected = if metas.len() >= 5 { 5 } else { metas.len().min(3) };
+        wait_until("all voters", START_TIMEOUT, || {
+            let is_complete = |group| self.voters(&metas[0], group).len() == expected;
+            Ok((is_complete("om") && is_complete("scm")).then_some(()))
+        })
+    }
+
+    /// Asks a node which nodes vote in `om` or `scm`. Returns their sorted names, or none while
+    /// the group has no leader.
+    pub fn voters(&self, name: &str, group: &str) -> Vec<String> {
+        let output = self.run(name, &format!("admin {group} members --json"));
+        let info: serde_json::Value = serde_json::from_str(&output.out).unwrap_or_default();
+        let members = info["members"].as_array().into_iter().flatten();
+        let voters = members.filter(|member| member["role"] == "voter");
+        let mut names: Vec<String> =
+            voters.filter_map(|voter| Some(voter["member"]["node"].as_str()?.into())).collect();
+        names.sort();
+        names
     }
 
     /// Starts a node.
@@ -196,11 +235,12 @@ impl Cluster {
 
         let mut command = self.program.server();
         command.arg("--config").arg(self.file(name, "node.toml"));
+        command.args(["--advertise", name, "--peers", &self.peers, "--join", JOIN_SECRET]);
         let process = Process::spawn(&mut command, &self.data(name), self.log(name))?;
         Ok(self.processes.entry(name.to_owned()).or_insert(process))
     }
 
-    /// Returns a node of the topology.
+    /// Returns the node with this name.
     pub fn node(&self, name: &str) -> Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name == name);
         node.with_context(|| format!("there is no node {name}"))
@@ -224,20 +264,9 @@ impl Cluster {
         self.processes.contains_key(name)
     }
 
-    /// Makes the files of one more node: runs `cluster_files.py add` with these arguments.
-    pub fn add(&self, arguments: &[&str]) -> Result<()> {
-        cluster_files("add", &self.directory().join("cluster"), arguments)
-    }
-
     /// Returns `http://host:port` of a gateway.
     pub fn s3(&self, name: &str) -> Result<String> {
         Ok(format!("http://{}", self.node(name)?.s3))
-    }
-
-    /// Waits until a node has started its roles and written its addresses.
-    pub fn wait_started(&mut self, name: &str) -> Result<()> {
-        let process = self.processes.get_mut(name).with_context(|| format!("{name} is down"))?;
-        process.wait_started().map(drop)
     }
 
     /// Waits until a node reports that it is ready.
@@ -264,12 +293,26 @@ impl Cluster {
 
     /// Returns a node's `cluster.json`, which holds the cluster's id and key.
     pub fn cluster_file(&self, name: &str) -> PathBuf {
-        self.file(name, "cluster.json")
+        self.data(name).join("cluster.json")
     }
 
     /// Returns what sends requests to the nodes as one of them.
     pub fn transport(&self) -> Result<Arc<Transport>> {
-        transport_of(&self.cluster_file(&self.names(Role::Gateway)[0]))
+        let name = &self.nodes[0].name;
+        let ClusterFile { id, key } = read_json(&self.cluster_file(name))?;
+        let mut secret = [0; 32];
+        hex::decode_to_slice(key, &mut secret).context("the cluster's key")?;
+
+        let tls = Some(Tls::of_cluster(&self.certificates(name)?, true)?);
+        let config = TransportConfig::new(ClusterKey::new(id, secret), "harness");
+        Ok(Transport::of_node(TransportConfig { tls, ..config }))
+    }
+
+    /// Returns the certificates of a node that has joined.
+    pub fn certificates(&self, name: &str) -> Result<ClusterCertificates> {
+        let NodeFile { authority: (authority, _), own: (certificate, key) } =
+            read_json(&self.data(name).join("cluster-node.json"))?;
+        Ok(ClusterCertificates { certificate, key, authority, other_authority: None })
     }
 
     /// Returns a client of OM.
@@ -290,7 +333,9 @@ impl Cluster {
 
     /// Returns the root user's access key and secret.
     pub fn access_key(&self) -> Result<(String, String)> {
-        read_access_key(&self.file(&self.names(Role::Gateway)[0], "credentials.json"))
+        let file = self.data(&self.nodes[0].name).join("credentials.json");
+        let CredentialsFile { access_key, secret_key } = read_json(&file)?;
+        Ok((access_key, secret_key))
     }
 
     /// Returns a client of a gateway that never retries, so that every failure is seen.
@@ -299,29 +344,9 @@ impl Cluster {
     }
 }
 
-/// Runs a command of `dev/cluster_files.py` on the directory `out`.
-fn cluster_files(command: &str, out: &Path, arguments: &[&str]) -> Result<()> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster_files.py");
-    stdout_of(Command::new("python3").args([script, command]).arg(out).args(arguments)).map(drop)
-}
-
-/// Returns what sends requests as a node with this `cluster.json`.
-fn transport_of(file: &Path) -> Result<Arc<Transport>> {
-    let text = std::fs::read(file).context("read cluster.json")?;
-    let ClusterFile { id, key } = serde_json::from_slice(&text).context("cluster.json")?;
-    let mut secret = [0; 32];
-    hex::decode_to_slice(key, &mut secret).context("the cluster's key")?;
-    Ok(Transport::new(ClusterKey::new(id, secret)))
-}
-
-/// Returns the access key and the secret in a `credentials.json`.
-fn read_access_key(file: &Path) -> Result<(String, String)> {
+fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T> {
     let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
-    let value: Value = serde_json::from_slice(&text).context("credentials.json")?;
-    let field = |field: &str| {
-        value[field].as_str().map(str::to_owned).context("credentials.json lacks a field")
-    };
-    Ok((field("access_key")?, field("secret_key")?))
+    serde_json::from_slice(&text).with_context(|| format!("parse {}", file.display()))
 }
 
 /// Returns a client that never retries.

@@ -13,7 +13,6 @@ mod server;
 mod stopwatch;
 
 pub use cluster::{Cluster, Node, Role, Topology};
-pub use network::free_hosts;
 pub use process::{Output, Process, Program, resident_bytes};
 pub use server::Server;
 pub use stopwatch::{Stopwatch, wait_until, wait_until_every};

@@ -1,5 +1,5 @@
-//! Measures PUT and GET of small and large objects through two gateways, three datanodes and three
-//! meta nodes.
+//! Measures PUT and GET of small and large objects through two gateways and three meta nodes,
+//! each of which has a datanode.
 //!
 //! The load comes from `ferrozone bench`, whose connections use the gateways in turn. Every byte of
 //! an object is written to three datanodes, and all of them share the machine's cores and disk
@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use harness::{Cluster, Role, Topology, resident_bytes};
+use harness::{Cluster, Program, Role, Topology, resident_bytes};
 use serde::Deserialize;
 use xtask::workspace::{Profile, Workspace};
 
@@ -35,8 +35,10 @@ pub(crate) struct Arguments {
     duration: String,
     #[arg(long, default_value_t = 2)]
     gateways: usize,
-    #[arg(long, default_value_t = 3)]
+    /// Number of further nodes that only store blocks.
+    #[arg(long, default_value_t = 0)]
     datanodes: usize,
+    /// Number of nodes with OM, SCM and a datanode.
     #[arg(long, default_value_t = 3)]
     metas: usize,
     #[command(flatten)]
@@ -83,14 +85,14 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     ];
     let topology = Topology { metas, datanodes, gateways };
     let mut cluster =
-        Cluster::create(&binary, &volume.path().join("cluster"), topology, &settings)?;
+        Cluster::create(Program::new(&binary, &settings), volume.path().join("cluster"), topology)?;
     cluster.start_all()?;
 
     print_heading(workspace, &binary, "A cluster on one machine", &volume)?;
     println!(
-        "- {metas} meta nodes, {datanodes} datanodes, {gateways} gateways, a process each; three \
-         replicas, fdatasynced on each before the answer; requests and payloads signed; {} a \
-         cell\n",
+        "- {metas} meta nodes with a datanode, {datanodes} further datanodes, {gateways} gateways, \
+         a process each, with TLS between them; three replicas, fdatasynced on each before the \
+         answer; requests and payloads signed; {} a cell\n",
         arguments.duration
     );
 

@@ -3,14 +3,14 @@
 //!
 //! One client process commits keys through the real server, as in `bench-om`. Each step prints a
 //! row. After some steps the node is killed with SIGKILL right after its last commit and started
-//! again; the time to the first answer counts from the start of the process. SCM runs in the same
-//! process and is counted with OM.
+//! again; the time to the first answer counts from the start of the process. SCM and an idle
+//! datanode run in the same process and are counted with OM.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use harness::{Cluster, Role, Stopwatch, Topology, resident_bytes, wait_until};
+use harness::{Cluster, Program, Role, Stopwatch, Topology, resident_bytes, wait_until};
 use wire::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
@@ -55,13 +55,9 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-keys"));
     let volume = Volume::create(&base, arguments.volume_gib << 30)?;
 
-    let topology = Topology { metas: 1, datanodes: 1, gateways: 1 };
-    let mut cluster = Cluster::create(
-        &binary,
-        &volume.path().join("cluster"),
-        topology,
-        &[("FERROZONE_LOG", "warn")],
-    )?;
+    let topology = Topology { metas: 1, datanodes: 0, gateways: 1 };
+    let program = Program::new(&binary, &[("FERROZONE_LOG", "warn")]);
+    let mut cluster = Cluster::create(program, volume.path().join("cluster"), topology)?;
     cluster.start_all()?;
 
     let meta = cluster.names(Role::Meta)[0].clone();

@@ -1,8 +1,8 @@
 //! Measures how many keys per second a replicated OM commits, and what a commit costs each replica.
 //!
 //! A gateway makes the bucket, and three datanodes let SCM open containers. After that only the
-//! meta nodes work (see `om_load`). SCM runs in their processes and is counted with OM, but does
-//! next to nothing.
+//! voters of OM work (see `om_load`). SCM and a datanode run in each of their processes and are
+//! counted with OM, but do next to nothing.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use harness::{Cluster, Role, Topology};
+use harness::{Cluster, Program, Role, Topology};
 use wire::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
@@ -52,13 +52,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-om"));
     let volume = Volume::create(&base, VOLUME_BYTES)?;
 
-    let topology = Topology { metas: arguments.voters, datanodes: 3, gateways: 1 };
-    let mut cluster = Cluster::create(
-        &binary,
-        &volume.path().join("cluster"),
-        topology,
-        &[("FERROZONE_LOG", "warn")],
-    )?;
+    let datanodes = 3_usize.saturating_sub(arguments.voters);
+    let topology = Topology { metas: arguments.voters, datanodes, gateways: 1 };
+    let program = Program::new(&binary, &[("FERROZONE_LOG", "warn")]);
+    let mut cluster = Cluster::create(program, volume.path().join("cluster"), topology)?;
     cluster.start_all()?;
 
     let runtime = runtime()?;

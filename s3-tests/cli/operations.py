@@ -176,7 +176,7 @@ def network():
 
 def on_loopback(code):
     """Rewrites commands for named machines, as they are typed on node1."""
-    code = code.replace("/mnt/", "node1/").replace("DNS:node", "IP:node")
+    code = code.replace("/mnt/", "node1/")
     return re.sub(r"\bnode(\d)\b", r"127.0.0.\1", code)
 
 

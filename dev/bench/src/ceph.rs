@@ -2,10 +2,10 @@
 //! cluster of processes.
 //!
 //! The suite needs an account for each of five users, so the server is configured with the users
-//! of `s3-tests/s3/ceph/s3tests.conf` and gets the encryption keys that it names; only the port is
-//! filled in. The suite also expects that new buckets have ACLs and may be public, and that a day
-//! of lifecycle rules lasts ten seconds. Most tests run on several workers, because each picks its
-//! own bucket prefix. Two tests count every bucket of the account, so they run alone afterwards.
+//! of `s3-tests/s3/ceph/s3tests.conf` and gets the encryption keys that it names; only the address
+//! is filled in. The suite also expects that new buckets have ACLs and may be public, and that a
+//! day of lifecycle rules lasts ten seconds. Most tests run on several workers, because each picks
+//! its own bucket prefix. Two tests count every bucket of the account, so they run alone later.
 //! So do the tests of IAM and STS, because each deletes the users and roles of the others.
 //!
 //! A skipped test counts as failed, because it needs something that we do not offer.
@@ -186,7 +186,7 @@ impl Target {
         let settings =
             [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
         let mut cluster =
-            Cluster::create(Program::new(binary, &settings), directory.to_owned(), topology)?;
+            Cluster::create(Program::new(binary, &settings), directory.join("cluster"), topology)?;
         cluster.start_all()?;
 
         let gateway = &cluster.names(Role::Gateway)[0];
@@ -375,10 +375,12 @@ fn lifecycle_day(template: &str) -> Result<String> {
 }
 
 fn suite_config_for(template: &str, endpoint: &str) -> Result<String> {
-    let (_, port) = endpoint.rsplit_once(':').context("the endpoint has no port")?;
-    let lines = template.lines().map(|line| match line.starts_with("port =") {
-        true => format!("port = {port}\n"),
-        false => format!("{line}\n"),
+    let address = endpoint.trim_start_matches("http://");
+    let (host, port) = address.rsplit_once(':').context("the endpoint has no port")?;
+    let lines = template.lines().map(|line| match line.split_once(" =") {
+        Some(("host", _)) => format!("host = {host}\n"),
+        Some(("port", _)) => format!("port = {port}\n"),
+        _ => format!("{line}\n"),
     });
     Ok(lines.collect())
 }

@@ -545,12 +545,7 @@ impl Server {
             return Ok(Some(CertificatePin::Authority(fingerprint).into_tls(None, None)));
         }
 
-        let config = self.files.as_ref().and_then(|files| files.config.as_ref());
-        let beside = self.key_file().map(|file| file.with_file_name("ca.pem"));
         let authority = (self.ca.clone())
-            .or_else(|| config.and_then(|config| config.internal.ca.clone()))
-            .or_else(|| self.files.as_ref()?.running.as_ref()?.ca.clone())
-            .or(beside.filter(|file| file.is_file()))
             .or_else(|| path_variable("AWS_CA_BUNDLE"))
             .or_else(system_authorities);
 
@@ -558,7 +553,7 @@ impl Server {
         let own = self.own_certificate(url).and_then(|file| tls::OwnCertificate::read(file).ok());
         let name = match &own {
             Some(own) => own.name(address.host()),
-            None => certified_name(address.host(), config)?,
+            None => address.host().to_owned(),
         };
 
         if let Some(own) = own.filter(|_| self.ca.is_none()) {
@@ -598,15 +593,6 @@ pub(crate) fn foreign_s3_client(
 
 fn parse_url(url: &str) -> anyhow::Result<Endpoint> {
     url.parse().map_err(|error| usage(format!("{error}")))
-}
-
-/// Returns the name that a certificate must be for. A cluster's certificate names the node as other
-/// nodes know it.
-fn certified_name(host: &str, config: Option<&Config>) -> anyhow::Result<String> {
-    match config.map(Config::advertised).transpose()?.flatten() {
-        Some(advertised) if is_this_machine(host) => Ok(advertised.host().to_owned()),
-        _ => Ok(host.to_owned()),
-    }
 }
 
 #[cfg(test)]
@@ -703,23 +689,6 @@ mod tests {
         let with_certificate = "[admin]\naddress = \"[::]:9101\"\ncertificate = \"c\"\nkey = \"k\"";
         assert_eq!(of(with_certificate), "https://[::1]:9101");
         assert_eq!(of("[admin]\naddress = \"127.0.0.1:0\""), stored.admin, "a free port");
-    }
-
-    #[test]
-    fn certificate_is_checked_by_the_name_the_cluster_knows() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = config(
-            dir.path(),
-            "[node]\nname = \"g\"\nroles = [\"gateway\"]\n[internal]\naddress = \"0.0.0.0:9\"\n\
-             advertise = \"g1:9\"\n[[meta]]\nname = \"m\"\nraft_id = 1\naddress = \"m:1\"\n\
-             incarnation = \"00000000-0000-0000-0000-000000000001\"",
-        );
-
-        let name = |host, config| certified_name(host, config).unwrap();
-        assert_eq!(name("127.0.0.1", Some(&config)), "g1");
-        assert_eq!(name("other", Some(&config)), "other");
-        assert_eq!(name("0.0.0.0", Some(&config)), "g1");
-        assert_eq!(name("::1", None), "::1");
     }
 
     #[test]

@@ -26,7 +26,7 @@ enum DiskCommand {
 /// Runs the command.
 pub(crate) fn run(args: &DiskArgs) -> anyhow::Result<()> {
     let DiskCommand::Replace { dir } = &args.command;
-    node::disk_set::allow_replacement(dir)?;
+    node::disks::allow_replacement(dir)?;
     println!(
         "The server takes {} into service within seconds, or at its next start. Its status then \
          shows the repair.",

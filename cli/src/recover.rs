@@ -4,7 +4,7 @@
 //!
 //! Invariant: it reports and asks before it writes, and always names the next command.
 //!
-//! Not here: the recovery itself (`node::disk_set`).
+//! Not here: the recovery itself (`node::recovery`).
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use admin_api::{ConfirmRestore, OpenStore, Refusal};
 use anyhow::Context;
 use clap::Args;
 use node::config::Config;
-use node::disk_set::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
+use node::recovery::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
 use node::{Endpoints, SetupError};
 use platform::disk::block_file;
 use wire::ids::OmGroupId;

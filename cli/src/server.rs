@@ -188,11 +188,9 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
 
 fn start_logging(config: &Config) -> anyhow::Result<()> {
     let given = std::env::var("RUST_LOG").or_else(|_| std::env::var("FERROZONE_LOG"));
-    // Later starts and those of clusters can take long, and the log says why.
-    let is_quiet = std::io::stderr().is_terminal()
-        && given.is_err()
-        && config.log == Config::default().log
-        && !config.is_cluster();
+    // Later starts can take long, and the log says why.
+    let is_quiet =
+        std::io::stderr().is_terminal() && given.is_err() && config.log == Config::default().log;
     if is_quiet {
         IS_LOG_QUIET.store(true, Ordering::Relaxed);
         // A disk may hang.
@@ -224,12 +222,12 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     };
     // It can take long, and the log says why.
     IS_LOG_QUIET.fetch_and(options.peers.is_empty(), Ordering::Relaxed);
-    tokio::select! {
+    let identity = tokio::select! {
         outcome = node::join::prepare(&mut config, &options) => outcome?,
         () = stop.wait() => return Ok(()),
-    }
+    };
 
-    let mut node = Node::start(config, Machine::REAL).await?;
+    let mut node = Node::start(config, identity, Machine::REAL).await?;
     tokio::spawn(reload_on(hangup, node.certificates()));
     // The store of a test must never be taken for the machine's own.
     let registration = (!args.temporary).then(|| Registration::of(&node, args.config.as_deref()));
@@ -316,7 +314,7 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
 
     let admin = &endpoints.admin;
     let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
-    let roles = if config.is_cluster() {
+    let roles = if config.advertise.is_some() {
         format!("{} of cluster node {}", roles.join(", "), config.node.name)
     } else if config.data_disk_count() > 1 {
         format!("all roles on {} disks", config.data_disk_count())
@@ -325,7 +323,7 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
     };
 
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
-    if !config.has_one_directory() && !config.is_cluster() {
+    if !config.has_one_directory() && config.advertise.is_none() {
         text += &format!("  Disks    {}\n", node.summary().await?);
     }
     if config.has_role(Role::Gateway) && node.is_closed().await {
@@ -356,7 +354,7 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
             "  {keys}\n  Try: ferrozone mb s3://demo{here}; echo hello | ferrozone cp - \
              s3://demo/hello.txt{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
-        if config.joined.is_some() {
+        if config.advertise.is_some() {
             let pin = endpoints.fingerprint.map(|it| format!(" --fingerprint {it}"));
             text += &format!(
                 "  Add machines: ferrozone cluster token{here}\n  From elsewhere: ferrozone login \
@@ -384,8 +382,8 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
 
 /// Returns the URL by which other machines reach a port of a node that has joined a cluster.
 fn public_url(config: &Config, local: &str, has_tls: bool) -> String {
-    let advertised = config.joined.as_ref().and(config.internal.advertise.as_ref());
-    let Some((host, _)) = advertised.and_then(|it| it.as_str().rsplit_once(':')) else {
+    let Some((host, _)) = config.advertise.as_ref().and_then(|it| it.as_str().rsplit_once(':'))
+    else {
         return local.to_owned();
     };
     let url = if has_tls { local.replace("http://", "https://") } else { local.to_owned() };

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The name of the file in which a node keeps the targets of alerts.
 pub(crate) const ALERTS_NAME: &str = "alerts.json";
 
-/// The name of the file of a node that has joined. It sorts before `cluster.json`, so a disk gets
+/// The name of the node's record. It sorts before `cluster.json`, so a disk gets
 /// it first and is never taken for that of a single server.
 pub(crate) const NODE_NAME: &str = "cluster-node.json";
 
@@ -41,8 +41,11 @@ pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
 
 /// Returns whether a file's directory exists, and this process may not create files in it.
 pub(crate) fn is_in_read_only_directory(file: &Path) -> bool {
-    let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
-    fs::current().is_read_only(dir)
+    fs::current().is_read_only(directory_of(file))
+}
+
+fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// Writes a JSON file completely or not at all, durably, and readable only by this user.
@@ -53,10 +56,19 @@ pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
         handle.write_at(0, &[&serde_json::to_vec_pretty(value)?])?;
         handle.sync_all()?;
         files.rename(&fresh, file)?;
-        files.sync_dir(file.parent().context("the file has no directory")?)?;
+        files.sync_dir(directory_of(file))?;
         Ok(())
     };
     write().with_context(|| format!("write {}", file.display()))
+}
+
+/// Like [`write_json`], unless the file already has this value.
+pub(crate) fn write_if_changed<T>(file: &Path, value: &T) -> anyhow::Result<()>
+where
+    T: Serialize + for<'de> Deserialize<'de> + PartialEq,
+{
+    let is_current = read_json::<T>(file).unwrap_or_default().as_ref() == Some(value);
+    if is_current { Ok(()) } else { write_json(file, value) }
 }
 
 /// Writes a file that the server can do without. On a full disk it starts anyway, because users

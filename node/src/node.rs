@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use admin::Readiness;
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use client::http::{Throttle, serve_operators};
 use futures_util::future::LocalBoxFuture;
 use gateway::{ConsoleLocation, GatewayConfig};
@@ -25,24 +25,28 @@ use platform::{memory, task};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::cluster_key::ClusterKey;
 
-use crate::admin_keys::AdminKeys;
-use crate::admin_port::{self, AdminApi};
-use crate::alerts::Alerts;
-use crate::backup::LocalBackups;
-use crate::backup_schedule::BackupSchedule;
+use crate::cluster::join::{Sponsor, common_settings};
 use crate::config::{Config, Role};
-use crate::console::{self, LocalGateway, SpaceHistory};
-use crate::endpoints::Endpoints;
+use crate::disks::survey::survey;
 use crate::error::SetupError;
-use crate::identity::{ClusterIdentity, Credentials, CredentialsOrigin, RootKeyFile};
-use crate::join::{Sponsor, common_settings};
-use crate::keys::NodeKeys;
-use crate::listeners::{Certificates, Listeners, scheme};
+use crate::identity::credentials::RootKeyFile;
+use crate::identity::endpoints::Endpoints;
+use crate::identity::rotation::NodeKeys;
+use crate::identity::tls::Certificates;
+use crate::identity::{Credentials, CredentialsOrigin, NodeIdentity};
+use crate::ports::admin::{self as admin_port, AdminApi};
+use crate::ports::admin_keys::AdminKeys;
+use crate::ports::console::{self, LocalGateway, SpaceHistory};
+use crate::ports::listeners::{Listeners, scheme};
+use crate::ports::s3;
+use crate::ports::web_identity::WebIdentity;
+use crate::recovery::backup::LocalBackups;
+use crate::recovery::backup_schedule::BackupSchedule;
+use crate::recovery::recover::continue_without_other_disk;
+use crate::recovery::upgrade::Upgrade;
 use crate::roles::{RoleContext, Roles};
-use crate::root_key::RootKeyKeeper;
-use crate::upgrade::Upgrade;
-use crate::web_identity::WebIdentity;
-use crate::{disk_set, s3};
+use crate::supervisor::alerts::Alerts;
+use crate::supervisor::root_key::RootKeyKeeper;
 
 /// A step in the life of a node. An `async fn` is compiled in the crate that awaits it, together with
 /// all the tasks that it spawns. Boxing keeps that code in this crate, at its optimization level.
@@ -90,30 +94,38 @@ pub struct Node {
 impl Node {
     /// Binds the ports and opens the roles. It does not wait for other nodes; [`Node::ready`] does.
     /// The node takes its disks, connections, threads and metrics from `machine`.
+    /// [`crate::join::prepare`] returns `identity`.
     ///
     /// # Errors
     ///
     /// The error contains [`SetupError`] if the configuration or a directory is at fault.
-    pub fn start(config: Config, machine: Machine) -> Step<'static, Self> {
-        Box::pin(machine.run(Self::open(config)))
+    pub fn start(config: Config, identity: NodeIdentity, machine: Machine) -> Step<'static, Self> {
+        Box::pin(machine.run(Self::open(config, identity.into())))
     }
 
-    async fn open(mut config: Config) -> anyhow::Result<Self> {
-        config.check_roles().context(SetupError)?;
+    async fn open(mut config: Config, identity: Arc<NodeIdentity>) -> anyhow::Result<Self> {
         config.check_files().context(SetupError)?;
-        let mut survey = disk_set::survey(&mut config).await.context(SetupError)?;
-        config.buckets.extend(config.directory_buckets());
+        let is_alone = identity.is_alone();
+        if is_alone && !config.has_role(Role::Om) {
+            let why =
+                "node.roles leaves out om or scm, which only a node that joins a cluster may do";
+            return Err(anyhow!(why).context(SetupError));
+        }
 
-        let cluster = ClusterIdentity::establish(&config).context(SetupError)?;
-        survey.read_holdings(&config, cluster.id).await.context(SetupError)?;
-        let (root, root_origin) = RootKeyFile::establish(&config).context(SetupError)?;
+        let continue_alone =
+            async |config: &Config| continue_without_other_disk(config, identity.clone()).await;
+        let (survey, cluster) =
+            survey(&mut config, &identity, continue_alone).await.context(SetupError)?;
+        config.buckets.extend(config.directory_buckets());
+        let (root, root_origin) =
+            RootKeyFile::establish(&config, is_alone, survey.has_replicas()).context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
         let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
-        let certificates = Certificates::open(&config)?;
-        let keys = NodeKeys::new(cluster, config.joined.clone(), certificates.clone())?;
+        let certificates = Certificates::open(&config, &identity)?;
+        let keys = NodeKeys::new(cluster, identity.clone(), certificates.clone())?;
         let listeners = Listeners::bind(&config).await?;
-        let endpoints = listeners.endpoints(&config, &certificates)?;
+        let endpoints = listeners.endpoints(&config, &certificates, &identity)?;
         let console_location = listeners.console_location(&config, &certificates)?;
 
         let workers = Workers::supervised();
@@ -158,21 +170,18 @@ impl Node {
             RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
-        let root = RootKeyKeeper::new(&config, roles.om.clone(), s3::root_user(&keys.key), root);
-        let sponsor = config.joined.clone().map(|node| {
-            let (om, scm) = (roles.om.clone(), roles.scm.clone());
-            Arc::new(Sponsor {
-                node,
+        let root = RootKeyKeeper::new(roles.om.clone(), s3::root_user(&keys.key), root);
+        let sponsor = certificates.internal.as_ref().map(|tls| {
+            let sponsor = Arc::new(Sponsor {
                 settings: common_settings(&config),
                 keys: keys.clone(),
                 root: root.shared(),
-                om,
-                scm,
-            })
-        });
-        if let Some((sponsor, tls)) = sponsor.as_ref().zip(certificates.internal.as_ref()) {
+                om: roles.om.clone(),
+                scm: roles.scm.clone(),
+            });
             tls.admit_guests(sponsor.handler());
-        }
+            sponsor
+        });
 
         let mut node = Self {
             machine: Machine::current(),
@@ -205,7 +214,7 @@ impl Node {
         if node.config.has_role(Role::Om) {
             let (roles, source) = (&node.roles, node.config.name_for_people());
             let alerts = Alerts::new(roles.om.clone(), admin_context.clone(), source);
-            node.workers.push(roles.workers.start(&roles.disk_set, alerts));
+            node.workers.push(roles.workers.start(&roles.supervisor, alerts));
         }
         if node.config.has_role(Role::Admin) {
             api.set(admin::api_router(admin_context));
@@ -230,7 +239,8 @@ impl Node {
         let steps = async {
             self.open_s3_boxed().await?;
             last_step(self).await?;
-            self.roles.disk_set.publish(&self.endpoints).await?;
+            let files = &self.roles.supervisor.node.files;
+            files.set("endpoints.json", serde_json::to_value(&self.endpoints)?).await;
             self.readiness.set_ready();
             Ok(())
         };
@@ -244,7 +254,7 @@ impl Node {
     async fn open_s3(&mut self) -> anyhow::Result<()> {
         let Self { config, keys, root, roles, readiness, draining, .. } = self;
         let cluster = &keys.key;
-        roles.disk_set.wait_ready(readiness).await.context(SetupError)?;
+        roles.supervisor.wait_ready(readiness).await.context(SetupError)?;
 
         if self.s3_listener.is_some() {
             let shared = GatewayConfig {
@@ -267,11 +277,10 @@ impl Node {
             self.upgrade = Some(AbortOnDropHandle::new(task::spawn(upgrade)));
         }
 
-        // Without a gateway, a node from files has never set root's credentials, so its own may be
-        // old.
-        if config.joined.is_some() || (config.is_cluster() && config.has_role(Role::Gateway)) {
-            root.save(&roles.disk_set).await?;
-            self.workers.push(roles.workers.start(&roles.disk_set, root.clone()));
+        if config.advertise.is_some() {
+            // A node must start on a full disk. The worker retries, and reports the failure.
+            _ = root.save(&roles.supervisor.node).await;
+            self.workers.push(roles.workers.start(&roles.supervisor.node, root.clone()));
         }
         let given = Credentials::given(|name| config.credential_variable(name))?;
         if given.is_some_and(|given| given != root.credentials()) {
@@ -348,7 +357,7 @@ impl Node {
             task.await.context("console task")?.context("serve the console")?;
         }
 
-        self.roles.disk_set.stop().await;
+        self.roles.supervisor.stop().await;
 
         drop(self.stop_guard);
         self.admin_task.await.context("operators' task")?.context("serve the operators' port")
@@ -381,17 +390,15 @@ impl Node {
             operators.set_uses_vault();
         }
         operators.set_nodes(Box::new(roles.nodes()));
-        if let Some(address) = roles.address.clone().filter(|_| config.joined.is_some()) {
+        if let Some(address) = config.advertise.clone() {
             operators.set_token_issuer(admin::TokenIssuer { key, address });
         }
-        if config.joined.is_some() || !config.is_cluster() {
-            operators.set_key_issuer(Box::new(issuer));
-        }
+        operators.set_key_issuer(Box::new(issuer));
         operators.set_backups(self.backups.clone());
         operators.set_gateways(roles.gateways(gateway.clone()));
-        if !config.has_one_directory() {
-            let set = roles.disk_set.clone();
-            operators.set_disk_set(roles.address.clone(), Box::new(move || set.status()));
+        if roles.supervisor.disk_status().is_some() {
+            let disks = roles.supervisor.node.disks.clone();
+            operators.set_disk_set(config.advertise.clone(), Box::new(move || disks.status()));
         }
         Ok(operators)
     }

@@ -1,6 +1,6 @@
 //! Turns a node's configuration into the settings of OM, SCM and the datanode.
 //!
-//! Not here: starting them (`disk_set`).
+//! Not here: starting them (`replicas`, `disks`).
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,15 @@ use meta::OmConfig;
 use platform::fs;
 use platform::open_files::share;
 use scm::ScmConfig;
+use wire::block::Replication;
 use wire::cluster_key::ClusterKey;
-use wire::host::HostPort;
 use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
 use wire::upgrade::FeatureLevel;
 
-use crate::config::{Config, Group, Replicas};
+use crate::config::{Config, Group};
 use crate::error::SetupError;
+use crate::identity::NodeIdentity;
 
 /// Maximum size of a segment of SCM's log.
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
@@ -31,32 +32,14 @@ pub(crate) fn segment_bytes(config: &Config, group: Group) -> u64 {
     config.om.log_segment.0.min(if group == Group::Scm { SCM_LOG_SEGMENT_BYTES } else { u64::MAX })
 }
 
-/// Returns the settings of a replica without peers.
-pub(crate) fn sole_voter(config: &Config) -> ReplicaConfig {
+/// Returns the settings of a replica, without its place in its group.
+pub(crate) fn replica_config(config: &Config) -> ReplicaConfig {
     ReplicaConfig {
         first_level: FeatureLevel::newest(),
         scrub_interval: Some(config.om.state_scrub_interval.0),
         reserve_bytes: config.is_temporary.then_some(0),
         ..ReplicaConfig::default()
     }
-}
-
-/// Returns the settings of the replica that the configuration names, without its network.
-pub(crate) fn replica_config(config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
-    let Some(membership) = config.membership(group)? else { return Ok(sole_voter(config)) };
-    Ok(ReplicaConfig {
-        member: Some(membership.member),
-        voters: membership.voters,
-        join: membership.is_joining,
-        founds_with_all: true,
-        ..with_peers(config)
-    })
-}
-
-/// Returns the settings that all replicas with peers have.
-pub(crate) fn with_peers(config: &Config) -> ReplicaConfig {
-    // A follower must take the batches of a leader whose log has grown, so its log begins large.
-    ReplicaConfig { log_first_segment_bytes: Some(config.om.log_segment.0), ..sole_voter(config) }
 }
 
 pub(crate) fn scm_config(config: &Config, cluster: &ClusterKey, dir: PathBuf) -> ScmConfig {
@@ -75,12 +58,8 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterKey, dir: PathBuf) ->
     }
 }
 
-pub(crate) fn datanode_config(
-    config: &Config,
-    cluster: &ClusterKey,
-    address: Option<HostPort>,
-) -> DatanodeConfig {
-    let defaults = DatanodeConfig::new(cluster.id);
+pub(crate) fn datanode_config(config: &Config, cluster: &ClusterKey) -> DatanodeConfig {
+    let (defaults, address) = (DatanodeConfig::new(cluster.id), config.advertise.clone());
     DatanodeConfig {
         keeps_room_for_shard: address.is_some() || config.disks.len() > 2,
         address,
@@ -98,6 +77,7 @@ pub(crate) fn datanode_config(
 
 pub(crate) fn om_config(
     config: &Config,
+    node: &NodeIdentity,
     cluster: &ClusterKey,
     dir: &Path,
 ) -> anyhow::Result<OmConfig> {
@@ -114,22 +94,22 @@ pub(crate) fn om_config(
         );
     }
 
-    let is_redundant_server = !config.is_cluster() && config.data_disk_count() > 1;
-    let replication = if is_redundant_server { Replicas::Three } else { config.om.replication };
+    // A founder with one disk starts with one replica, which OM raises when other nodes join.
+    let has_several_disks =
+        !node.is_founder() || node.new_peers > 1 || config.data_disk_count() > 1;
     Ok(OmConfig {
         cache_bytes: config.om.cache.0 as usize,
         log_segment_bytes: config.om.log_segment.0,
         delete_grace_ms: config.om.delete_grace.as_ms(),
         open_key_expire_after_ms: config.om.open_key_expire_after.as_ms(),
-        open_key_scan_interval_ms: config.om.open_key_scan_interval.as_ms(),
         deletion_interval_ms: config.om.deletion_interval.as_ms(),
         journal_changes_max: config.om.journal_changes_max,
         lifecycle_day,
         new_bucket_snapshots: config.om.new_bucket_snapshots.0,
         single_replica_classes: config.single_replica_classes()?,
         block_bytes_max: block_bytes_max(config),
-        default_replication: replication.into(),
-        grows_to_three_replicas: config.joined.is_some(),
+        default_replication: if has_several_disks { Replication::Three } else { Replication::One },
+        grows_to_three_replicas: config.advertise.is_some(),
         ..OmConfig::new(disk, cluster.clone())
     })
 }

@@ -7,10 +7,9 @@
 //! Invariant: the internal port answers before anything waits for a leader, because peers that start
 //! together need it to elect one.
 //!
-//! Not here: what runs on each disk (`disk_set`); the clients and routes (`network`); the gateway
-//! and the operators' port (`node`).
+//! Not here: what runs on each disk (`supervisor`); the clients and routes (`cluster::network`); the
+//! gateway and the operators' port (`node`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::{Gateways, Readiness};
@@ -20,7 +19,6 @@ use client::http::tls::Tls;
 use client::http::{self, GatewayStub, NodeStub, Transport as Stubs};
 use client::router::OmRouter;
 use client::service::{Datanodes, GatewayService, NodeService};
-use platform::net::Listener;
 use platform::task::AbortOnDropHandle;
 use platform::worker::Workers;
 use tokio_util::sync::CancellationToken;
@@ -28,18 +26,21 @@ use wire::domain::NodeHardware;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 
-use crate::backup::LocalBackups;
-use crate::config::{Config, Group, Role, Transport};
-use crate::contacts::Contacts;
-use crate::disk_set::{
-    DiskSet, DiskSetLinks, NodeEndpoint, NodeSurveys, OtherNodes, Survey, Voters,
-};
+use crate::cluster::contacts::Contacts;
+use crate::cluster::link_check::LinkCheck;
+use crate::cluster::network::{Network, ServedRoles, bind};
+use crate::cluster::peers::{NodeSurveys, OtherNodes};
+use crate::config::{Config, Group, Role};
+use crate::context::Links;
+use crate::disks::survey::Survey;
 use crate::error::SetupError;
-use crate::keys::NodeKeys;
-use crate::link_check::LinkCheck;
-use crate::listeners::bind;
-use crate::network::{Network, ServedRoles};
-use crate::quorum_check::QuorumCheck;
+use crate::identity::rotation::NodeKeys;
+use crate::recovery::backup::LocalBackups;
+use crate::replicas::Groups;
+use crate::replicas::group::Voters;
+use crate::supervisor::Supervisor;
+use crate::supervisor::quorum_check::QuorumCheck;
+use crate::supervisor::service::NodeEndpoint;
 use crate::worker_report::WorkerReport;
 
 /// What all roles are started with.
@@ -55,15 +56,13 @@ pub(crate) struct RoleContext<'a> {
 /// The roles that run in this process, and clients of all services.
 pub(crate) struct Roles {
     /// The disks, with all replicas and datanodes of this process.
-    pub(crate) disk_set: Arc<DiskSet>,
+    pub(crate) supervisor: Arc<Supervisor>,
     /// Client of all groups of OM, wherever their leaders run.
     pub(crate) om: Arc<OmRouter>,
     /// Client of SCM, wherever its leader runs.
     pub(crate) scm: Arc<ScmClient>,
     /// Clients of the datanodes, wherever they run.
     pub(crate) datanodes: Arc<Datanodes>,
-    /// The address at which other nodes reach this one. `None` if it does not listen for any.
-    pub(crate) address: Option<HostPort>,
     stubs: Option<Arc<Stubs>>,
     /// The workers of all roles.
     pub(crate) workers: Arc<Workers>,
@@ -82,31 +81,36 @@ impl Roles {
     ) -> anyhow::Result<Self> {
         let RoleContext { config, keys, tls, workers, readiness } = &context;
         let cluster_key = keys.key.clone();
-        let nodes = OtherNodes::of(config, &cluster_key, tls.clone())?;
+        let nodes = OtherNodes::of(config, &keys.node, &cluster_key, tls.clone());
         let groups = config.groups().chain(survey.added_groups()).collect();
         let surveys =
             ask_other_nodes(config, groups, nodes.as_deref()).await.context(SetupError)?;
 
-        let listener = match config.internal.transport {
-            Transport::InProcess if !config.is_cluster() => None,
-            _ => Some(bind("internal.address", config.internal.address).await?),
+        let address = config.advertise.clone();
+        let listener = match address {
+            Some(_) => Some(bind("internal.address", config.internal.address).await?),
+            None => None,
         };
-        let bound = listener.as_ref().map(Listener::local_addr).transpose()?;
-        let network = Network::new(config, cluster_key.clone(), tls.clone(), bound)?;
-        let address = network.advertised.clone().filter(|_| network.stubs.is_some());
+        let voters = keys.node.voters().into_keys().collect();
+        let network = Network::new(config, cluster_key.clone(), tls.clone(), voters);
 
-        let (links, served, first_om) = link(config, &network, address.clone(), nodes);
-        let (om, scm, datanodes) = (links.om.clone(), links.scm.clone(), links.datanodes.clone());
-        let disk_set =
-            DiskSet::start(config, keys, (survey, &surveys), links, workers, readiness).await;
-        let disk_set = disk_set.context(SetupError)?;
+        let (links, groups, served, first_om) = link(config, &network, nodes);
+        let Links { om, scm, datanodes, .. } = links.clone();
+        let supervisor = Supervisor::start(
+            config,
+            keys,
+            (survey, &surveys),
+            (links, groups),
+            workers,
+            readiness,
+        );
+        let supervisor = supervisor.await.context(SetupError)?;
 
-        let (set, rack, has_several) =
-            (disk_set.clone(), config.node.rack.clone(), !config.has_one_directory());
+        let (reported, rack) = (supervisor.clone(), config.node.rack.clone());
         let hardware = move || NodeHardware {
             rack: rack.clone(),
-            drives: set.drives(),
-            disk_set: has_several.then(|| set.status()),
+            drives: reported.node.disks.drives(),
+            disk_set: reported.disk_status(),
             state_memory: platform::read_ahead::state_memory(),
         };
         let report = WorkerReport {
@@ -122,31 +126,29 @@ impl Roles {
             catching_up: None,
         };
         let mut node_workers = vec![workers.start(&scm, report)];
-        node_workers.push(workers.start(&disk_set, check));
-        if config.is_cluster() {
-            node_workers.push(workers.start(&scm, Contacts::new(first_om, config)));
-            let (health, node) = (datanodes.health().clone(), config.node.name.clone());
-            let links = LinkCheck { health, node, address: address.clone() };
-            node_workers.push(workers.start(&scm, links));
-        }
+        node_workers.push(workers.start(&supervisor, check));
 
         if let Some(listener) = listener {
+            let contacts = Contacts::new(first_om, keys.node.clone(), config.has_role(Role::Om));
+            node_workers.push(workers.start(&scm, contacts));
+            let (health, node) = (datanodes.health().clone(), config.node.name.clone());
+            node_workers.push(workers.start(&scm, LinkCheck { health, node, address }));
+
             let gateway = config.has_role(Role::Gateway).then_some(gateway);
             let router = network.router(
                 served,
                 gateway,
-                Arc::new(NodeEndpoint(Arc::downgrade(&disk_set))),
+                Arc::new(NodeEndpoint(Arc::downgrade(&supervisor))),
                 cluster_key,
             );
             let stopped = stopping.clone().cancelled_owned();
             platform::task::spawn(http::serve(listener, network.tls.clone(), router, stopped));
         }
         Ok(Self {
-            disk_set,
+            supervisor,
             om,
             scm,
             datanodes,
-            address,
             stubs: network.stubs,
             workers: workers.clone(),
             _node_workers: node_workers.into_iter().map(AbortOnDropHandle::new).collect(),
@@ -156,7 +158,7 @@ impl Roles {
     /// Returns the backups of the replicas in this process.
     pub(crate) fn backups(&self) -> LocalBackups {
         LocalBackups {
-            disk_set: self.disk_set.clone(),
+            automatic: self.supervisor.backups.clone(),
             om_client: self.om.clone(),
             scm_client: self.scm.clone(),
         }
@@ -164,7 +166,7 @@ impl Roles {
 
     /// Returns a function that reaches the node at an address, or this one.
     pub(crate) fn nodes(&self) -> impl Fn(Option<HostPort>) -> Arc<dyn NodeService> + use<> {
-        let (stubs, own) = (self.stubs.clone(), Arc::downgrade(&self.disk_set));
+        let (stubs, own) = (self.stubs.clone(), Arc::downgrade(&self.supervisor));
         move |address| match stubs.clone().zip(address) {
             Some((stubs, address)) => Arc::new(NodeStub::new(stubs, address)),
             None => Arc::new(NodeEndpoint(own.clone())),
@@ -182,25 +184,18 @@ impl Roles {
     }
 }
 
-/// Returns how the roles on the disks call services, how other nodes call these roles, and the
-/// client of OM's group 0.
+/// Returns the clients of all services, the replicas behind them, what other nodes can call, and the
+/// client of OM group 0.
 fn link(
     config: &Config,
     network: &Network,
-    address: Option<HostPort>,
     nodes: Option<Arc<OtherNodes>>,
-) -> (DiskSetLinks, ServedRoles, Arc<OmClient>) {
-    let voters = Group::possible().map(|it| (it, Voters::new(it, network.peers.clone())));
-    let voters = Arc::new(BTreeMap::from_iter(voters));
+) -> (Links, Groups, ServedRoles, Arc<OmClient>) {
+    let voters: Groups =
+        Group::possible().map(|it| (it, Voters::new(it, network.peers.clone()))).collect();
 
-    // A node calls its own datanodes directly, unless a single server is told to use HTTP.
     let datanodes = Arc::new(network.datanodes());
-    let local_datanodes = match network.stubs.is_some() && !config.is_cluster() {
-        true => Arc::new(Datanodes::local_only()),
-        false => datanodes.clone(),
-    };
-
-    let local = local_datanodes.clone();
+    let local = datanodes.clone();
     let lookup = move |id: Option<_>| match id {
         Some(id) => Vec::from_iter(local.local(id)),
         None => local.all_local(),
@@ -218,11 +213,11 @@ fn link(
         datanodes: config.has_role(Role::Datanode).then(|| Arc::new(lookup) as _),
     };
 
-    let first = network.om(config, served.om.get(&OmGroupId::FIRST).cloned());
-    let connect = config.is_cluster().then(|| network.group_connector(served.om.clone()));
+    let first = network.om(served.om.get(&OmGroupId::FIRST).cloned());
+    let connect = nodes.as_ref().map(|_| network.group_connector(served.om.clone()));
     let om = OmRouter::new(first.clone(), connect);
-    let scm = network.scm(config, served.scm.clone());
-    (DiskSetLinks { voters, om, scm, datanodes, local_datanodes, address, nodes }, served, first)
+    let scm = network.scm(served.scm.clone());
+    (Links { om, scm, datanodes, nodes }, voters, served, first)
 }
 
 /// Asks the other nodes what they hold, before this node's replicas vote. Refuses to start them if
@@ -249,11 +244,8 @@ async fn ask_other_nodes(
     }
 
     for group in groups {
-        let own_id = config.membership(group)?.map(|membership| membership.member.raft_id);
-        for (address, survey) in &surveys {
-            let mut replicas = survey.of(group.name()).replicas.iter();
-            let is_same = |raft_id| survey.node == config.node.name || own_id == Some(raft_id);
-            if let Some(info) = replicas.find(|info| is_same(info.raft_id)) {
+        for (address, survey) in surveys.iter().filter(|(_, it)| it.node == config.node.name) {
+            if let Some(info) = survey.of(group.name()).replicas.first() {
                 bail!(
                     "{} replica {} already runs: {} answers under that raft id at {address}, and {} \
                      has a copy of its data. Two of them would vote twice. If the copy is to take \

@@ -15,7 +15,7 @@ use wire::status::Failure;
 use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
-use crate::keys::NodeKeys;
+use crate::identity::rotation::NodeKeys;
 
 pub(crate) struct WorkerReport {
     pub(crate) workers: Arc<Workers>,

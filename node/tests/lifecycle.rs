@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use node::config::Config;
-use node::identity::CredentialsOrigin;
+use node::identity::{CredentialsOrigin, NodeIdentity};
 use node::{Node, SetupError};
 use platform::machine::Machine;
 use s3_client::{Credentials, Payload, S3Client};
@@ -24,7 +24,8 @@ fn config(data_dir: &Path) -> Config {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_serves_s3_until_it_is_shut_down() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::start(config(dir.path()), Machine::REAL).await.unwrap();
+    let mut node =
+        Node::start(config(dir.path()), NodeIdentity::default(), Machine::REAL).await.unwrap();
     node.ready().await.unwrap();
 
     let (root, origin) = node.root_credentials();
@@ -49,7 +50,7 @@ async fn port_that_is_taken_makes_the_configuration_unusable() {
     let mut config = config(dir.path());
     config.s3.address = taken.local_addr().unwrap();
 
-    let error = Node::start(config, Machine::REAL).await.err().unwrap();
+    let error = Node::start(config, NodeIdentity::default(), Machine::REAL).await.err().unwrap();
 
     assert!(error.is::<SetupError>() && format!("{error:#}").contains("s3.address"), "{error:#}");
 }

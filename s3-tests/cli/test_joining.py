@@ -66,6 +66,17 @@ def test_a_server_that_has_rotated_its_key_can_be_joined(hosts):
     assert second("ferrozone cat s3://box/a") == "hello\n"
 
 
+@pytest.mark.slow
+def test_a_lone_node_with_two_disks_survives_the_loss_of_one(hosts):
+    node = hosts[0]
+    node.line = node.line.replace("data", "data d2")
+    store_hello(node.start())
+    node.wipe()
+    node("mkdir data; ferrozone disk replace data")
+    assert node.start()("ferrozone cat s3://box/a") == "hello\n"
+    node.wait_for_voters(2)
+
+
 def forged(token):
     content = bytearray(base64.urlsafe_b64decode(token[8:] + "==")[:-4])
     content[-1] ^= 1
@@ -176,6 +187,17 @@ def test_peers_start_together_and_an_empty_first_one_founds_nothing(hosts):
     first.sees("ferrozone status", "is dead")
     first(f"ferrozone admin datanode forget {first.ip}")
     first.sees("ferrozone status", *SAFE)
+
+
+@pytest.mark.slow
+def test_two_peers_with_metadata_and_a_gateway_become_ready(hosts):
+    peers = first, _, gateway = hosts[:3]
+    gateway.line = f"{roles('gateway', 'admin')} {gateway.line}"
+    words = f"--peers {','.join(it.ip for it in peers)} --join {'s' * 32}"
+    for host in [host.launch(f"{host.line} {words}") for host in peers]:
+        host.banner()
+    store_hello(gateway)
+    assert first("ferrozone cat s3://box/a") == "hello\n"
 
 
 @pytest.mark.slow

@@ -199,9 +199,13 @@ def test_disks_that_were_rotated_separately_keep_both_keys(make_disk_server, cou
 
 @pytest.mark.slow
 def test_a_disk_that_is_mounted_late_keeps_its_newer_key(hosts):
-    node = hosts[0]
+    node, peer, *_ = hosts
     node.line = node.line.replace("data", "data d2 d3")
-    node.start()
+    # A node without a peer would not start without a majority of its disks.
+    peer.line = f"""FERROZONE_NODE__ROLES='["datanode"]' {peer.line}"""
+    peer.launch(f"{peer.line} --join {node.start().token()}")
+    knows_peer = lambda: len(node.file("cluster-node.json")["datanodes"]) == 2
+    wait_until("the peer in the node's record", knows_peer, DEADLINE_S)
     # OM and SCM both need their third voter, or one of them has no quorum without the first disk.
     has_all_voters = lambda: node.run("ferrozone status").stdout.count("3 voters") == 2
     wait_until("three voters in both groups", has_all_voters, DEADLINE_S)

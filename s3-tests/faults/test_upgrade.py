@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import pathlib
+import shutil
 import subprocess
 import tarfile
 import threading
@@ -121,6 +122,35 @@ def test_a_directory_from_before_the_baseline_is_refused(make_server, new_disks)
     done = subprocess.run([binary(), "server", *disks], capture_output=True, text=True, timeout=60)
     assert done.returncode == 78 and "Start version 0.4.0 (commit 58d8df6c)" in done.stderr
     assert files() == before
+
+
+@pytest.mark.parametrize(
+    "words", ["--config node.toml", "data", "data --advertise 127.0.0.1", "data new1 new2"]
+)
+def test_a_node_of_a_cluster_from_files_is_rejected(tmp_path, words):
+    with tarfile.open(DIRECTORIES / "cluster-from-files.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    shutil.copy(tmp_path / "cluster.json", tmp_path / "data")
+    paths = lambda: (path for path in tmp_path.rglob("*") if path.is_file() and path.name != "lock")
+    files = lambda: {path: path.read_bytes() for path in paths()}
+    before = files()
+
+    command = [binary(), "server", *words.split()]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 78 and "`ferrozone mirror`" in done.stderr, done.stderr
+    assert files() == before
+
+
+@pytest.mark.parametrize("is_variable", [False, True])
+def test_a_removed_setting_is_rejected(tmp_path, is_variable):
+    (tmp_path / "node.toml").write_text("" if is_variable else '[om]\nreplication = "three"\n')
+    variables = {"FERROZONE_OM__REPLICATION": "three"} if is_variable else {}
+
+    command = [binary(), "server", "data", "--config", "node.toml"]
+    where = dict(cwd=tmp_path, env=os.environ | variables, text=True)
+    done = subprocess.run(command, **where, capture_output=True, timeout=60)
+    assert done.returncode == 78 and "set-replication" in done.stderr, done.stderr
+    assert not (tmp_path / "data").exists()
 
 
 def test_a_backup_from_before_the_baseline_is_rejected(make_server):

@@ -342,7 +342,6 @@ def admin_requests(root):
         "nodes": ["node2"],
         "user": user.name,
         "volume": "s3v",
-        "AddMember": {"raft_id": 0},
         "ChangeEncryptionKey": {"key": fresh_name()},
         "CheckPolicy": {"document": document(allow("s3:GetObject"))},
         "CreateAccessKey": {"is_root": True},

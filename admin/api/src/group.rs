@@ -7,7 +7,7 @@ use http::Method;
 #[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use wire::group::{GroupInfo, Member};
+use wire::group::GroupInfo;
 use wire::ids::OmGroupId;
 
 use crate::{ByteStream, Endpoint};
@@ -80,38 +80,6 @@ pub struct GetGroup {
 
 impl Endpoint for GetGroup {
     const ROUTE: (Method, &str) = (Method::GET, "/api/v1/groups/{group}");
-    type Response = GroupInfo;
-}
-
-/// Adds a learner to a group.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct AddMember {
-    /// The group.
-    pub group: Service,
-    /// The new replica.
-    #[serde(flatten)]
-    pub member: Member,
-}
-
-impl Endpoint for AddMember {
-    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/groups/{group}/members");
-    type Response = GroupInfo;
-}
-
-/// Makes a learner a voter.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct PromoteMember {
-    /// The group.
-    pub group: Service,
-    /// The learner.
-    pub raft_id: u64,
-}
-
-impl Endpoint for PromoteMember {
-    const ROUTE: (Method, &str) =
-        (Method::POST, "/api/v1/groups/{group}/members/{raft_id}/promote");
     type Response = GroupInfo;
 }
 

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use admin_api::{
-    AddMember, GetGroup, PromoteMember, Reason, RemoveMember, Service, TransferLeadership, node_of,
-};
+use admin_api::{GetGroup, Reason, RemoveMember, Service, TransferLeadership, node_of};
 use tokio::time::timeout;
 use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::operator::{self, GetLifecyclePaused};
@@ -18,13 +16,7 @@ use crate::routes::Route;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![
-        Route::new(get),
-        Route::new(add),
-        Route::new(promote),
-        Route::new(remove),
-        Route::new(transfer),
-    ]
+    vec![Route::new(get), Route::new(remove), Route::new(transfer)]
 }
 
 /// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica
@@ -77,14 +69,6 @@ async fn change(
 
 async fn get(context: &AdminContext, request: GetGroup) -> ApiResult<GroupInfo> {
     info(context, request.group).await
-}
-
-async fn add(context: &AdminContext, request: AddMember) -> ApiResult<GroupInfo> {
-    change(context, request.group, MembershipChange::AddLearner(request.member)).await
-}
-
-async fn promote(context: &AdminContext, request: PromoteMember) -> ApiResult<GroupInfo> {
-    change(context, request.group, MembershipChange::Promote { raft_id: request.raft_id }).await
 }
 
 async fn remove(context: &AdminContext, request: RemoveMember) -> ApiResult<GroupInfo> {

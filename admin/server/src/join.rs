@@ -32,8 +32,7 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
         context.token_issuer.get().zip(fingerprint)
     else {
         let message = "no machine can join this server. Start it again with --advertise HOST, the \
-                       name by which others reach it. A cluster from files has its own steps: \
-                       docs/operations.md#a-cluster-from-files";
+                       name by which others reach it.";
         return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
     };
     // A rotation can end at any time after the caller was verified. The token must not outlast it.

@@ -74,11 +74,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn rotate(context: &AdminContext, request: RotateClusterKey) -> ApiResult<RotatedClusterKey> {
-    let Some(issuer) = context.key_issuer.get() else {
-        let message = "a cluster from files has its own steps: \
-                       docs/key-rotation.md#a-cluster-from-files";
-        return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
-    };
+    let issuer = context.key_issuer.get().ok_or_else(|| stopped("this process has no node"))?;
     let (nodes, without) = choose_nodes(context, &request.without).await?;
 
     // A node that has switched to a key cannot go back, so an earlier rotation is completed first.

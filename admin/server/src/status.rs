@@ -734,7 +734,7 @@ fn check_group(group: &GroupInfo, is_disk_set: bool, problems: &mut Vec<Problem>
                 silent_voters.len(),
                 silent_voters.join(", ")
             ),
-            advice("start that node; if it is lost, see docs/operations.md#a-cluster-from-files"),
+            advice("start that node; if it is lost, see docs/cluster.md#replace-a-machine"),
         ));
     }
 

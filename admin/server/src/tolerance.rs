@@ -304,7 +304,7 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
             true => {
                 "the server moves the metadata to a working disk that has none, if there is one"
             }
-            false => "add a third: docs/operations.md#a-cluster-from-files",
+            false => "add a third node: docs/cluster.md#add-a-machine",
         };
         let what = format!("{name} has two voters: it stops when either of them does");
         return Some(warning(ProblemCode::TwoVoters, what, action));
@@ -324,7 +324,7 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
                     "{name} has {there} of {count} voters at {address}: it stops when that node \
                      does"
                 ),
-                "give other nodes a voter: docs/operations.md#a-cluster-from-files",
+                "start the other nodes, or add one: docs/cluster.md#add-a-machine",
             )
         })
     })

@@ -922,23 +922,6 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("GET", "/api/v1/groups/{group}", "/api/v1/groups/om", "", "om GetGroup"),
     (
-        "POST",
-        "/api/v1/groups/{group}/members",
-        "/api/v1/groups/scm/members",
-        concat!(
-            r#"{"raft_id":4,"incarnation":"00000000-0000-0000-0000-000000000004","#,
-            r#""node":"m4","address":"m4:9002"}"#
-        ),
-        "scm GetGroup",
-    ),
-    (
-        "POST",
-        "/api/v1/groups/{group}/members/{raft_id}/promote",
-        "/api/v1/groups/om/members/4/promote",
-        "",
-        "om GetGroup",
-    ),
-    (
         "DELETE",
         "/api/v1/groups/{group}/members/{raft_id}",
         "/api/v1/groups/om/members/4?force=true",

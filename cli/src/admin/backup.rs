@@ -2,15 +2,15 @@
 //!
 //! Invariant: the file exists whole or not at all.
 //!
-//! Not here: the file's format (`node::backup_file`), scheduled backups (`node`), the recovery
+//! Not here: the file's format (`node::recovery::backup_file`), scheduled backups (`node`), the recovery
 //! (`crate::recover`).
 
 use std::path::{Path, PathBuf};
 
 use admin_api::{Client, GetBackup, GetGroup, GetOmGroups, Reason, Refusal, Service};
 use anyhow::Context;
-use node::backup_file::{sync_and_verify, trailer};
 use node::config::Group;
+use node::recovery::backup_file::{sync_and_verify, trailer};
 use platform::disk::block_file;
 use serde_json::json;
 use wire::ids::OmGroupId;

@@ -1,8 +1,9 @@
 //! `ferrozone admin om | scm`: state and members of the two replicated services.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use admin_api::{GetGroup, GetOmGroups, Refusal, RemoveMember, Service};
+use admin_api::{GetGroup, GetOmGroups, Refusal, RemoveMember, Service, TransferLeadership};
 use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
@@ -15,11 +16,15 @@ use wire::operator::{
     ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
 };
 
-use super::membership::{self, CatchUpArgs, NewPeerArgs};
 use super::{CliContext, word};
 use crate::address::parse_bucket;
 use crate::output::usage;
 use crate::show::{ago, count, fields, replicas, size, table, time};
+
+/// How long to wait for a new leader to answer. The other members find it within this.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two checks meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
@@ -27,13 +32,6 @@ pub(super) enum GroupCommand {
     Show,
     /// Show only its Raft group: members, leader, indexes.
     Members,
-    /// In a cluster from files, add a node. It votes once it has caught up.
-    AddPeer {
-        #[command(flatten)]
-        peer: NewPeerArgs,
-        #[command(flatten)]
-        catch_up: CatchUpArgs,
-    },
     /// Remove a member. Its raft id is never used again.
     RemovePeer {
         /// Name of its node, or its raft id.
@@ -97,9 +95,6 @@ pub(super) enum ReplicationArg {
 pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result<()> {
     let id = args.group.unwrap_or_default();
     let (replication, bucket) = match args.command {
-        OmCommand::Group(GroupCommand::AddPeer { .. }) if !id.is_first() => {
-            return Err(usage(format!("use: ferrozone admin om-group move {id} --nodes A,B,C")));
-        }
         OmCommand::Group(GroupCommand::Show) if args.group.is_some() => {
             return show_om_group(context, id).await;
         }
@@ -139,6 +134,31 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
     context.done(&(), &format!("New objects{of} lie {on}. {existing}"))
 }
 
+/// Hands leadership to another voter, and waits until the new leader answers.
+async fn transfer(
+    context: &CliContext,
+    service: Service,
+    raft_id: Option<u64>,
+) -> anyhow::Result<()> {
+    context.api.call(TransferLeadership { group: service, raft_id }).await?;
+
+    let began = tokio::time::Instant::now();
+    while began.elapsed() < LEADER_TIMEOUT {
+        let group = context.api.call(GetGroup { group: service }).await?;
+        // Only the leader knows how far the others are, and a new one needs a moment to learn it.
+        let is_from_leader = group.leader == Some(group.raft_id)
+            && group
+                .members
+                .iter()
+                .any(|info| info.is_leader && info.member.raft_id == group.raft_id);
+        if is_from_leader && raft_id.is_none_or(|raft_id| group.raft_id == raft_id) {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 async fn confirm_time(context: &CliContext) -> anyhow::Result<()> {
     let confirmed = context.api.call(ConfirmTime {}).await?;
     let text = format!(
@@ -156,11 +176,6 @@ pub(super) async fn run(
     match command {
         GroupCommand::Show => show(context, service).await,
         GroupCommand::Members => show_members(context, service).await,
-        GroupCommand::AddPeer { peer, catch_up } => {
-            let member = peer.member(context, service)?;
-            membership::add(context, service, &member, &catch_up).await?;
-            show_members(context, service).await
-        }
         GroupCommand::RemovePeer { peer, force } => {
             let group = context.api.call(GetGroup { group: service }).await?;
             let raft_id = find(&group, &peer)?.member.raft_id;
@@ -184,7 +199,7 @@ pub(super) async fn run(
                 ),
                 None => None,
             };
-            membership::transfer(context, service, raft_id).await?;
+            transfer(context, service, raft_id).await?;
             show_members(context, service).await
         }
     }

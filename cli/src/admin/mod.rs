@@ -3,7 +3,7 @@
 //!
 //! * `backup`: saving the metadata in a file.
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
-//!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
+//!   `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans.
 //!   `upgrade`: versions and the feature level. `coding`: the erasure code. `target`: where events
@@ -35,7 +35,6 @@ pub(crate) mod iam;
 mod lifecycle;
 mod limit;
 mod locate;
-mod membership;
 mod om_group;
 pub(crate) mod reconcile;
 mod repair;

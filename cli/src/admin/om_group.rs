@@ -10,18 +10,30 @@ use admin_api::{
     AddOmGroup, GetOmGroups, MoveOmGroup, OmGroupStatus, Refusal, SetOmGroupOpen, SetVolumeOmGroup,
 };
 use clap::{Args, Subcommand};
+use node::config::Span;
 use tokio::time::{Instant, sleep};
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;
 
 use super::CliContext;
 use super::datanode::call_retrying;
-use super::membership::CatchUpArgs;
 use crate::output::usage;
 use crate::show::{count, printable, table};
 
 /// The time between two looks at a group whose voters are not in place.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long to wait for a replica.
+#[derive(Debug, Clone, Args)]
+pub(super) struct CatchUpArgs {
+    /// How long a replica may take to catch up. Repeat the command to go on waiting.
+    #[arg(long, default_value = "10m", value_parser = span)]
+    timeout: Duration,
+}
+
+fn span(text: &str) -> Result<Duration, String> {
+    text.parse::<Span>().map(|span| span.0)
+}
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OmGroupCommand {

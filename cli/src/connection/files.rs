@@ -100,8 +100,7 @@ impl ServerFiles {
 
         let certificate = s3_certificate.as_ref().and_then(|it| tls::OwnCertificate::read(it).ok());
         let certified = certificate.map(|it| it.name("")).filter(|name| !name.is_empty());
-        let configured = || Some(self.config.as_ref()?.advertised().ok()??.host().to_owned());
-        let advertised = configured().or_else(|| self.running.as_ref()?.advertised.clone());
+        let advertised = self.running.as_ref().and_then(|running| running.advertised.clone());
         let advertised = advertised.filter(|_| is_everywhere);
         let leads_here = |host: &String| {
             let mut addresses = (host.as_str(), 0).to_socket_addrs().into_iter().flatten();

@@ -36,8 +36,6 @@ pub(super) struct RunningServer {
     pub(super) data_disks: Vec<PathBuf>,
     /// The file with the cluster key, unless that is on the disks.
     pub(super) key_file: Option<PathBuf>,
-    /// The file with the cluster's authority.
-    pub(super) ca: Option<PathBuf>,
     /// The host by which other nodes know it.
     pub(super) advertised: Option<String>,
     pub(super) endpoints: Endpoints,
@@ -102,8 +100,7 @@ impl Registration {
             },
             data_disks: config.disks.clone(),
             key_file: config.cluster.key_file.as_ref().map(absolute).transpose()?,
-            ca: config.internal.ca.as_ref().map(absolute).transpose()?,
-            advertised: config.advertised()?.map(|address| address.host().to_owned()),
+            advertised: config.advertise.as_ref().map(|address| address.host().to_owned()),
             endpoints: node.endpoints().clone(),
         };
         let directory = own_directory().context("neither HOME nor FERROZONE_RUNTIME_DIR is set")?;

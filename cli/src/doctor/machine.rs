@@ -223,7 +223,6 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
 pub(super) fn ports(config: &Config) -> Vec<Finding> {
     let mut addresses = vec![("admin.address", config.admin.address)];
     addresses.extend(config.has_role(Role::Gateway).then_some(("s3.address", config.s3.address)));
-    addresses.extend(config.is_cluster().then_some(("internal.address", config.internal.address)));
 
     let check = |(key, address): (&str, std::net::SocketAddr)| {
         let port = address.port();
@@ -256,44 +255,40 @@ pub(super) fn ports(config: &Config) -> Vec<Finding> {
 
 /// Checks that the certificates can be used, and for how long.
 pub(super) fn certificates(config: &Config) -> Vec<Finding> {
-    let internal = &config.internal;
     let files = [
-        ("s3.certificate", &config.s3.certificate, &config.s3.key, None),
-        ("admin.certificate", &config.admin.certificate, &config.admin.key, None),
-        ("internal.certificate", &internal.certificate, &internal.key, internal.ca.clone()),
+        ("s3.certificate", &config.s3.certificate, &config.s3.key),
+        ("admin.certificate", &config.admin.certificate, &config.admin.key),
     ];
 
-    let check =
-        |(about, certificate, key, authority): (&str, &Option<PathBuf>, &Option<PathBuf>, _)| {
-            let (certificate, key) = (certificate.clone()?, key.clone()?);
-            let shown = certificate.display().to_string();
-            if let Err(error) =
-                Tls::open(TlsFiles { certificate: certificate.clone(), key, authority })
-            {
-                let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-                return Some(Finding::problem(
-                    about,
-                    format!("{error}{cause}"),
-                    "name a certificate and its own key, both as PEM",
-                ));
-            }
+    let check = |(about, certificate, key): (&str, &Option<PathBuf>, &Option<PathBuf>)| {
+        let (certificate, key) = (certificate.clone()?, key.clone()?);
+        let shown = certificate.display().to_string();
+        if let Err(error) =
+            Tls::open(TlsFiles { certificate: certificate.clone(), key, authority: None })
+        {
+            let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+            return Some(Finding::problem(
+                about,
+                format!("{error}{cause}"),
+                "name a certificate and its own key, both as PEM",
+            ));
+        }
 
-            let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
-            let remedy =
-                "get a new one and replace the files; a running server takes them within seconds";
-            Some(match expiry_s(&certificate).map(|expiry_s| expiry_s - now_s) {
-                None => Finding::problem(about, format!("{shown} has no end of validity"), remedy),
-                Some(..=0) => Finding::problem(about, format!("{shown} has expired"), remedy),
-                Some(left_s) => {
-                    let found =
-                        format!("{shown} expires in {}", span(left_s.unsigned_abs() * 1000));
-                    match left_s < EXPIRY_DAYS * 24 * 3600 {
-                        true => Finding::warning(about, found, remedy),
-                        false => Finding::ok(about, found),
-                    }
+        let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
+        let remedy =
+            "get a new one and replace the files; a running server takes them within seconds";
+        Some(match expiry_s(&certificate).map(|expiry_s| expiry_s - now_s) {
+            None => Finding::problem(about, format!("{shown} has no end of validity"), remedy),
+            Some(..=0) => Finding::problem(about, format!("{shown} has expired"), remedy),
+            Some(left_s) => {
+                let found = format!("{shown} expires in {}", span(left_s.unsigned_abs() * 1000));
+                match left_s < EXPIRY_DAYS * 24 * 3600 {
+                    true => Finding::warning(about, found, remedy),
+                    false => Finding::ok(about, found),
                 }
-            })
-        };
+            }
+        })
+    };
 
     files.into_iter().filter_map(check).collect()
 }

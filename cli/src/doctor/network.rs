@@ -1,15 +1,15 @@
-//! Checks of what lies between machines: the meta nodes and their clocks, and S3 as clients reach
-//! it.
+//! Checks of what lies between machines: the nodes with voters and their clocks, and S3 as clients
+//! reach it.
 
 use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
 use http::header::DATE;
 use node::Endpoints;
 use node::config::Config;
+use node::identity::NodeIdentity;
 use node::join::{self, JoinOptions};
 use s3_client::S3Client;
 use tokio::time::timeout;
@@ -27,23 +27,23 @@ const ODD_KEY: &str = "a//b/../c d+e%2Ff~(g)";
 
 const CLOCK_REMEDY: &str = "run chrony or systemd-timesyncd on all machines";
 
-/// Checks that the other meta nodes can be reached, and that their clocks agree with this one.
+/// Checks that the other nodes with voters can be reached, and that their clocks agree with this one.
 pub(super) async fn peers(config: &Config) -> Vec<Finding> {
     let mut config = config.clone();
-    if let Err(error) = join::prepare(&mut config, &JoinOptions::default()).await {
-        return vec![Finding::problem("cluster", format!("{error:#}"), "read the node's log")];
-    }
-    let voters = match &config.joined {
-        Some(node) => node.voters(),
-        None => config.meta.iter().map(|it| (it.address.clone(), it.name.clone())).collect(),
+    let identity = match join::prepare(&mut config, &JoinOptions::default()).await {
+        Ok(identity) => identity,
+        Err(error) => {
+            return vec![Finding::problem("cluster", format!("{error:#}"), "read the node's log")];
+        }
     };
+    let voters = identity.voters();
     let others = voters.iter().filter(|(_, name)| **name != config.node.name);
-    join_all(others.map(|(address, name)| peer(&config, name, address.as_str()))).await
+    join_all(others.map(|(address, name)| peer(&identity, name, address.as_str()))).await
 }
 
-async fn peer(config: &Config, name: &str, address: &str) -> Finding {
+async fn peer(identity: &NodeIdentity, name: &str, address: &str) -> Finding {
     let about = format!("node {name}");
-    let response = timeout(PEER_TIMEOUT, time_of(config, address)).await;
+    let response = timeout(PEER_TIMEOUT, time_of(identity, address)).await;
     let response = response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
     let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
 
@@ -68,7 +68,7 @@ async fn peer(config: &Config, name: &str, address: &str) -> Finding {
                     "start the machine, and let its firewall accept this port"
                 }
                 io::ErrorKind::InvalidData => {
-                    "compare internal.ca, internal.certificate and the clocks of both nodes"
+                    "compare the clocks of both nodes. A node that missed a key rotation needs a new token"
                 }
                 _ => "compare the name and the port with those of the node",
             };
@@ -78,26 +78,10 @@ async fn peer(config: &Config, name: &str, address: &str) -> Finding {
 }
 
 /// Returns the time that a node shows, in seconds since 1970.
-async fn time_of(config: &Config, address: &str) -> io::Result<Option<i64>> {
-    let mut settings = http_client::Config::default();
-    let internal = &config.internal;
-    if let Some(node) = &config.joined {
-        settings.tls = Some(node.internal_tls().map_err(io::Error::other)?);
-    } else if let (true, Some(certificate), Some(key)) =
-        (internal.tls, &internal.certificate, &internal.key)
-    {
-        let files = TlsFiles {
-            certificate: certificate.clone(),
-            key: key.clone(),
-            authority: internal.ca.clone(),
-        };
-        let tls =
-            Tls::open(files).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        settings.tls = Some(tls);
-    }
-
-    let scheme = if settings.tls.is_some() { "https" } else { "http" };
-    let endpoint = format!("{scheme}://{address}").parse().map_err(io::Error::other)?;
+async fn time_of(identity: &NodeIdentity, address: &str) -> io::Result<Option<i64>> {
+    let tls = identity.internal_tls().map_err(io::Error::other)?.map(|tls| tls as _);
+    let settings = http_client::Config { tls, ..Default::default() };
+    let endpoint = format!("https://{address}").parse().map_err(io::Error::other)?;
     let client = http_client::Client::new(endpoint, settings);
     let response = client.send(http::Request::default()).await.map_err(|error| match error {
         http_client::Error::Connect { source, .. } => source,

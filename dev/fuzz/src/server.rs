@@ -14,7 +14,7 @@ use md5::{Digest, Md5};
 use node::Node;
 use node::config::{Compat, Config};
 use node::files::write_json;
-use node::identity::{ClusterIdentity, Credentials};
+use node::identity::{ClusterIdentity, Credentials, NodeIdentity};
 use platform::machine::Machine;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -63,7 +63,8 @@ impl Server {
             .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()?;
-        let mut node = runtime.block_on(Node::start(config, Machine::REAL))?;
+        let mut node =
+            runtime.block_on(Node::start(config, NodeIdentity::default(), Machine::REAL))?;
         runtime.block_on(node.ready())?;
         let client = Client::new(node.endpoints().s3.parse()?, http_client::Config::default());
         let server = Self { node: Some(node), client, runtime, _directory: directory };

@@ -5,7 +5,7 @@
 //! Property: a stamp survives a round trip.
 
 use anyhow::{Context, Result};
-use node::disk_set::newest_stamp_page;
+use node::disks::newest_stamp_page;
 use wire::message_pack::encode;
 use wire::recovery::{GroupStamp, Stamp};
 

@@ -21,10 +21,10 @@ use http::{HeaderMap, Method};
 use http_client::CertificatePin;
 use node::Node;
 use node::config::{Config, Role, Size, Span};
-use node::disk_set::{Recovery, RecoveryOptions};
 use node::hooks::SharedHooks;
 use node::identity::Credentials;
 use node::join::JoinOptions;
+use node::recovery::{Recovery, RecoveryOptions};
 use platform::machine::Machine;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -97,8 +97,6 @@ pub(crate) struct Cluster {
     processes: RefCell<BTreeMap<NodeIndex, Rc<Process>>>,
     /// The machines that stay switched off until they are released.
     held: RefCell<BTreeSet<NodeIndex>>,
-    /// The machines on which the operator has added the roles OM and SCM.
-    promoted: RefCell<BTreeSet<NodeIndex>>,
     joins: JoinState,
     /// The cluster's id and root's credentials, once a node has started.
     identity: OnceCell<(ClusterId, Credentials)>,
@@ -130,7 +128,6 @@ impl Cluster {
             trace,
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
-            promoted: RefCell::default(),
             joins: JoinState::default(),
             identity: OnceCell::new(),
         })
@@ -143,7 +140,7 @@ impl Cluster {
 
     /// Returns the machines that can have voters of SCM and OM group 0.
     pub(crate) fn metas(&self) -> Vec<NodeIndex> {
-        self.shape.with_role(Role::Om).into_iter().chain(self.promoted.borrow().clone()).collect()
+        self.shape.with_role(Role::Om)
     }
 
     /// Returns the machines with a gateway.
@@ -266,11 +263,6 @@ impl Cluster {
         }
     }
 
-    /// Adds the roles OM and SCM to the settings of a datanode.
-    pub(crate) fn promote(&self, node: NodeIndex) {
-        self.promoted.borrow_mut().insert(node);
-    }
-
     /// Starts a node, unless it runs or is held.
     pub(crate) fn start(self: &Rc<Self>, node: NodeIndex) {
         if self.process(node).is_some() || self.is_held(node) {
@@ -373,12 +365,12 @@ impl Cluster {
         options: &JoinOptions,
     ) -> anyhow::Result<()> {
         let mut config = self.config(index);
-        tokio::select! {
+        let identity = tokio::select! {
             biased;
             () = process.stop.notified() => return Ok(()),
-            joined = node::join::prepare(&mut config, options) => joined?,
-        }
-        let mut node = Node::start(config, process.machine.clone()).await?;
+            identity = node::join::prepare(&mut config, options) => identity?,
+        };
+        let mut node = Node::start(config, identity, process.machine.clone()).await?;
         let key = node.cluster_key();
         if self.identity.get_or_init(|| (key.id, node.root_credentials().0)).0 != key.id {
             self.trace.violation(format!("node {index} has founded a second cluster"));
@@ -445,8 +437,7 @@ impl Cluster {
 
         // Its roles, disks and ports.
         config.node.name = name_of_node(node);
-        let is_promoted = self.promoted.borrow().contains(&node);
-        config.node.roles = if is_promoted { &Role::ALL } else { shape.roles }.to_vec();
+        config.node.roles = shape.roles.to_vec();
         let mut dirs: Vec<_> = self.shape.disks_of(node).into_iter().map(DiskSlot::path).collect();
         config.metadata_dirs = dirs.split_off(shape.disks as usize);
         config.data_dir = config.metadata_dirs.first().unwrap_or(&dirs[0]).clone();
@@ -454,6 +445,10 @@ impl Cluster {
             config.disks = dirs;
         }
         config.state_dir = Some("/d0/state".into());
+        if self.shape.is_cluster() && settings.keeps_keys_apart {
+            config.cluster.key_file = Some("/d0/cluster.json".into());
+            config.cluster.credentials_file = Some("/d0/credentials.json".into());
+        }
         config.s3.address = address_of(node, S3_PORT);
         config.admin.address = address_of(node, ADMIN_PORT);
 

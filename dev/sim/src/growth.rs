@@ -1,11 +1,13 @@
-//! A store that begins with one node, and gets two more while clients write.
+//! Scenarios in which a cluster gains or loses nodes.
 //!
+//! A store begins with one node, and gets two more while clients write.
 //! Uploads that began under a default of one replica finish after the default has become three.
 //! Once the store calls itself whole, all their data must survive the loss of the first disk.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin_api::DecommissionDatanode;
 use bytes::Bytes;
 use checker::BUCKETS;
 use futures_util::future::join_all;
@@ -13,11 +15,13 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue};
 use node::config::Role;
 use s3_client::{Error, Payload, S3Client};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wire::block::Replication;
+use wire::group::MemberRole;
 
 use crate::audit::{self, within};
 use crate::run::Run;
+use crate::shape::name_of_node;
 
 const BUCKET: &str = BUCKETS[0];
 /// The minimum size of a part that is not the last one.
@@ -62,6 +66,31 @@ pub(crate) async fn grow_and_lose_first_disk(run: &Rc<Run>) {
             Ok(_) => return run.violation(format!("{key} has wrong bytes")),
             Err(error) => return run.violation(format!("{key} was lost with the disk: {error}")),
         }
+    }
+}
+
+/// Decommissions the founder beside a spare node. No group may have fewer than three voters.
+pub(crate) async fn decommission_founder(run: &Rc<Run>) {
+    let (cluster, name) = (&run.cluster, name_of_node(1));
+    let request = DecommissionDatanode { id: name.clone(), force: false };
+    cluster.admin(request).await.expect("three nodes are left");
+
+    let deadline = Instant::now() + TIMEOUT;
+    let mut groups = cluster.shape.raft_groups();
+    while !groups.is_empty() && Instant::now() < deadline {
+        sleep(Duration::from_millis(20)).await;
+        for group in groups.clone() {
+            let Some((_, info)) = cluster.registry().leader(group).await else { continue };
+            if info.members.iter().filter(|it| it.role == MemberRole::Voter).count() < 3 {
+                return run.violation(format!("{} has too few voters: {info:?}", group.name()));
+            }
+            if info.members.iter().all(|it| !it.member.is_on(&name)) {
+                groups.retain(|other| *other != group);
+            }
+        }
+    }
+    if !groups.is_empty() {
+        run.violation(format!("{groups:?} keep their voters on a decommissioned node"));
     }
 }
 

@@ -68,6 +68,8 @@ pub(crate) enum Scenario {
     ForeignContainers,
     /// A store with one node grows under uploads, and then loses its first disk.
     StoreGrows,
+    /// One of four nodes is decommissioned, and hands its voters to the spare one.
+    NodeLeaves,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
     /// Two of four disks are destroyed.
@@ -80,7 +82,7 @@ pub(crate) enum Scenario {
     RolledBack,
     /// The power fails during a recovery.
     RecoveryCrashes,
-    /// One, two or all of three meta nodes lose their disks.
+    /// One or two of three meta nodes lose their disks.
     MetaNodesLost,
     /// The founder of a cluster loses its replicas, but keeps its keys and its data.
     FounderMetadataLost,
@@ -111,8 +113,8 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost | Self::GroupVotersReturn => 2,
             Self::GroupRolledBack => 4,
-            Self::GroupNodesLost => 6,
-            Self::MetaNodesLost => 3,
+            Self::GroupNodesLost => 5,
+            Self::MetaNodesLost => 2,
             Self::SlowDisk => 9,
             Self::DiskReturns => 15,
             Self::Pause | Self::CodedPause => slowness::PAUSES,
@@ -151,7 +153,7 @@ impl Scenario {
             Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 4, 100_000_000),
-            Self::StoreGrows => (StoreKind::Cluster, 3, 100_000_000),
+            Self::StoreGrows | Self::NodeLeaves => (StoreKind::Cluster, 3, 100_000_000),
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
@@ -177,6 +179,8 @@ impl Scenario {
         } else if self == Self::StoreGrows {
             shape.nodes = (1..=3).map(|node| (node, NodeShape::new(&Role::ALL, 1))).collect();
             shape.late_nodes = [2, 3].into();
+        } else if self == Self::NodeLeaves {
+            shape.nodes = (1..=4).map(|node| (node, NodeShape::new(&Role::ALL, 1))).collect();
         }
         (1..self.om_groups()).for_each(|_| shape.add_group(3));
         let settings = &mut shape.settings;
@@ -214,7 +218,10 @@ impl Scenario {
             run.found().await;
             within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
             if self != Self::StoreGrows {
-                within(run, "voters are missing", Duration::from_secs(60), audit::converged).await;
+                if !run.plan.adds_groups_late {
+                    within(run, "voters are missing", Duration::from_secs(60), audit::converged)
+                        .await;
+                }
                 audit::serves(run).await;
             }
             run.cluster.may_need_recovery.set(self.is_accident());
@@ -241,6 +248,7 @@ impl Scenario {
                 Self::LateReservation => group_scenarios::late_reservation(run).await,
                 Self::ForeignContainers => accidents::foreign_containers(run).await,
                 Self::StoreGrows => growth::grow_and_lose_first_disk(run).await,
+                Self::NodeLeaves => growth::decommission_founder(run).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
                 }
@@ -250,6 +258,8 @@ impl Scenario {
                 Self::RolledBack => accidents::roll_back(run, subset, variant == 1).await,
                 Self::RecoveryCrashes => accidents::recovery_crashes(run).await,
                 Self::MetaNodesLost | Self::GroupNodesLost => {
+                    // The nodes of group 0 have data too, so it is promised to survive only two.
+                    let group = if variant == 2 { OmGroupId(1) } else { group };
                     let accident = accidents::lose_meta_nodes(run, group, variant as usize + 1);
                     accidents::beside(run, group, accident).await;
                 }

@@ -156,6 +156,8 @@ pub(crate) struct NodeSettings {
     pub(crate) commit_blocks_max: usize,
     /// Whether the store is founded at the feature level of 0.4.0, and so must be upgraded.
     pub(crate) is_old: bool,
+    /// Whether the nodes of a cluster keep their keys on disk 0.
+    pub(crate) keeps_keys_apart: bool,
 }
 
 impl NodeSettings {
@@ -177,6 +179,7 @@ impl NodeSettings {
             is_old: rng.random_ratio(1, 6),
             block_bytes: pick(rng, [128 << 10, 640 << 10, 8 << 20, 8 << 20]),
             commit_blocks_max: pick(rng, [1, 2, 128]),
+            keeps_keys_apart: rng.random_ratio(1, 4),
         }
     }
 
@@ -369,7 +372,8 @@ impl Shape {
         let places = match nodes {
             [only] => match self.nodes[only] {
                 NodeShape { disks, metadata_dirs: 0, .. } => disks as usize,
-                NodeShape { metadata_dirs, .. } => metadata_dirs as usize,
+                NodeShape { disks: 1, metadata_dirs: 1, .. } => 1,
+                NodeShape { metadata_dirs, .. } => metadata_dirs.max(3) as usize,
             },
             _ => nodes.len(),
         };

@@ -70,8 +70,6 @@ pub struct GroupConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// A new group holds its first election only when all its first voters have opened.
-    pub founds_with_all: bool,
     /// All voters stop together, so a leader that stops hands over to none of them.
     pub stops_with_peers: bool,
     /// The network to its peers. `None` if there are none.
@@ -141,7 +139,6 @@ impl GroupConfig {
             member: None,
             voters: Vec::new(),
             join: false,
-            founds_with_all: false,
             stops_with_peers: false,
             transport: None,
             tick: Duration::from_millis(100),

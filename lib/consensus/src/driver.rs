@@ -139,7 +139,6 @@ pub(crate) struct DriverConfig {
     pub(crate) stops_with_peers: bool,
     /// The feature level at which a new group begins.
     pub(crate) first_level: FeatureLevel,
-    pub(crate) founds_with_all: bool,
     pub(crate) stamps: Arc<KnownStamps>,
 }
 

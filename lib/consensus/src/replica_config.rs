@@ -22,8 +22,6 @@ pub struct ReplicaConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// As [`GroupConfig::founds_with_all`].
-    pub founds_with_all: bool,
     /// As [`GroupConfig::stops_with_peers`].
     pub stops_with_peers: bool,
     /// The network to its peers.
@@ -57,7 +55,6 @@ impl ReplicaConfig {
         config.voters.clone_from(&self.voters);
         config.join = self.join;
         config.first_level = self.first_level;
-        config.founds_with_all = self.founds_with_all;
         config.stops_with_peers = self.stops_with_peers;
         config.transport.clone_from(&self.transport);
         config.stamps.clone_from(&self.stamps);

@@ -69,11 +69,12 @@ bugs! {
     old_voter_leads "a voter that lacks a stamp of its node campaigns, and is followed",
     stamp_ahead_of_commit "a stamp names the entry after the last committed one",
     group_not_stamped "stamps leave out all OM groups but the first",
-    wiped_voter_returns "an empty directory takes its configured raft id without asking",
+    wiped_voter_returns "a founder without replicas founds its groups again, although it has peers",
     recovery_skips_fence "a recovery leaves the stamps of the other disks and nodes as they are",
     open_container_not_raised "a container that is open when the store grows keeps one replica",
     silent_peer_is_empty "the first of the peers founds a cluster although another does not answer",
     revoked_token_admits "a sponsor does not ask OM whether a join token was revoked",
+    voter_leaves_early "the voter of a decommissioned node is removed before its successor votes",
 }
 
 #[cfg(not(debug_assertions))]

@@ -1,16 +1,15 @@
 //! The keys `disks` and `metadata_dirs`: ranges such as `/d{1...4}`, and the settings that they
 //! cannot be combined with.
 //!
-//! Not here: what is on the disks (`disk_set`).
+//! Not here: what is on the disks (`disks`).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use platform::fs;
 
-use super::sections::{Config, Transport};
-use super::topology::{Group, Role};
+use super::roles::Role;
+use super::sections::Config;
 
 /// The name of the datanode's directory on a disk.
 pub(crate) const DATANODE_NAME: &str = "disk1";
@@ -45,15 +44,21 @@ impl Config {
         self.disks.len() == 1 && self.metadata_dirs.len() == 1
     }
 
+    /// Returns whether each group has one voter that can never move or get a peer, because the node
+    /// has one directory and no address.
+    pub(crate) fn has_fixed_voter(&self) -> bool {
+        self.has_one_directory() && self.advertise.is_none()
+    }
+
     /// Expands the ranges in `disks` and `metadata_dirs`. A single directory becomes the data
     /// directory.
     pub(super) fn expand_disks(&mut self) -> anyhow::Result<()> {
         let mut disks = expand_all(&std::mem::take(&mut self.disks))?;
         let metadata_dirs = expand_all(&std::mem::take(&mut self.metadata_dirs))?;
         if !metadata_dirs.is_empty() && self.groups().next().is_none() {
-            bail!("metadata_dirs needs the role om or scm in node.roles");
+            bail!("metadata_dirs needs the roles om and scm in node.roles");
         }
-        if !metadata_dirs.is_empty() && disks.is_empty() && self.has_role(Role::Datanode) {
+        if !metadata_dirs.is_empty() && disks.is_empty() {
             disks.push(self.data_dir.clone());
         }
 
@@ -72,39 +77,15 @@ impl Config {
         self.check_disks()
     }
 
-    /// Refuses `metadata_dirs` that would make a node without a datanode forget the voters in its
-    /// former data directory.
-    pub(super) fn refuse_abandoned(&self, data_dir: &Path) -> anyhow::Result<()> {
-        let real = |dir: &Path| fs::current().canonicalize(dir).ok();
-        let has_voter =
-            |group: Group| fs::exists(&data_dir.join(group.name()).join(consensus::IDENTITY));
-        if !self.has_role(Role::Datanode)
-            && self.groups().any(has_voter)
-            && self.all_disks().all(|dir| real(dir) != real(data_dir))
-        {
-            bail!(
-                "{} holds this node's metadata, but a node without a datanode uses only its \
-                 metadata_dirs. Name that directory among them, or move all that it holds into the \
-                 first of them",
-                data_dir.display()
-            );
-        }
-        Ok(())
-    }
-
     fn check_disks(&self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.all_disks().find(|disk| !seen.insert(*disk)) {
             bail!("{} is named twice. Name each disk once", twice.display());
         }
 
-        if self.internal.transport != Transport::InProcess && !self.is_cluster() {
-            bail!("a single server with several directories cannot have internal.transport");
-        }
         if !self.disks.is_empty() && !self.has_role(Role::Datanode) {
             bail!(
-                "node.roles leaves out datanode, so the node has no disks for objects. Name all its \
-                 directories in metadata_dirs (docs/disks.md)"
+                "node.roles leaves out datanode, so the node has no disks for objects. Give it only one directory"
             );
         }
         Ok(())

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use platform::fs;
 
-use super::keys::{KEYS, check_keys, nearest};
+use super::keys::{check_key, check_keys};
+use super::minio;
 use super::sections::Config;
-use super::{minio, removed};
 
 /// Prefix of environment variables that set a key.
 const ENVIRONMENT_PREFIX: &str = "FERROZONE_";
@@ -29,16 +29,13 @@ impl Config {
         environment: impl Iterator<Item = (String, String)>,
         directories: &[PathBuf],
     ) -> anyhow::Result<Self> {
-        let mut removed_dirs = removed::DirSettings::default();
         let mut table = match file {
             Some(file) => {
                 let text = fs::read_to_string(file)
                     .with_context(|| format!("read configuration {}", file.display()))?;
-                let mut table: toml::Table = toml::from_str(&text)
+                let table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;
-                removed_dirs.take_from(&mut table);
-                removed::refuse_users(&table)
-                    .and_then(|()| check_keys("", &table))
+                check_keys("", &table)
                     .with_context(|| format!("configuration {}", file.display()))?;
                 table
             }
@@ -53,9 +50,6 @@ impl Config {
             else {
                 continue;
             };
-            if removed_dirs.take_variable(&path.to_lowercase(), value) {
-                continue;
-            }
             set(&mut table, &path.to_lowercase(), value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
@@ -92,10 +86,7 @@ impl Config {
         if !directories.is_empty() {
             config.disks = directories;
         }
-        let given_data_dir = data_dir_is_given.then(|| config.data_dir.clone());
         config.expand_disks()?;
-        given_data_dir.map_or(Ok(()), |dir| config.refuse_abandoned(&dir))?;
-        removed_dirs.refuse(&config, file.and_then(Path::parent).unwrap_or(Path::new("")))?;
         config.check()?;
         Ok(config)
     }
@@ -106,6 +97,11 @@ impl Config {
             return self.all_disks().map(|dir| quoted(dir)).collect::<Vec<_>>().join(" ");
         }
         self.given_arguments.join(" ")
+    }
+
+    /// Returns the command that recovers this node.
+    pub(crate) fn recover_command(&self) -> String {
+        format!("ferrozone recover {}", self.arguments())
     }
 
     /// Returns the arguments with which `ferrozone admin` finds the server through one of its disks.
@@ -136,9 +132,6 @@ impl Config {
             &mut self.console.certificate,
             &mut self.console.key,
             &mut self.console.oidc_client_secret_file,
-            &mut self.internal.certificate,
-            &mut self.internal.key,
-            &mut self.internal.ca,
             &mut self.backup.dir,
         ];
         let lists = [&mut self.disks, &mut self.metadata_dirs];
@@ -198,10 +191,9 @@ pub(super) fn set_default(table: &mut toml::Table, dotted: &str, value: toml::Va
 
 fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     let dotted = path.replace("__", ".");
-    if !KEYS.iter().any(|(key, _)| *key == dotted)
-        || ["meta.", "oidc_issuers."].iter().any(|list| dotted.starts_with(list))
-    {
-        bail!("unknown key `{dotted}`; did you mean `{}`?", nearest(&dotted));
+    check_key(&dotted)?;
+    if dotted.starts_with("oidc_issuers.") {
+        bail!("[[oidc_issuers]] can be set only in the configuration file");
     }
 
     let (section, name) = dotted.split_once('.').expect("the prefix test asked for a section");

@@ -2,7 +2,7 @@
 //!
 //! A target that cannot work does not stop the start, as in MinIO. The log says why it is missing.
 //!
-//! Not here: MinIO's other variables (`minio`), storing the targets (`crate::minio_targets`).
+//! Not here: MinIO's other variables (`minio`), storing the targets (`ports::minio_targets`).
 
 use std::collections::BTreeMap;
 

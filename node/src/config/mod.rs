@@ -1,7 +1,7 @@
 //! The configuration: an optional TOML file of documented keys, overridden by the environment, then
 //! by flags.
 //!
-//! `keys` lists every key with its meaning. An unknown key is an error that names the nearest
+//! `keys` lists every key. An unknown key is an error that names the nearest
 //! known one, so a typo never silently leaves a default in place. `FERROZONE_OM__DELETE_GRACE=10s`
 //! sets `om.delete_grace`.
 //!
@@ -11,38 +11,34 @@
 //! Not here: credentials and identities that the first start makes (`identity`).
 
 mod disks;
-pub(crate) mod joined;
 mod keys;
 mod load;
 mod minio;
 mod minio_targets;
 mod removed;
+mod roles;
 mod sections;
-mod topology;
 mod units;
 mod validate;
 
 pub(crate) use disks::{BEFORE_UPGRADE, DATANODE_NAME, STORE_NAMES};
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
 pub use minio_targets::MinioEvents;
-pub(crate) use removed::SEVERAL_DISKS_ADVICE;
+pub(crate) use removed::CLUSTER_FROM_FILES_ADVICE;
+pub use roles::{Group, Role};
 pub use sections::{
     Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
-    Replicas, S3, Scm, Secret, Transport, Vault,
+    S3, Scm, Secret, Vault,
 };
-pub use topology::{Group, GroupMembership, MetaNode, Role};
 pub use units::{Size, Span};
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use uuid::Uuid;
-    use wire::host::HostPort;
-    use wire::ids::ClusterId;
-
-    use super::keys::KEYS;
+    use super::keys::{KEYS, TEST_KEYS};
     use super::*;
 
     fn load(text: &str, environment: &[(&str, &str)]) -> anyhow::Result<Config> {
@@ -73,16 +69,11 @@ mod tests {
             &mut config.console.certificate,
             &mut config.console.key,
             &mut config.console.oidc_client_secret_file,
-            &mut config.internal.certificate,
-            &mut config.internal.key,
-            &mut config.internal.ca,
             &mut config.backup.dir,
         ] {
             option.clone_from(&path);
         }
 
-        config.cluster.id = Some(ClusterId::default());
-        config.internal.advertise = Some(HostPort::new("a:1").unwrap());
         config.admin.metrics_token = Some(Secret("t".into()));
         config.console.address = Some(config.s3.address);
         config.node.listen = Some(config.s3.address.ip());
@@ -99,14 +90,6 @@ mod tests {
             all_accounts: false,
         });
         config.vault.address = Some("u".into());
-        (config.om.raft_id, config.scm.raft_id) = (Some(1), Some(1));
-        (config.om.incarnation, config.scm.incarnation) = (Some(Uuid::nil()), Some(Uuid::nil()));
-        config.meta.push(MetaNode {
-            name: "a".into(),
-            raft_id: 1,
-            address: HostPort::new("a:1").unwrap(),
-            incarnation: Uuid::nil(),
-        });
 
         let table = toml::Table::try_from(&config).unwrap();
         let mut seen = Vec::new();
@@ -124,19 +107,19 @@ mod tests {
             }
         }
 
-        let mut documented: Vec<String> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
+        let mut documented: Vec<String> =
+            KEYS.iter().chain(TEST_KEYS).map(|key| (*key).to_owned()).collect();
         documented.sort();
         seen.sort();
         assert_eq!(seen, documented);
     }
 
     #[test]
-    fn every_key_stands_in_the_manual() {
+    fn the_manual_lists_exactly_the_documented_keys() {
         let manual = include_str!("../../../docs/configuration.md");
-        for (key, meaning) in KEYS {
-            assert!(manual.contains(&format!("| `{key}` |")), "{key}");
-            assert!(manual.contains(meaning), "{key}: {meaning}");
-        }
+        let rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+        let listed = BTreeSet::from_iter(rows.map(|(key, _)| key));
+        assert_eq!(listed, BTreeSet::from_iter(KEYS.iter().copied()));
     }
 
     #[test]
@@ -189,25 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn a_short_day_needs_a_second_word_in_a_cluster() {
-        let check = |hosts: [&str; 2], is_allowed| {
-            let mut config = Config::default();
-            config.om.lifecycle_day = Span(Duration::from_secs(10));
-            config.om.lifecycle_day_in_cluster = is_allowed;
-            config.meta.extend(hosts.map(|host| MetaNode {
-                name: host.into(),
-                raft_id: 1,
-                address: HostPort::new(&format!("{host}:1")).unwrap(),
-                incarnation: Uuid::nil(),
-            }));
-            config.check_lifecycle_day().map_err(|error| error.to_string())
-        };
+    fn removed_settings_are_rejected_with_the_way_forward() {
+        let rejection = |text, environment| format!("{:#}", load(text, environment).unwrap_err());
 
-        assert_eq!(check(["a", "a"], false), Ok(()));
-        assert_eq!(check(["a", "b"], true), Ok(()));
-        assert!(
-            check(["a", "b"], false).unwrap_err().contains("om.lifecycle_day_in_cluster = true")
-        );
+        assert!(rejection("[[meta]]\nname = \"m\"", &[]).contains("`ferrozone mirror`"));
+        assert!(rejection("[internal]\ntls = true", &[]).contains("`ferrozone mirror`"));
+        let replication = rejection("", &[("FERROZONE_OM__REPLICATION", "three")]);
+        assert!(replication.contains("`om.replication` was removed"), "{replication}");
     }
 
     #[test]

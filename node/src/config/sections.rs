@@ -2,12 +2,11 @@
 //!
 //! A default that a role needs stands in the settings of that role, and is taken from there.
 
-#![expect(missing_docs, reason = "each field is a key, which `keys` and the manual explain")]
+#![expect(missing_docs, reason = "each field is a key, which the manual explains")]
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -17,15 +16,12 @@ use gateway::{GatewayConfig, TrustedProxies};
 use meta::OmConfig;
 use scm::ScmConfig;
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
-use wire::block::Replication;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::lifecycle::Day;
 use wire::om::StorageClass;
 
-use super::joined::JoinedNode;
-use super::topology::{Group, MetaNode, Role};
+use super::roles::{Group, Role};
 use super::units::{Schedule, Size, Span};
 use crate::files::credentials_file;
 use crate::hooks::SharedHooks;
@@ -58,7 +54,6 @@ pub struct Config {
     pub scm: Scm,
     pub datanode: Datanode,
     pub backup: Backup,
-    pub meta: Vec<MetaNode>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oidc_issuers: Vec<OidcIssuer>,
     /// Not a key: the variables of MinIO that are set and have no effect.
@@ -82,9 +77,10 @@ pub struct Config {
     /// Not a key: whether the operator has chosen the addresses of S3 and of the admin port.
     #[serde(skip)]
     pub has_chosen_addresses: [bool; 2],
-    /// Not a key. [`crate::join::prepare`] sets it.
+    /// Not a key: where other nodes reach this one. [`crate::join::prepare`] sets it. A single server
+    /// has no address.
     #[serde(skip)]
-    pub joined: Option<Arc<JoinedNode>>,
+    pub advertise: Option<HostPort>,
     /// Not a key. Only the simulator sets it.
     #[serde(skip)]
     pub hooks: SharedHooks,
@@ -109,7 +105,6 @@ impl Default for Config {
             scm: Scm::default(),
             datanode: Datanode::default(),
             backup: Backup::default(),
-            meta: Vec::new(),
             oidc_issuers: Vec::new(),
             ignored_variables: Vec::new(),
             minio_events: Default::default(),
@@ -118,7 +113,7 @@ impl Default for Config {
             allows_one_device: false,
             given_arguments: Vec::new(),
             has_chosen_addresses: [false; 2],
-            joined: None,
+            advertise: None,
             hooks: SharedHooks::default(),
         }
     }
@@ -131,7 +126,6 @@ pub struct Node {
     pub name: String,
     pub roles: Vec<Role>,
     pub rack: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<IpAddr>,
     pub compat: Compat,
 }
@@ -158,17 +152,12 @@ pub enum Compat {
     Minio,
 }
 
-/// The cluster this node belongs to.
+/// Files that the node keeps outside its disks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterFiles {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<ClusterId>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub marker_dir: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials_file: Option<PathBuf>,
 }
 
@@ -176,11 +165,8 @@ pub struct ClusterFiles {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Vault {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
     pub engine: String,
 }
@@ -208,15 +194,11 @@ pub struct S3 {
     pub website_domains: Vec<String>,
     pub connections_max: usize,
     pub trusted_proxies: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub body_memory: Option<Size>,
     pub block_size: Size,
     pub shutdown_deadline: Span,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<PathBuf>,
     pub access_log_days: usize,
     pub access_log_size: Size,
@@ -262,14 +244,10 @@ impl Default for S3 {
 #[serde(default, deny_unknown_fields)]
 pub struct Admin {
     pub address: SocketAddr,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
     pub disk_full_percent: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_token: Option<Secret>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_token_file: Option<PathBuf>,
     pub public_bucket_metrics: bool,
 }
@@ -312,23 +290,14 @@ impl Default for Admin {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Console {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_url: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc_issuer: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc_client_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc_client_secret_file: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc_redirect_url: Option<String>,
     pub oidc_roles: Vec<String>,
     pub oidc_scopes: Vec<String>,
@@ -360,72 +329,22 @@ impl Default for Console {
 #[serde(deny_unknown_fields)]
 pub struct OidcIssuer {
     pub url: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys_file: Option<PathBuf>,
     #[serde(default)]
     pub all_accounts: bool,
 }
 
-/// How the roles of one process reach each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Transport {
-    /// By direct calls.
-    #[serde(alias = "inprocess")]
-    InProcess,
-    /// Over HTTP on loopback, as between processes.
-    Http,
-}
-
-/// Settings of the internal listener.
+/// Settings of the port for other nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Internal {
-    pub transport: Transport,
     pub address: SocketAddr,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub advertise: Option<HostPort>,
-    pub tls: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub certificate: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub key: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ca: Option<PathBuf>,
 }
 
 impl Default for Internal {
     fn default() -> Self {
-        Self {
-            transport: Transport::InProcess,
-            address: SocketAddr::from(([127, 0, 0, 1], 0)),
-            advertise: None,
-            tls: false,
-            certificate: None,
-            key: None,
-            ca: None,
-        }
-    }
-}
-
-/// How many replicas a key has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Replicas {
-    /// On one datanode.
-    One,
-    /// On three.
-    Three,
-}
-
-impl From<Replicas> for Replication {
-    fn from(replicas: Replicas) -> Self {
-        match replicas {
-            Replicas::One => Self::One,
-            Replicas::Three => Self::Three,
-        }
+        Self { address: SocketAddr::from(([127, 0, 0, 1], 0)) }
     }
 }
 
@@ -433,20 +352,12 @@ impl From<Replicas> for Replication {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Om {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub raft_id: Option<u64>,
-    pub join: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub incarnation: Option<Uuid>,
-    pub replication: Replicas,
     pub cache: Size,
     pub delete_grace: Span,
     pub open_key_expire_after: Span,
-    pub open_key_scan_interval: Span,
     pub deletion_interval: Span,
     pub journal_changes_max: u64,
     pub lifecycle_day: Span,
-    pub lifecycle_day_in_cluster: bool,
     pub new_bucket_snapshots: Schedule,
     pub log_segment: Size,
     pub state_scrub_interval: Span,
@@ -455,18 +366,12 @@ pub struct Om {
 impl Default for Om {
     fn default() -> Self {
         Self {
-            raft_id: None,
-            join: false,
-            incarnation: None,
-            replication: Replicas::One,
             cache: Size(OmConfig::CACHE_BYTES as u64),
             delete_grace: span(OmConfig::DELETE_GRACE_MS),
             open_key_expire_after: span(OmConfig::OPEN_KEY_EXPIRE_AFTER_MS),
-            open_key_scan_interval: span(OmConfig::OPEN_KEY_SCAN_INTERVAL_MS),
             deletion_interval: span(OmConfig::DELETION_INTERVAL_MS),
             journal_changes_max: OmConfig::JOURNAL_CHANGES_MAX,
             lifecycle_day: span(Day::REAL.ms()),
-            lifecycle_day_in_cluster: false,
             new_bucket_snapshots: Schedule(None),
             log_segment: Size(GroupConfig::LOG_SEGMENT_BYTES),
             state_scrub_interval: Span(GroupConfig::SCRUB_INTERVAL),
@@ -478,11 +383,6 @@ impl Default for Om {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Scm {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub raft_id: Option<u64>,
-    pub join: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub incarnation: Option<Uuid>,
     pub container_size: Size,
     pub open_containers: usize,
     pub stale_after: Span,
@@ -497,9 +397,6 @@ impl Default for Scm {
     fn default() -> Self {
         let defaults = scm_defaults();
         Self {
-            raft_id: None,
-            join: false,
-            incarnation: None,
             container_size: Size(defaults.container_bytes_max),
             open_containers: defaults.open_containers,
             stale_after: span(defaults.stale_silence_ms),
@@ -538,7 +435,6 @@ impl Default for Datanode {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Backup {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<PathBuf>,
     pub interval: Span,
     pub keep: usize,
@@ -571,14 +467,6 @@ impl Config {
     /// Returns the file with the cluster's id and key.
     pub fn cluster_file(&self) -> PathBuf {
         self.cluster.key_file.clone().unwrap_or_else(|| self.data_dir.join("cluster.json"))
-    }
-
-    /// Returns the directory of the markers that record which replicas of the metadata this node
-    /// has had.
-    pub fn marker_dir(&self) -> PathBuf {
-        let given = self.cluster.marker_dir.clone();
-        let beside = || self.cluster_file().parent().map(Path::to_owned);
-        given.or_else(beside).unwrap_or_else(|| self.data_dir.clone())
     }
 
     /// Returns the file with the root user's credentials.

@@ -1,15 +1,10 @@
 //! Refuses values that would not work.
-//!
-//! Not here: whether the keys of a node in a cluster fit together (`topology`).
-
-use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX};
 
 use super::sections::Config;
-use super::topology::Role;
 
 /// The least memory for uploads in bytes, with which blocks still have 2 MiB.
 const BODY_MEMORY_BYTES_MIN: u64 = 8 << 20;
@@ -25,7 +20,7 @@ impl Config {
 
     /// Refuses settings that would not work, and says why.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        self.check_cluster()?;
+        self.check_node()?;
 
         if self.scm.dead_after.0 <= self.scm.stale_after.0 {
             bail!("scm.dead_after must be longer than scm.stale_after");
@@ -89,23 +84,14 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a shorter day for lifecycle rules where it looks like a mistake.
-    pub(super) fn check_lifecycle_day(&self) -> anyhow::Result<()> {
+    /// Rejects a length of the lifecycle day that no test needs.
+    fn check_lifecycle_day(&self) -> anyhow::Result<()> {
         let day = self.om.lifecycle_day;
         let whole_ms = Day::REAL.ms();
         if !(100..=whole_ms).contains(&day.as_ms()) {
             bail!(
                 "om.lifecycle_day is {}; it must be 24h, or for tests 100ms to 24h",
                 String::from(day)
-            );
-        }
-
-        let hosts: BTreeSet<&str> = self.meta.iter().map(|meta| meta.address.host()).collect();
-        if day.as_ms() < whole_ms && hosts.len() > 1 && !self.om.lifecycle_day_in_cluster {
-            bail!(
-                "om.lifecycle_day is shorter than 24h in a cluster of several hosts: lifecycle \
-                 rules would delete objects too early. Remove it, or set \
-                 om.lifecycle_day_in_cluster = true if all data is for tests"
             );
         }
         Ok(())
@@ -134,9 +120,6 @@ impl Config {
         }
         if self.backup.interval.as_ms() < 1000 {
             bail!("backup.interval must be at least 1s");
-        }
-        if self.backup.dir.is_some() && self.has_role(Role::Om) != self.has_role(Role::Scm) {
-            bail!("backup.dir needs a node whose node.roles has both om and scm");
         }
         Ok(())
     }

@@ -100,7 +100,7 @@ pub(crate) fn replace_disk(run: &Run, disk: DiskSlot) {
     cluster.disks.replace(disk);
     cluster.registry().remove_disk(disk);
     let operator = cluster.disks.mounts.machine(disk.node, &cluster.network);
-    let allowed = operator.enter(|| node::disk_set::allow_replacement(&disk.path()));
+    let allowed = operator.enter(|| node::disks::allow_replacement(&disk.path()));
     allowed.expect("an empty disk may be formatted");
 }
 

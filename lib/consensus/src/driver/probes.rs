@@ -27,9 +27,7 @@ impl<R: Send + 'static> Driver<R> {
             self.send_probe(probe);
         }
 
-        if (self.now <= ANNOUNCE_TICKS || self.is_founding())
-            && self.now.is_multiple_of(ANNOUNCE_INTERVAL_TICKS)
-        {
+        if self.now <= ANNOUNCE_TICKS && self.now.is_multiple_of(ANNOUNCE_INTERVAL_TICKS) {
             let me = self.node.raft.id;
             for (raft_id, member) in &self.membership.members {
                 if *raft_id != me {

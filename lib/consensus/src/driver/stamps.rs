@@ -85,17 +85,8 @@ impl<R: Send + 'static> Driver<R> {
         known.filter(|(_, position)| !self.has(*position)).map(|(name, _)| name).collect()
     }
 
-    /// Returns whether the group is new, and needs all its first voters for its first election. So
-    /// an empty directory knows that it has never voted if the others have seen no election.
-    pub(super) fn is_founding(&self) -> bool {
-        self.config.founds_with_all && self.node.raft.term == 0
-    }
-
     pub(super) fn may_campaign(&self) -> bool {
-        let has_opened =
-            |id: &u64| *id == self.node.raft.id || self.routes.has_contact_since(*id, 0);
-        (!self.is_founding() || self.membership.conf_state.voters.iter().all(has_opened))
-            && (self.now >= OPENING_TICKS_MAX || self.config.stamps.is_complete())
+        (self.now >= OPENING_TICKS_MAX || self.config.stamps.is_complete())
             && self.lacking_stamps().is_empty()
     }
 

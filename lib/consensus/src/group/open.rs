@@ -338,7 +338,6 @@ pub(super) fn start<M: StateMachine>(
         scrub_ticks: config.scrub_interval.div_duration_f64(config.tick) as u64,
         stops_with_peers: config.stops_with_peers,
         first_level: config.first_level.max(FeatureLevel::BASELINE),
-        founds_with_all: config.founds_with_all,
         stamps,
     };
     let driver = Driver::new(

@@ -1,0 +1,284 @@
+//! Asks the nodes of a cluster for its keys.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use client::http::tls::Tls;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use http_client::CertificatePin;
+use platform::task::AbortOnDropHandle;
+use tokio::time::{Instant, sleep, timeout};
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+use wire::join::{Fingerprint, JoinToken, TokenClaim};
+use wire::upgrade::ProgramVersion;
+
+use super::JoinOptions;
+use super::protocol::{
+    APPLICANT, Application, Decision, Grant, Prover, Reply, Request, SPONSOR, answer, call_back,
+    connect, receive, send,
+};
+use super::settings::{INTERNAL_PORT, common_settings, internal_address, name_of};
+use crate::cluster::network::bind;
+use crate::config::Config;
+use crate::error::SetupError;
+use crate::identity::ClusterIdentity;
+use crate::identity::credentials::RootKeyFile;
+use crate::identity::record::{NewKeys, NodeRecord};
+
+/// How long a node with a token tries, and how long one answer may take. It covers an election.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between two rounds over the nodes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The internal port of a node that has no keys yet.
+struct WaitingPort {
+    address: HostPort,
+    nonce: u64,
+    task: AbortOnDropHandle<std::io::Result<()>>,
+}
+
+impl WaitingPort {
+    /// Peers who prove `secret` are told that this node is empty.
+    async fn open(
+        config: &Config,
+        address: HostPort,
+        secret: Option<[u8; 32]>,
+    ) -> anyhow::Result<Self> {
+        // Nobody checks this certificate.
+        let record = NodeRecord::of_founder(ClusterId::random(), "new".into(), address.clone())?;
+        let (tls, nonce) =
+            (Tls::of_cluster(&record.certificates(None), true)?, wire::random::u64().max(1));
+        tls.admit_guests(Box::new(move |stream| {
+            answer(stream, nonce, move |_| secret, |_| async { Decision::Empty }).map(drop).boxed()
+        }));
+
+        let listener = bind("--advertise", internal_address(config, &address)).await?;
+        let serve =
+            client::http::serve(listener, Some(tls), axum::Router::new(), std::future::pending());
+        Ok(Self { address, nonce, task: AbortOnDropHandle::new(platform::task::spawn(serve)) })
+    }
+
+    /// Returns when the port is free again.
+    async fn close(self) -> HostPort {
+        self.task.abort();
+        drop(self.task.await);
+        self.address
+    }
+}
+
+/// Fails unless this machine reaches itself at the address that it is to advertise.
+pub(super) async fn check_own_address(config: &Config, address: &HostPort) -> anyhow::Result<()> {
+    let port = WaitingPort::open(config, address.clone(), None).await?;
+    let outcome = call_back(address, port.nonce).await;
+    port.close().await;
+    outcome.with_context(|| {
+        format!("--advertise {address} does not lead to this machine, and nothing was changed")
+    })
+}
+
+struct Applicant<'a> {
+    config: &'a Config,
+    pin: CertificatePin,
+    claim: Option<TokenClaim>,
+    secret: [u8; 32],
+    /// Without `--advertise`, it is opened when a connection has shown this machine's address.
+    port: Option<WaitingPort>,
+    /// What its disks say about it, if it is a node already.
+    record: Option<&'a NodeRecord>,
+}
+
+/// Returns the keys of the cluster for a node that has missed their rotation, by a new token.
+pub(super) async fn renew_by_token(
+    config: &Config,
+    record: &NodeRecord,
+    token: JoinToken,
+) -> anyhow::Result<Option<ClusterIdentity>> {
+    let JoinToken { addresses, fingerprint, claim, secret } = token;
+    let pin = CertificatePin::Authority(Fingerprint(fingerprint));
+    let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
+    let mut applicant =
+        Applicant { config, pin, claim: Some(claim), secret, port, record: Some(record) };
+    let grant = applicant.ask_all(&addresses, false).await;
+    applicant.close().await;
+    Ok(grant?.map(|grant| grant.cluster))
+}
+
+/// Like [`renew_by_token`], for a node with `--peers`. It asks once, and only the peers with an
+/// authority that it does not know. These may be empty, or wait for this node to elect a leader.
+pub(super) async fn renew_by_peers(
+    config: &Config,
+    record: &NodeRecord,
+    peers: &[HostPort],
+    secret: [u8; 32],
+) -> anyhow::Result<Option<ClusterIdentity>> {
+    let if_unknown = async |peer: &HostPort| {
+        let (stream, _) = connect(peer, CertificatePin::Any).await.ok()?;
+        let authority = Fingerprint::of(stream.get_ref().1.peer_certificates()?.last()?);
+        (!record.knows(authority)).then(|| peer.clone())
+    };
+    let others = peers.iter().filter(|peer| **peer != record.address);
+    let unknown = Vec::from_iter(join_all(others.map(if_unknown)).await.into_iter().flatten());
+    if unknown.is_empty() {
+        return Ok(None);
+    }
+
+    // Without the secret, the port tells nobody that this node is empty.
+    let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
+    let mut applicant = Applicant {
+        config,
+        pin: CertificatePin::Any,
+        claim: None,
+        secret,
+        port,
+        record: Some(record),
+    };
+    let mut renewed = None;
+    for peer in &unknown {
+        let why = match applicant.ask(peer).await {
+            Ok(Decision::Granted(grant)) => {
+                renewed = Some(grant.cluster);
+                break;
+            }
+            Ok(Decision::Empty) => continue,
+            Ok(Decision::Deferred(why) | Decision::Refused(why)) => why,
+            Err(error) => format!("{error:#}"),
+        };
+        tracing::info!(%peer, why, "a peer has another certificate authority, and gave no keys");
+    }
+    applicant.close().await;
+    Ok(renewed)
+}
+
+/// Asks until a node decides. Returns `None` if this one `is_first` of its peers, and all the
+/// others are empty.
+pub(super) async fn apply(
+    config: &Config,
+    options: &JoinOptions,
+    text: &str,
+    shared_secret: Option<[u8; 32]>,
+    is_first: bool,
+) -> anyhow::Result<Option<(NodeRecord, NewKeys)>> {
+    let (mut nodes, pin, claim, secret) = match (shared_secret, JoinToken::decode(text)) {
+        (Some(secret), _) => (options.peers.clone(), CertificatePin::Any, None, secret),
+        (None, Some(JoinToken { addresses, fingerprint, claim, secret })) => {
+            (addresses, CertificatePin::Authority(Fingerprint(fingerprint)), Some(claim), secret)
+        }
+        (None, None) => {
+            bail!("the join token is wrong or incomplete: copy it from `ferrozone cluster token`")
+        }
+    };
+    nodes.retain(|node| claim.is_some() || Some(node) != options.advertise.as_ref());
+    let port = match options.advertise.clone() {
+        Some(address) => Some(WaitingPort::open(config, address, shared_secret).await?),
+        None => None,
+    };
+
+    let mut applicant = Applicant { config, pin, claim, secret, port, record: None };
+    let grant = applicant.ask_all(&nodes, is_first).await?;
+    let address = applicant.port.context("no node was asked")?.close().await;
+    let Some(Grant { cluster, root, authority, voters }) = grant else { return Ok(None) };
+
+    tracing::info!(cluster = %cluster.id, %address, "the cluster has admitted this node");
+    let mut record = NodeRecord::new(cluster.id, authority, name_of(config, &address), address)?;
+    record.voters = voters;
+    let root = RootKeyFile::of_new_node(config, root)?;
+    let root = Some(serde_json::to_value(root)?);
+    Ok(Some((record, NewKeys { cluster, root })))
+}
+
+impl Applicant<'_> {
+    /// Returns when its port is free again.
+    async fn close(self) {
+        if let Some(port) = self.port {
+            port.close().await;
+        }
+    }
+
+    async fn ask_all(
+        &mut self,
+        nodes: &[HostPort],
+        is_first: bool,
+    ) -> anyhow::Result<Option<Grant>> {
+        let (deadline, mut logged) = (Instant::now() + JOIN_TIMEOUT, String::new());
+        loop {
+            let mut obstacles = BTreeMap::new();
+            for node in nodes {
+                let why = match self.ask(node).await {
+                    Ok(Decision::Granted(grant)) => return Ok(Some(*grant)),
+                    Ok(Decision::Refused(why)) => {
+                        bail!("{node} has refused this node, and nothing was changed: {why}")
+                    }
+                    Ok(Decision::Empty) if is_first => continue,
+                    Ok(Decision::Empty) => "it waits too".to_owned(),
+                    Ok(Decision::Deferred(why)) => why,
+                    Err(error) if error.is::<SetupError>() => return Err(error),
+                    Err(_) if is_first && wire::planted::silent_peer_is_empty() => continue,
+                    Err(error) => format!("{error:#}"),
+                };
+                obstacles.insert(node, format!("{node}: {why}"));
+            }
+            if is_first && obstacles.is_empty() {
+                return Ok(None);
+            }
+
+            // Peers start in any order, but a person with a token waits for the outcome.
+            let why = Vec::from_iter(obstacles.into_values()).join("; ");
+            if self.claim.is_some() && Instant::now() >= deadline {
+                bail!("this node could not join, and nothing was changed. {why}");
+            }
+            if why != logged {
+                tracing::info!(why, "this node has not joined yet");
+                logged = why;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn ask(&mut self, node: &HostPort) -> anyhow::Result<Decision> {
+        let (mut stream, own_ip) = match connect(node, self.pin.clone()).await {
+            Err(error) if error.to_string().contains("verification time") => {
+                bail!("the clock of this machine seems to be far off: {error}")
+            }
+            connected => connected?,
+        };
+        let port = match &mut self.port {
+            Some(port) => port,
+            none => {
+                let chosen = Some(self.config.internal.address.port()).filter(|port| *port > 0);
+                let address = SocketAddr::new(own_ip, chosen.unwrap_or(INTERNAL_PORT)).into();
+                none.insert(WaitingPort::open(self.config, address, None).await?)
+            }
+        };
+
+        let prover = Prover::new(self.secret, stream.get_ref().1)?;
+        let application = Application {
+            claim: self.claim.clone(),
+            proof: prover.prove(APPLICANT),
+            name: self
+                .record
+                .map_or_else(|| name_of(self.config, &port.address), |it| it.name.clone()),
+            cluster: self.record.map(|record| record.cluster),
+            address: port.address.clone(),
+            nonce: port.nonce,
+            now_ms: wire::clock::now_ms(),
+            settings: common_settings(self.config),
+            program: ProgramVersion::own(),
+        };
+        send(&mut stream, Request::Join(application.into())).await?;
+
+        let reply: Reply =
+            timeout(JOIN_TIMEOUT, receive(&mut stream)).await.ok().context("no answer")??;
+        match reply {
+            Some((proof, decision)) if prover.verify(SPONSOR, &proof) => Ok(decision),
+            _ if self.claim.is_some() => {
+                Ok(Decision::Refused("the join token is wrong".to_owned()))
+            }
+            // Anybody can have said that, so it ends nothing.
+            _ => bail!("it has another secret than this node"),
+        }
+    }
+}

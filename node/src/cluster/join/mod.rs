@@ -1,0 +1,233 @@
+//! Makes a machine a node of a cluster: it founds one, or joins with a token or a shared secret.
+//!
+//! ```text
+//!   the disks have a node's file  ->  it is that node. A token counts only if the node has missed
+//!                                     a rotation of the cluster key
+//!   no option                     ->  it is a single server, which has no address yet
+//!   --advertise                   ->  it founds a cluster, with the store that is there
+//!   --join TOKEN                  ->  it asks the nodes that the token names
+//!   --join SECRET --peers A,B,C   ->  it asks these; A founds if all others are empty
+//! ```
+//!
+//! A join only hands keys over. Afterwards the node registers its datanodes, and voters and
+//! replicas follow from those (docs/design/0051).
+//!
+//! Invariants:
+//! * A join changes nothing in the cluster, and nothing on the disks before it is granted. So it
+//!   can be repeated after a kill or a refusal.
+//! * No message has the token or the secret.
+//!
+//! Code map: `settings` (finds the node's file, and what follows from it), `protocol`
+//! (the messages), `applicant` and `sponsor` (their two ends).
+
+mod applicant;
+mod protocol;
+mod settings;
+mod sponsor;
+
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use platform::fs;
+use wire::host::HostPort;
+use wire::join::{Fingerprint, JoinToken};
+
+pub use self::protocol::is_message;
+pub(crate) use self::settings::common_settings;
+use self::settings::{Found, INTERNAL_PORT, configure};
+pub(crate) use self::sponsor::Sponsor;
+use crate::config::{Config, Secret};
+use crate::error::SetupError;
+use crate::identity::record::{NewKeys, NodeRecord, reject_keys_of_cluster};
+use crate::identity::{ClusterIdentity, NodeIdentity};
+
+/// Minimum number of characters in a shared secret. Who poses as a peer can try guesses offline.
+const SECRET_LENGTH_MIN: usize = 32;
+
+/// What is wrong with disks that hold another store than a token names.
+const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. Only empty disks \
+                             can join. To keep its objects, copy them first: ferrozone mirror";
+
+/// What the command line says about the node's cluster.
+#[derive(Debug, Clone, Default)]
+pub struct JoinOptions {
+    /// Where other nodes reach this one.
+    pub advertise: Option<HostPort>,
+    /// A join token, or with `peers` the secret that they share.
+    pub secret: Option<Secret>,
+    /// A file with the same.
+    pub secret_file: Option<PathBuf>,
+    /// The nodes that start together.
+    pub peers: Vec<HostPort>,
+}
+
+impl JoinOptions {
+    fn read_secret(&self) -> anyhow::Result<Option<String>> {
+        // The name is not shown, because it may be a token that was given to the wrong flag.
+        let read = |file| fs::read_to_string(file).context("read the file of --join-file");
+        let of_file = self.secret_file.as_deref().map(read).transpose()?;
+        Ok(of_file.or(self.secret.clone().map(|it| it.0)).map(|text| text.trim().to_owned()))
+    }
+
+    fn token(&self) -> Option<JoinToken> {
+        JoinToken::decode(&self.read_secret().ok()??)
+    }
+
+    fn shared_secret(&self) -> anyhow::Result<Option<[u8; 32]>> {
+        if self.peers.is_empty() {
+            return Ok(None);
+        }
+        let text = self.read_secret()?.unwrap_or_default();
+        ensure!(
+            text.len() >= SECRET_LENGTH_MIN && self.advertise.is_some(),
+            "--peers needs --advertise, and in --join or --join-file a secret of at least \
+             {SECRET_LENGTH_MIN} characters that all nodes share. Make one with `openssl rand -hex \
+             32`"
+        );
+        ensure!(JoinToken::decode(&text).is_none(), "a token names its nodes: leave out --peers");
+        Ok(Some(wire::cluster_key::body_digest(text.as_bytes())))
+    }
+}
+
+/// Parses `HOST` or `HOST:PORT` as the address of a node's internal port.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn parse_address(text: &str) -> Result<HostPort, String> {
+    // An IPv6 address alone reads better without brackets.
+    let host = text.parse::<Ipv6Addr>().map_or(text.to_owned(), |ip| format!("[{ip}]"));
+    let address =
+        HostPort::new(&host).or_else(|_| HostPort::new(&format!("{host}:{INTERNAL_PORT}")));
+    let address = address.map_err(|_| format!("{text:?} is no host; write HOST or HOST:PORT"))?;
+
+    // The ports beside it are taken too, and ports under 1024 need privileges.
+    if !(1026..u16::MAX).contains(&address.port()) {
+        return Err(format!("{text:?}: the port must be 1026 or more, and below 65535"));
+    }
+    if address.host().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) {
+        return Err(format!("other nodes cannot connect to {text}: name this machine"));
+    }
+    Ok(address)
+}
+
+/// Returns the node's identity, and sets its name, address and ports in `config`. A node that is new
+/// founds or joins a cluster now, and with `peers` it waits for them. Nothing is written.
+///
+/// # Errors
+/// Why the node cannot join, with what to do.
+pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Result<NodeIdentity> {
+    let wants_to_join = options.secret.is_some() || options.secret_file.is_some();
+    let shared_secret = options.shared_secret().context(SetupError)?;
+    let is_asked = wants_to_join || options.advertise.is_some();
+
+    let found = Found::on_disks(config).await;
+    let is_node = found.record.is_some();
+    if !is_node && !is_asked {
+        return Ok(NodeIdentity::default());
+    }
+    let (record, new_keys) =
+        decide(config, options, found, shared_secret).await.context(SetupError)?;
+    let new_peers = if new_keys.is_some() { options.peers.len() } else { 0 };
+    let renewed = match (is_node, shared_secret, options.token()) {
+        (true, Some(secret), _) => {
+            applicant::renew_by_peers(config, &record, &options.peers, secret).await
+        }
+        (true, None, Some(token)) if !record.knows(Fingerprint(token.fingerprint)) => {
+            applicant::renew_by_token(config, &record, token).await
+        }
+        _ => Ok(None),
+    };
+
+    configure(config, &record);
+    let mut node = NodeIdentity::new(record, new_keys).context(SetupError)?;
+    (node.new_peers, node.shared_secret) = (new_peers, shared_secret);
+    node.renewed = renewed.context(SetupError)?;
+    Ok(node)
+}
+
+async fn decide(
+    config: &Config,
+    options: &JoinOptions,
+    found: Found,
+    shared_secret: Option<[u8; 32]>,
+) -> anyhow::Result<(NodeRecord, Option<NewKeys>)> {
+    let foreign = |dir: &PathBuf| format!("{} {FOREIGN_STORE}", dir.display());
+
+    if let Some(mut record) = found.record {
+        // A corrupt copy of the keys must not stop the start. The survey chooses among the copies.
+        let keys = found.cluster.filter(|keys| keys.id == record.cluster);
+        let _ = keys.map(|keys| record.follow(&keys));
+        if !record.has_keys() {
+            let cause = config.cluster.key_file.as_deref().map(ClusterIdentity::load);
+            let cause = cause.and_then(Result::err).map(|it| format!(" ({it:#})"));
+            bail!(
+                "this node keeps its keys outside its disks, and they were not found{}. Nothing was \
+                 changed. Set cluster.key_file to the file that has them, and check that it is \
+                 mounted. If it is lost, copy the key file of another node",
+                cause.unwrap_or_default()
+            );
+        }
+
+        // All nodes that it knows may have been replaced while it was away.
+        for address in options.token().into_iter().flat_map(|token| token.addresses) {
+            record.voters.entry(address).or_default();
+        }
+        if let Some(address) = options.advertise.clone().filter(|it| *it != record.address) {
+            applicant::check_own_address(config, &address).await?;
+            record.move_to(address)?;
+        }
+        return Ok((record, None));
+    }
+
+    // It must not become the founder of a second cluster with the same key.
+    found.damaged.map_or(Ok(()), Err)?;
+    if let Some(error) = found.unreadable.filter(|_| found.used_dir.is_none()) {
+        return Err(
+            error.context("a node founds or joins a cluster only if all its disks can be read")
+        );
+    }
+    let is_first = options.peers.first().is_some_and(|it| Some(it) == options.advertise.as_ref());
+    let text = options.read_secret()?;
+    if let Some(dir) = found.used_dir.as_ref().filter(|_| text.is_some() && !is_first) {
+        bail!(foreign(dir));
+    }
+    if let Some(text) = text
+        && let Some(joined) =
+            applicant::apply(config, options, &text, shared_secret, is_first).await?
+    {
+        return match &found.used_dir {
+            Some(dir) => bail!(foreign(dir)),
+            None => Ok((joined.0, Some(joined.1))),
+        };
+    }
+
+    let address = options.advertise.clone().context("the first node needs --advertise")?;
+    if options.peers.is_empty() {
+        applicant::check_own_address(config, &address).await?;
+    }
+    let (id, new_keys) = match (found.cluster, found.used_dir) {
+        (Some(keys), None) => (reject_keys_of_cluster(&keys, config).map(|()| keys.id)?, None),
+        (Some(keys), _) => (keys.id, None),
+        (None, Some(dir)) => {
+            bail!("{} has data, but no disk has its cluster.json: mount all disks", dir.display())
+        }
+        (None, None) => {
+            // A load balancer would send a share of the writes to the empty store.
+            let marker = config
+                .peers_marker(&address)
+                .filter(|it| options.peers.is_empty() && fs::exists(it));
+            if let Some(file) = marker {
+                bail!(
+                    "this machine was a node of a cluster, and its disks are empty. Let it join \
+                     again with `ferrozone cluster token` from another node. To found a new store \
+                     instead, delete {}",
+                    file.display()
+                );
+            }
+            let cluster = ClusterIdentity::random();
+            (cluster.id, Some(NewKeys { cluster, root: None }))
+        }
+    };
+    Ok((NodeRecord::of_founder(id, settings::name_of(config, &address), address)?, new_keys))
+}

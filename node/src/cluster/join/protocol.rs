@@ -1,0 +1,204 @@
+//! The messages of a join. They go to the internal port, over TLS 1.3 without a client certificate.
+//!
+//! ```text
+//!   applicant                                     sponsor, any node of the cluster
+//!       Join { proof, address, nonce, time }  -->
+//!                                             <-- Identify, on a connection to that address
+//!       nonce                                 -->
+//!                                             <-- proof, and the keys or a refusal
+//! ```
+//!
+//! A *proof* is an HMAC by the secret over a value that only the two ends of this TLS connection
+//! know (RFC 9266). So it is useless to anybody in between, and the secret is never sent.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use client::http::tls::GuestStream;
+use futures_util::FutureExt;
+use http_client::CertificatePin;
+use platform::net::{self, Connection};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::{ConnectionCommon, ProtocolVersion};
+use wire::clock::UnixMs;
+use wire::cluster_key::ClusterKey;
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+use wire::join::TokenClaim;
+use wire::message_pack;
+use wire::om::RootKey;
+use wire::upgrade::ProgramVersion;
+
+use crate::identity::ClusterIdentity;
+use crate::identity::record::KeyedCertificate;
+
+/// Maximum length of a request in bytes.
+const REQUEST_BYTES_MAX: u32 = 16 << 10;
+/// Maximum length of an answer in bytes. A grant has 66 for each earlier cluster key.
+const ANSWER_BYTES_MAX: u32 = 16 << 20;
+/// How long a connection may take to open. The internal port gives a guest ten seconds in all.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What each side proves. They differ, so that a proof cannot be sent back.
+pub(super) const APPLICANT: &str = "join: applicant";
+pub(super) const SPONSOR: &str = "join: sponsor";
+
+type Proof = ByteArray<32>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Asks who listens here. The answer is the nonce of an applicant, or 0.
+    Identify,
+    /// The answer is a [`Reply`].
+    Join(Box<Application>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Application {
+    /// `None` if the secret is that of `--peers`.
+    pub(super) claim: Option<TokenClaim>,
+    pub(super) proof: Proof,
+    pub(super) name: String,
+    pub(super) address: HostPort,
+    pub(super) nonce: u64,
+    pub(super) now_ms: UnixMs,
+    pub(super) program: ProgramVersion,
+    pub(super) settings: BTreeMap<String, String>,
+    /// The cluster of its disks, if it is a node that has missed a rotation of the key.
+    pub(super) cluster: Option<ClusterId>,
+}
+
+/// The sponsor's proof and its decision. `None` if the applicant's proof was wrong.
+pub(super) type Reply = Option<(Proof, Decision)>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Decision {
+    Granted(Box<Grant>),
+    /// This node has no store, and waits for one too.
+    Empty,
+    /// Another attempt may succeed.
+    Deferred(String),
+    Refused(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Grant {
+    #[serde(with = "crate::identity::cluster_keys::as_json")]
+    pub(super) cluster: ClusterIdentity,
+    pub(super) root: RootKey,
+    pub(super) authority: KeyedCertificate,
+    pub(super) voters: BTreeMap<HostPort, String>,
+}
+
+/// Makes and checks the proofs of one connection.
+pub(super) struct Prover {
+    key: ClusterKey,
+    binding: [u8; 32],
+}
+
+impl Prover {
+    pub(super) fn new<T>(secret: [u8; 32], tls: &ConnectionCommon<T>) -> anyhow::Result<Self> {
+        // With TLS 1.2, somebody in between could give two connections the same value.
+        ensure!(tls.protocol_version() == Some(ProtocolVersion::TLSv1_3), "TLS 1.3 is needed");
+        let binding =
+            tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", Some(b""))?;
+        Ok(Self { key: ClusterKey::new(ClusterId::default(), secret), binding })
+    }
+
+    pub(super) fn prove(&self, side: &str) -> Proof {
+        Proof::new(self.key.mac(side, &[&self.binding]))
+    }
+
+    pub(super) fn verify(&self, side: &str, proof: &Proof) -> bool {
+        self.key.verify(side, &[&self.binding], proof)
+    }
+}
+
+pub(super) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: impl Serialize,
+) -> anyhow::Result<()> {
+    let bytes = message_pack::encode(&message);
+    stream.write_all(&[&u32::try_from(bytes.len())?.to_be_bytes()[..], &bytes].concat()).await?;
+    Ok(stream.flush().await?)
+}
+
+/// Reads the answer to a request.
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> anyhow::Result<T> {
+    receive_at_most(stream, ANSWER_BYTES_MAX).await
+}
+
+async fn receive_at_most<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: u32,
+) -> anyhow::Result<T> {
+    let length = stream.read_u32().await.context("it has not answered")?;
+    ensure!(length <= bytes_max, "it is not the internal port of a node");
+    let mut bytes = vec![0; length as usize];
+    stream.read_exact(&mut bytes).await?;
+    Ok(message_pack::decode(&bytes)?)
+}
+
+/// Returns whether a stream begins with a request or a reply of a join. For fuzzing.
+pub fn is_message(stream: &[u8]) -> bool {
+    let (mut first, mut second) = (stream, stream);
+    let request = receive_at_most::<Request>(&mut first, REQUEST_BYTES_MAX).now_or_never();
+    match receive::<Reply>(&mut second).now_or_never() {
+        Some(Ok(Some((_, Decision::Granted(grant))))) => grant.cluster.key().is_ok(),
+        Some(Ok(_)) => true,
+        _ => matches!(request, Some(Ok(_))),
+    }
+}
+
+/// Opens a connection, and returns it with this machine's address on it.
+pub(super) async fn connect(
+    address: &HostPort,
+    pin: CertificatePin,
+) -> anyhow::Result<(TlsStream<Connection>, IpAddr)> {
+    let open = async {
+        let (socket, own) = net::connect(address.host(), address.port()).await?;
+        let tls = pin.into_tls(None, None);
+        Ok((http_client::handshake(&*tls, address.host(), socket).await?, own))
+    };
+    timeout(CONNECT_TIMEOUT, open).await.ok().context("no answer")?
+}
+
+/// Fails unless the applicant with this nonce answers at an address.
+pub(super) async fn call_back(address: &HostPort, nonce: u64) -> anyhow::Result<()> {
+    let (mut stream, _) = connect(address, CertificatePin::Any).await?;
+    send(&mut stream, Request::Identify).await?;
+    let found =
+        timeout(CONNECT_TIMEOUT, receive_at_most::<u64>(&mut stream, REQUEST_BYTES_MAX)).await;
+    ensure!(found.ok().context("no answer")?? == nonce, "another node answers there");
+    Ok(())
+}
+
+/// Answers one guest. `secret_of` returns the secret of a claim, and `decide` is called only for a
+/// guest who has proved that.
+pub(super) async fn answer<F: Future<Output = Decision>>(
+    mut stream: GuestStream,
+    nonce: u64,
+    secret_of: impl FnOnce(Option<&TokenClaim>) -> Option<[u8; 32]>,
+    decide: impl FnOnce(Application) -> F,
+) -> anyhow::Result<()> {
+    let application = match receive_at_most(&mut stream, REQUEST_BYTES_MAX).await? {
+        Request::Identify => return send(&mut stream, nonce).await,
+        Request::Join(application) => *application,
+    };
+    let secret = secret_of(application.claim.as_ref());
+    let prover = secret.map(|secret| Prover::new(secret, stream.get_ref().1)).transpose()?;
+    let reply: Reply = match prover.filter(|it| it.verify(APPLICANT, &application.proof)) {
+        Some(prover) => Some((prover.prove(SPONSOR), decide(application).await)),
+        None => None,
+    };
+    send(&mut stream, reply).await
+}

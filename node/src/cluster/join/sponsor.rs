@@ -1,0 +1,145 @@
+//! Decides whether a machine may join, and gives it the keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use client::failover::ScmClient;
+use client::http::tls::GuestHandler;
+use client::router::OmRouter;
+use client::service::{call_om, call_scm};
+use parking_lot::RwLock;
+use tokio::time::timeout;
+use wire::join::TokenClaim;
+use wire::om::{ListJoinTokens, RootKey};
+use wire::operator::{GetGroup, ListDatanodes};
+use wire::upgrade::GetFeatureLevel;
+
+use super::FOREIGN_STORE;
+use super::protocol::{Application, Decision, Grant, answer, call_back};
+use crate::cluster::contacts::{node_of, voters_of};
+use crate::identity::ClusterIdentity;
+use crate::identity::rotation::NodeKeys;
+
+/// Maximum difference between the clocks in milliseconds. Voters distrust a clock at twice as much.
+const SKEW_MAX_MS: u64 = 15_000;
+/// How long a decision may take.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A node of the cluster, as applicants meet it.
+pub(crate) struct Sponsor {
+    pub(crate) keys: Arc<NodeKeys>,
+    pub(crate) root: Arc<RwLock<RootKey>>,
+    pub(crate) om: Arc<OmRouter>,
+    pub(crate) scm: Arc<ScmClient>,
+    /// See [`super::common_settings`].
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+impl Sponsor {
+    /// Returns what serves the guests of the internal port, for as long as the sponsor lives.
+    pub(crate) fn handler(self: &Arc<Self>) -> GuestHandler {
+        let sponsor = Arc::downgrade(self);
+        Box::new(move |stream| {
+            let sponsor = sponsor.upgrade();
+            Box::pin(async move {
+                let Some(sponsor) = sponsor else { return };
+                // A guest gets only the key that has made its token, however long the join takes.
+                let cluster = sponsor.keys.identity();
+                let Ok(key) = cluster.key() else { return };
+                let shared = sponsor.keys.node.shared_secret;
+                let secret_of =
+                    |claim: Option<&TokenClaim>| claim.map(|it| it.secret(&key)).or(shared);
+                let decide = |application| sponsor.decide(application, cluster);
+                if let Err(error) = answer(stream, 0, secret_of, decide).await {
+                    tracing::debug!(%error, "a client without a certificate was dropped");
+                }
+            })
+        })
+    }
+
+    async fn decide(&self, application: Application, cluster: ClusterIdentity) -> Decision {
+        let decision = match timeout(DECISION_TIMEOUT, self.check(&application, cluster)).await {
+            Ok(checked) => checked.unwrap_or_else(|error| Decision::Deferred(format!("{error:#}"))),
+            Err(_) => Decision::Deferred("the cluster has no leader: ferrozone status".to_owned()),
+        };
+
+        let Application { name, address, claim, .. } = application;
+        let token_id = claim.map(|claim| claim.id);
+        match &decision {
+            Decision::Granted(_) => tracing::info!(name, %address, token_id, "a node was admitted"),
+            Decision::Refused(why) => tracing::warn!(%address, token_id, why, "a node was refused"),
+            Decision::Empty | Decision::Deferred(_) => {}
+        }
+        decision
+    }
+
+    async fn check(
+        &self,
+        application: &Application,
+        cluster: ClusterIdentity,
+    ) -> anyhow::Result<Decision> {
+        let Application { claim, name, address, nonce, program, .. } = application;
+        let (now_ms, refuse) = (wire::clock::now_ms(), |why: String| Ok(Decision::Refused(why)));
+        if let Some(claim) = claim {
+            let advice = "make another with `ferrozone cluster token`";
+            if claim.expires_ms <= now_ms {
+                return refuse(format!("the join token has expired: {advice}"));
+            }
+            let is_valid = call_om(&*self.om, ListJoinTokens {}).await?.contains_key(&claim.id);
+            if !is_valid && !wire::planted::revoked_token_admits() {
+                return refuse(format!("the join token was revoked: {advice}"));
+            }
+        }
+
+        // Check that it could work as a node.
+        if application.cluster.is_some_and(|id| id != cluster.id) {
+            return refuse(format!("its data {FOREIGN_STORE}"));
+        }
+        let skew_ms = now_ms.abs_diff(application.now_ms);
+        if skew_ms > SKEW_MAX_MS {
+            // The request may just have been delayed.
+            let why = format!("the clocks differ by {} s: run NTP on both", skew_ms / 1000);
+            return Ok(Decision::Deferred(why));
+        }
+        if program.level < call_om(&**self.om.first(), GetFeatureLevel {}).await? {
+            return refuse(format!("version {} is too old for this cluster", program.version));
+        }
+        let differs = |(key, own): &(&String, &String)| application.settings.get(*key) != Some(own);
+        if let Some((key, own)) = self.settings.iter().find(differs) {
+            return refuse(format!(
+                "{key} is {own} in the cluster: give all nodes the same settings"
+            ));
+        }
+        let mut datanodes = call_scm(&*self.scm, ListDatanodes {}).await?;
+        datanodes.retain(|it| node_of(&it.node) == name);
+        let mut addresses = datanodes.iter().filter_map(|it| it.datanode.address.as_ref());
+        if let Some(other) = addresses.find(|other| *other != address) {
+            return refuse(format!(
+                "the node at {other} is called {name} too: set another node.name"
+            ));
+        }
+        if let Err(error) = call_back(address, *nonce).await {
+            return Ok(Decision::Deferred(format!(
+                "it cannot reach this node at {address} ({error:#}). Open that port in the \
+                 firewall, or give another address by --advertise"
+            )));
+        }
+
+        let mut voters = BTreeMap::from_iter(voters_of(&call_om(&*self.om, GetGroup {}).await?));
+        voters.extend(voters_of(&call_scm(&*self.scm, GetGroup {}).await?));
+        let own = self.keys.node.record().context("this node has no address")?;
+        voters.insert(own.address, own.name);
+        let root = self.root.read().clone();
+
+        // The authority and root's secret may be newer than the key that has admitted the guest.
+        let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
+        if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {
+            let why = "the cluster key is being rotated. If that has stopped, run `ferrozone \
+                       cluster rotate-key` again, and make another token";
+            return Ok(Decision::Deferred(why.to_owned()));
+        }
+        Ok(Decision::Granted(Box::new(Grant { cluster, root, authority: own.authority, voters })))
+    }
+}

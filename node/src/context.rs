@@ -1,0 +1,103 @@
+//! What all parts of a running node share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+use client::failover::ScmClient;
+use client::router::OmRouter;
+use client::service::{CallError, Datanodes, call_om, call_scm};
+use consensus::GroupService;
+use parking_lot::Mutex;
+use platform::task::{self, JoinHandle};
+use platform::worker::{self, Worker, Workers};
+use tokio::time::sleep;
+use wire::recovery::{GroupReply, GroupRequest};
+use wire::status::{Failure, Status};
+
+use crate::cluster::peers::OtherNodes;
+use crate::config::{Config, Group};
+use crate::disks::disk::POLL_INTERVAL;
+use crate::disks::set::DiskSet;
+use crate::disks::shared_files::SharedFiles;
+use crate::disks::stamps::NodeStamps;
+use crate::identity::NodeIdentity;
+use crate::identity::rotation::NodeKeys;
+
+/// The clients of all services, whether they run in this process or on other nodes.
+#[derive(Clone)]
+pub(crate) struct Links {
+    pub(crate) om: Arc<OmRouter>,
+    pub(crate) scm: Arc<ScmClient>,
+    pub(crate) datanodes: Arc<Datanodes>,
+    /// `None` for a single server.
+    pub(crate) nodes: Option<Arc<OtherNodes>>,
+}
+
+/// The settings, identity, links and disks of a running node.
+pub(crate) struct NodeContext {
+    pub(crate) config: Arc<Config>,
+    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) keys: Arc<NodeKeys>,
+    pub(crate) links: Links,
+    pub(crate) disks: Arc<DiskSet>,
+    pub(crate) files: SharedFiles,
+    pub(crate) stamps: NodeStamps,
+    pub(crate) workers: Arc<Workers>,
+    /// Whether both groups have had a leader. Only a node that is alone waits for that.
+    pub(crate) has_started: AtomicBool,
+    /// The tasks that must stop before the replicas and datanodes do.
+    pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl NodeContext {
+    /// Returns whether the store has no other node and one data disk, which has the only copy of
+    /// every object.
+    pub(crate) fn has_only_copy(&self) -> bool {
+        self.identity.is_alone() && self.config.data_disk_count() == 1
+    }
+
+    pub(crate) async fn wait_until_started(&self) {
+        while !self.has_started.load(Ordering::Relaxed) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs a task until the shutdown.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(task::spawn_vital(work));
+    }
+
+    /// Runs a worker until the shutdown.
+    pub(crate) fn start_worker<W: Worker>(&self, owner: &Arc<W::Owner>, worker: W) {
+        let task = self.workers.start(owner, worker);
+        self.tasks.lock().push(task);
+    }
+
+    pub(crate) async fn stop_tasks(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        worker::stop(tasks).await;
+    }
+}
+
+/// The leader of a group, wherever it runs.
+pub(crate) struct GroupLeader<'a>(pub(crate) &'a Links, pub(crate) Group);
+
+#[async_trait]
+impl GroupService for GroupLeader<'_> {
+    async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure> {
+        match self.1 {
+            Group::Om(id) => call_om(&*self.0.om.group(id), request).await.map_err(failure_of),
+            Group::Scm => call_scm(&*self.0.scm, request).await,
+        }
+    }
+}
+
+pub(crate) fn failure_of(error: CallError) -> Failure {
+    match error {
+        CallError::Failed(failure) => failure,
+        CallError::Rejected(rejection) => Failure::new(Status::Internal, rejection.to_string()),
+    }
+}

@@ -1,0 +1,34 @@
+//! Runs blocking work on disks that may hang.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use platform::bulkhead::run_detached;
+
+/// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
+const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs blocking work on a disk that may hang.
+pub(crate) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    run_detached(DISK_TIMEOUT, work).await?
+}
+
+/// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
+pub(crate) async fn on_each<T: Send + 'static>(
+    works: impl Iterator<Item = (PathBuf, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
+    left_out: &mut BTreeMap<PathBuf, String>,
+) -> Vec<T> {
+    let outcomes = join_all(works.map(async |(path, work)| (path, on_disk(work).await))).await;
+    let mut done = Vec::new();
+    for (path, outcome) in outcomes {
+        match outcome {
+            Ok(value) => done.push(value),
+            Err(error) => drop(left_out.insert(path, format!("{error:#}"))),
+        }
+    }
+    done
+}

@@ -1,0 +1,425 @@
+//! One disk of a node while the server runs: its datanode, and whether it still works.
+//!
+//! Invariant: a disk that is out of service stays so. If it works again, a new [`Disk`] takes its
+//! place (`supervisor::returns`).
+//!
+//! Not here: the replicas on it (`replicas`), what follows from a failure (`supervisor`).
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use async_trait::async_trait;
+use client::failover::ScmClient;
+use client::service::{ChunkStream, DatanodeService, Datanodes, ReplicaStream, ScmService};
+use consensus::BackupFollower;
+use datanode::{Datanode, DatanodeConfig};
+use parking_lot::Mutex;
+use platform::bulkhead::{Bulkhead, run_detached};
+use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::fence::Fence;
+use platform::task::AbortOnDropHandle;
+use platform::worker::Workers;
+use platform::{fs, task};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+use wire::chunk::ChunkRun;
+use wire::clock::UnixMs;
+use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::domain::{Drive, NodeHardware};
+use wire::group::Member;
+use wire::health::ProbedDisks;
+use wire::host::HostPort;
+use wire::recovery::{BackupStatus, Position, Stamp};
+use wire::status::{Failure, Status};
+
+use super::holdings::is_empty;
+use super::list::{LIST_NAME, ListFile, member_on};
+use super::survey::AdoptedDisk;
+use crate::config::{Config, DATANODE_NAME, Group};
+use crate::hooks::{DatanodeLinks, Hooks};
+use crate::worker_report::WorkerReport;
+
+/// Time between two probes of a disk. Each costs a hard disk one seek.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for a datanode or a replica.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the start checks whether what it waits for has happened.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
+const DATANODE_THREADS: usize = 2;
+/// Maximum size of a list in bytes: a thousand disks.
+const LIST_BYTES_MAX: usize = 1 << 18;
+
+/// The automatic backup of one group on one disk.
+pub(crate) struct DiskBackup {
+    pub(crate) group: Group,
+    pub(crate) dir: PathBuf,
+    pub(crate) io: Arc<dyn DiskIo>,
+    pub(crate) follower: tokio::sync::Mutex<BackupFollower>,
+    /// Its state, and its end with the time of that.
+    pub(crate) status: Mutex<(BackupStatus, Option<(Position, UnixMs)>)>,
+    /// See [`BackupFollower::step`]. `None` until its group has accepted the node's stamps.
+    pub(crate) room_bytes: Mutex<Option<(u64, u64)>>,
+    pub(crate) unwanted_rounds: AtomicU32,
+    pub(crate) is_set_aside: AtomicBool,
+    pub(crate) wakeup: Notify,
+}
+
+/// A backup with its worker.
+pub(crate) type RunningBackup = (Arc<DiskBackup>, AbortOnDropHandle<()>);
+
+/// A disk that was taken into service.
+pub(crate) struct Disk {
+    pub(crate) id: Uuid,
+    pub(crate) path: PathBuf,
+    /// Whether it has no datanode, like those in `metadata_dirs`.
+    pub(crate) is_for_metadata: bool,
+    /// The device of its file system.
+    pub(crate) device: u64,
+    pub(crate) drive: Drive,
+    /// The workers of its datanode and its replicas.
+    pub(crate) workers: Arc<Workers>,
+    /// Its stamp. Locked while a new one is written.
+    pub(crate) stamp: Arc<tokio::sync::Mutex<Option<Stamp>>>,
+    /// Whether it was not shut down in order, or is older than another disk of the node.
+    pub(crate) may_be_old: bool,
+    /// Its automatic backups, by group.
+    pub(crate) backups: Mutex<BTreeMap<Group, RunningBackup>>,
+    /// Whether the last attempt to begin a backup on it has failed.
+    pub(crate) has_refused_backup: AtomicBool,
+    /// Whether it keeps a copy of the node's shared files, such as the keys.
+    pub(crate) keeps_shared_files: AtomicBool,
+    /// How often it has returned into service since the start.
+    pub(crate) returns: u32,
+    /// When it was last taken into service.
+    pub(crate) since: Instant,
+    /// All its open files are behind this, unless it is the node's only directory.
+    pub(crate) fence: Arc<Fence>,
+    /// Its free space in bytes at the last probe. The maximum until that is known.
+    pub(crate) available_bytes: AtomicU64,
+    name: String,
+    /// Holds its lock. `None` if it is the node's only directory, which has no list to probe.
+    io: Option<Arc<dyn DiskIo>>,
+    bulkhead: Arc<Bulkhead>,
+    datanode: OnceLock<Datanode>,
+    /// Why it is out of service.
+    fault: OnceLock<String>,
+    report: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+impl Disk {
+    /// Starts the threads and the worker report of a disk. A node's only directory has neither: its
+    /// calls run inline, and its workers are the node's.
+    pub(crate) fn new(
+        adopted: AdoptedDisk,
+        config: &Config,
+        (node_workers, scm): (&Arc<Workers>, &Arc<ScmClient>),
+        (stamp, may_be_old): (Option<Stamp>, bool),
+        returns: u32,
+    ) -> anyhow::Result<Arc<Self>> {
+        let AdoptedDisk { id, findings, io, device, drive } = adopted;
+        let (name, fence) = (name_of(config, &findings.path), Arc::<Fence>::default());
+        let (mut workers, mut bulkhead, mut report) =
+            (node_workers.clone(), Bulkhead::inline(), None);
+        if io.is_some() {
+            let path = findings.path.to_string_lossy();
+            bulkhead = Bulkhead::start("datanode", &path, fence.clone(), DATANODE_THREADS)
+                .context("start threads")?;
+            workers = Workers::supervised();
+            let worker = WorkerReport {
+                workers: workers.clone(),
+                node: name.clone(),
+                address: None,
+                hardware: Box::new(NodeHardware::default),
+                keys: None,
+            };
+            report = Some(AbortOnDropHandle::new(workers.start(scm, worker)));
+        }
+
+        // A single server spreads its keys only to the disks that hold metadata. But its only data
+        // disk needs them too, and a node of a cluster may have no metadata at all.
+        let needs_keys = config.advertise.is_some() || config.data_disk_count() <= 1;
+        Ok(Arc::new(Self {
+            id,
+            name,
+            is_for_metadata: config.metadata_dirs.contains(&findings.path)
+                || config.data_disk_count() == 0,
+            keeps_shared_files: AtomicBool::new(needs_keys || findings.has_key_file),
+            path: findings.path,
+            device,
+            drive,
+            report: Mutex::new(report),
+            workers,
+            io: io.map(|io| fence.guard(io)),
+            fence,
+            returns,
+            since: Instant::now(),
+            bulkhead: bulkhead.into(),
+            stamp: Arc::new(stamp.into()),
+            may_be_old,
+            backups: Mutex::default(),
+            has_refused_backup: AtomicBool::new(false),
+            available_bytes: AtomicU64::new(u64::MAX),
+            datanode: OnceLock::new(),
+            fault: OnceLock::new(),
+        }))
+    }
+
+    /// Returns whether it is the node's only directory.
+    pub(crate) fn is_only(&self) -> bool {
+        self.io.is_none()
+    }
+
+    /// Fails if its directory no longer holds this disk. An empty mount point must stay empty.
+    /// Blocking.
+    pub(crate) fn check_mounted(&self) -> anyhow::Result<()> {
+        let is_there = match self.is_only() {
+            true => !is_empty(&self.path),
+            false => ListFile::read(&self.path)?.is_some_and(|file| file.disk == self.id),
+        };
+        ensure!(is_there, "the disk is gone");
+        Ok(())
+    }
+
+    /// Starts the bulkhead of a replica on this disk.
+    pub(crate) fn start_bulkhead(&self, name: &str, threads: usize) -> anyhow::Result<Bulkhead> {
+        if self.bulkhead.is_inline() {
+            return Ok(Bulkhead::inline());
+        }
+        Bulkhead::start(name, &self.path.to_string_lossy(), self.fence.clone(), threads)
+            .context("start threads")
+    }
+
+    /// Returns the name of its datanode and of its replicas' node.
+    pub(crate) fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    /// Returns the identity of a replica on this disk.
+    pub(crate) fn member(&self, raft_id: u64, address: Option<HostPort>) -> Member {
+        member_on(self.id, raft_id, self.name(), address)
+    }
+
+    /// Returns its datanode, once that is open.
+    pub(crate) fn datanode(&self) -> Option<&Datanode> {
+        self.datanode.get()
+    }
+
+    /// Returns its automatic backup of a group, if it keeps one.
+    pub(crate) fn backup(&self, group: Group) -> Option<Arc<DiskBackup>> {
+        self.backups.lock().get(&group).map(|(backup, _)| backup.clone())
+    }
+
+    /// Returns whether its datanode has registered with SCM.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.datanode().is_some_and(Datanode::is_registered)
+    }
+
+    /// Returns why it is out of service, if it is.
+    pub(crate) fn fault(&self) -> Option<&str> {
+        self.fault.get().map(String::as_str)
+    }
+
+    /// Opens and starts the datanode. Recovery may take long.
+    pub(crate) async fn start_datanode(
+        self: &Arc<Self>,
+        config: DatanodeConfig,
+        (datanodes, scm): (Arc<Datanodes>, Arc<dyn ScmService>),
+        hooks: Arc<dyn Hooks>,
+    ) -> anyhow::Result<()> {
+        let (disk, dir) = (self.clone(), self.path.join(DATANODE_NAME));
+        let mut config =
+            DatanodeConfig { node: self.name(), workers: self.workers.clone(), ..config };
+        hooks.configure_datanode(&mut config);
+        let open = move || {
+            let io = fs::open_own_dir(&dir).with_context(|| {
+                format!("cannot open {}: check that it is mounted and writable", dir.display())
+            })?;
+            anyhow::Ok(Datanode::open(config, io)?)
+        };
+
+        let start = async move {
+            let opened = task::spawn_blocking(open).await??;
+            let datanode = disk.datanode.get_or_init(|| opened).clone();
+            let dir = disk.path.join(DATANODE_NAME);
+            let service = Arc::new(IsolatedDatanode { disk, datanode: datanode.clone() });
+            let mut own = DatanodeLinks { service, scm, peers: datanodes.clone() };
+            hooks.opened_datanode(&dir, &datanode, &mut own);
+            datanodes.insert(datanode.id(), own.service);
+            datanode.start(own.scm, own.peers);
+            anyhow::Ok(())
+        };
+        self.bulkhead.run(start).await.context("it stopped")?.context("start the datanode")
+    }
+
+    /// Checks that the disk answers within `limit`, and that it is still the same and works.
+    pub(crate) async fn probe(&self, limit: Duration) -> anyhow::Result<()> {
+        if let Some(why) = self.bulkhead.stop_reason() {
+            bail!(why);
+        }
+        if self.datanode().is_some_and(Datanode::has_failed) {
+            bail!(WriteFailure);
+        }
+
+        // The file is opened for writing, which fails if the disk has become read-only.
+        let Some(io) = self.io.clone() else { return Ok(()) };
+        let read = move || {
+            let file = io.open(LIST_NAME, OpenMode::Existing)?;
+            file.drop_cached(u64::MAX)?;
+            Ok((file.read_at(0, LIST_BYTES_MAX)?, io.space().ok()))
+        };
+        let outcome: std::io::Result<_> = run_detached(limit, read).await.and_then(|read| read);
+        if let Ok((_, Some(space))) = &outcome {
+            self.available_bytes.store(space.available, Ordering::Relaxed);
+        }
+        match outcome {
+            Err(error) if is_process_error(&error) => Ok(()),
+            Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
+                Err(WriteFailure).context(format!("open {LIST_NAME}: {error}"))
+            }
+            Err(error) => Err(error).context(format!("read {LIST_NAME}")),
+            Ok((bytes, _)) => match serde_json::from_slice::<ListFile>(&bytes) {
+                Ok(file) if file.disk == self.id => Ok(()),
+                _ => bail!("{LIST_NAME} is damaged or belongs to another disk"),
+            },
+        }
+    }
+
+    /// Takes the disk out of service. Its datanode then reports all replicas as lost. Its files are
+    /// closed, so that it can be unmounted.
+    pub(crate) fn take_out(&self, why: &str) {
+        self.stop_writing(why);
+        if let Some(datanode) = self.datanode() {
+            datanode.fail_disk(why);
+        }
+        // This answers the callers that wait for the disk.
+        self.bulkhead.stop(why);
+        *self.report.lock() = None;
+        self.release();
+    }
+
+    /// Begins to close its files and to give up its locks. That takes as long as the disk hangs.
+    pub(crate) fn release(&self) {
+        if self.fence.close() {
+            let fence = self.fence.clone();
+            task::spawn(run_detached(Duration::ZERO, move || fence.release()));
+        }
+    }
+
+    /// Waits a moment until its files are closed, and returns whether they are.
+    pub(crate) async fn wait_for_release(&self) -> bool {
+        let deadline = Instant::now() + PROBE_INTERVAL;
+        while !self.fence.is_released() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.fence.is_released()
+    }
+
+    /// Returns whether it is taken back without a restart if it works again.
+    pub(crate) fn may_return(&self) -> bool {
+        !self.fence.has_failed_sync()
+    }
+
+    /// Takes the disk out of service, except that its datanode still reads its sealed replicas.
+    pub(crate) fn stop_writing(&self, why: &str) {
+        if self.fault.set(why.to_owned()).is_ok() {
+            tracing::error!(disk = %self.name(), why, "a disk was taken out of service");
+            self.datanode().inspect(|datanode| datanode.stop_writing(why));
+            *self.backups.lock() = Default::default();
+        }
+    }
+
+    /// Shuts the datanode down in order, if the disk allows that.
+    pub(crate) async fn close(&self) {
+        let datanode = self.datanode().cloned();
+        let shutdown = async move {
+            if let Some(datanode) = datanode {
+                datanode.shutdown().await;
+            }
+        };
+        let limit = if self.fault().is_some() { Duration::from_secs(1) } else { CLOSE_TIMEOUT };
+        self.bulkhead.close(limit, shutdown).await;
+        *self.report.lock() = None;
+    }
+}
+
+/// The error of a disk that cannot be written, but may still be read.
+#[derive(Debug, thiserror::Error)]
+#[error("its datanode met an error, which the log describes")]
+pub(crate) struct WriteFailure;
+
+/// Returns the name under which operators see the disk in a directory.
+pub(crate) fn name_of(config: &Config, dir: &Path) -> String {
+    match (config.has_one_directory(), &config.advertise) {
+        (true, _) => config.node.name.clone(),
+        (false, Some(_)) => format!("{}:{}", config.node.name, dir.display()),
+        (false, None) => dir.display().to_string(),
+    }
+}
+
+/// A datanode whose calls run in its bulkhead, so that no caller's thread waits for its disk.
+struct IsolatedDatanode {
+    disk: Arc<Disk>,
+    datanode: Datanode,
+}
+
+impl IsolatedDatanode {
+    async fn run<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        self.disk.bulkhead.run(call).await.unwrap_or_else(|| Err(self.out_of_service()))
+    }
+
+    fn out_of_service(&self) -> Failure {
+        Failure::new(Status::Internal, format!("disk {} is out of service", self.disk.name()))
+    }
+}
+
+#[async_trait]
+impl DatanodeService for IsolatedDatanode {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.write_block(request, body).await }).await
+    }
+
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
+        let datanode = self.datanode.clone();
+        self.run(async move { datanode.write_small_block(request, body).await }).await
+    }
+
+    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
+        let datanode = self.datanode.clone();
+        let runs = self.run(async move { datanode.read_block(request).await }).await?;
+
+        // A short block has been read already.
+        if runs.size_hint() == (1, Some(1)) {
+            return Ok(runs);
+        }
+        Ok(self.disk.bulkhead.clone().run_stream(runs, self.out_of_service()))
+    }
+
+    async fn probe(&self) -> Result<ProbedDisks, Failure> {
+        // This never touches the disk, and it must not wait behind calls that do.
+        self.datanode.probe().await
+    }
+
+    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
+        let datanode = self.datanode.clone();
+        let pieces = self.run(async move { datanode.fetch_replica(request).await }).await?;
+        Ok(self.disk.bulkhead.clone().run_stream(pieces, self.out_of_service()))
+    }
+}

@@ -1,0 +1,88 @@
+//! Refuses to begin a store in a directory of another object store.
+//!
+//! Somebody who replaces MinIO by Ferrozone and keeps the volume expects the old buckets. An empty
+//! store would look like lost data to them, and to a client that synchronises from it.
+//!
+//! Invariant: a directory in which this server has data already is never refused.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use datanode::identity::IDENTITY_NAME;
+use platform::fs;
+
+use crate::config::{Config, STORE_NAMES};
+use crate::identity::endpoints::Endpoints;
+
+/// Files and directories by which the data of other stores is recognised.
+const MARKERS: [(&str, &str); 8] = [
+    (".minio.sys", "MinIO"),
+    (".rustfs.sys", "RustFS"),
+    ("hdds/VERSION", "Apache Ozone"),
+    ("om.db/CURRENT", "Apache Ozone"),
+    ("scm.db/CURRENT", "Apache Ozone"),
+    ("garage-marker", "Garage"),
+    ("vol_dir.uuid", "SeaweedFS"),
+    ("ceph_fsid", "Ceph"),
+];
+/// Maximum number of entries of a directory that are searched for the drives of another store.
+const ENTRIES_MAX: usize = 1000;
+
+/// Checks every directory that the server would write to. Call this before anything is created or
+/// changed there.
+pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
+    let mut dirs = vec![config.data_dir.clone()];
+    dirs.extend(STORE_NAMES.map(|name| config.data_dir.join(name)));
+    let has_data = |dir: &PathBuf| {
+        [dir.join(IDENTITY_NAME), dir.join(consensus::IDENTITY), Endpoints::file(dir)]
+            .iter()
+            .any(|file| fs::is_file(file))
+    };
+
+    for dir in &dirs {
+        if is_range_of_drives(dir) && !fs::exists(dir) {
+            bail!(
+                "{0} is a range of disks, which only the arguments of `ferrozone server` and the \
+                 key `disks` may have: ferrozone server '{0}'",
+                dir.display()
+            );
+        }
+
+        let Some((marker, store)) = find_marker(dir) else { continue };
+        if !dirs.iter().any(|own| own.starts_with(dir) && has_data(own)) {
+            bail!(
+                "{} holds data of {store} ({}). Ferrozone cannot read that format and would \
+                 start as an empty store. Nothing was changed. Start {store} on this directory \
+                 and Ferrozone on an empty one, then copy the buckets: ferrozone mirror \
+                 --source-endpoint URL s3:// (docs/mirror.md)",
+                dir.display(),
+                marker.display()
+            );
+        }
+        tracing::warn!(
+            found = %marker.display(),
+            "found data of {store}, which is not served: docs/mirror.md says how to copy it"
+        );
+    }
+    Ok(())
+}
+
+/// Looks for a marker in a directory and in those directly below it, because MinIO often has one
+/// for each drive.
+fn find_marker(dir: &Path) -> Option<(PathBuf, &'static str)> {
+    // Whoever opens an unreadable directory reports that better.
+    let names = fs::current().list_at_most(dir, ENTRIES_MAX).unwrap_or_default().into_iter();
+    std::iter::once(dir.to_owned())
+        .chain(names.map(|name| dir.join(name)).filter(|path| fs::is_dir(path)))
+        .flat_map(|dir| MARKERS.map(|(name, store)| (dir.join(name), store)))
+        .find(|(marker, _)| fs::current().has_entry(marker))
+}
+
+/// Returns whether a path is written like `/data{1...4}`.
+fn is_range_of_drives(dir: &Path) -> bool {
+    let path = dir.to_string_lossy();
+    path.split('{')
+        .skip(1)
+        .filter_map(|rest| rest.split_once('}'))
+        .any(|(range, _)| range.contains("..."))
+}

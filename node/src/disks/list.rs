@@ -1,0 +1,209 @@
+//! What each disk of a set records about the set, and what else lies in its directory.
+//!
+//! ```text
+//!   DIR/disks.json          the list of disks, and which of them this is
+//!   DIR/disk1/              its datanode
+//!   DIR/om, DIR/om.ID       its replica of OM, if it has one: the server's first, or that with ID
+//!   DIR/scm, DIR/scm.ID     the same for SCM
+//!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica or a backup
+//!   DIR/backup-om, backup-scm      its automatic backups, if it has any
+//!   DIR/stamp, or disk1/stamp      how far the metadata has come
+//!   DIR/replaced-N/         metadata that a recovery has set aside
+//!   DIR/write-test          exists for a moment, before the disk returns into service
+//!   DIR/replace             an operator has allowed this empty directory to be formatted
+//! ```
+//!
+//! A node with one directory has no list. Apart from that its directory is the same, so it can become
+//! the first of several disks as it is.
+//!
+//! Everything here blocks, for ever if the disk hangs.
+//!
+//! Not here: which directories may be used (`survey`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use datanode::identity::IDENTITY_NAME;
+use platform::disk::LOST_AND_FOUND;
+use platform::fs;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wire::domain::Drive;
+use wire::group::Member;
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+
+use crate::config::{Group, STORE_NAMES};
+use crate::files::{read_json, write_json, write_unless_disk_full};
+
+/// The name of the list.
+pub(crate) const LIST_NAME: &str = "disks.json";
+/// The name of the operator's permission to format.
+pub(crate) const REPLACE_NAME: &str = "replace";
+/// The name of the file with which a disk is tested before it returns.
+pub(crate) const TEST_NAME: &str = "write-test";
+
+/// The contents of `disks.json`, apart from the id of the disk that holds it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskList {
+    pub(crate) cluster: ClusterId,
+    /// In a legacy list, the epoch of the last restore. A disk with a lower one has missed it.
+    #[serde(default)]
+    pub(crate) generation: u64,
+    /// Rises with each start and each change, at least to the time in milliseconds.
+    pub(crate) epoch: u64,
+    /// Where each disk was last seen.
+    pub(crate) paths: BTreeMap<Uuid, PathBuf>,
+    /// The disks that were last seen in `metadata_dirs`.
+    #[serde(default)]
+    pub(crate) for_metadata: BTreeSet<Uuid>,
+    /// Whether the store has served with several data disks. It must not start with one afterwards.
+    #[serde(rename = "is_raised")]
+    pub(crate) has_several_data_disks: bool,
+    /// The hardware that was last seen at each path. A disk that is dead cannot tell.
+    #[serde(default)]
+    pub(crate) drives: BTreeMap<PathBuf, Drive>,
+}
+
+impl DiskList {
+    /// Raises the epoch. Disks that were apart are ordered by the time.
+    pub(crate) fn advance(&mut self) {
+        self.epoch = wire::clock::now_ms().max(self.epoch + 1);
+    }
+
+    /// Returns the server's `disks` and its `metadata_dirs`, each sorted.
+    fn directories(&self) -> [Vec<PathBuf>; 2] {
+        [false, true].map(|wanted| {
+            let paths =
+                self.paths.iter().filter(|(id, _)| self.for_metadata.contains(id) == wanted);
+            Vec::from_iter(BTreeSet::from_iter(paths.map(|(_, path)| path.clone())))
+        })
+    }
+}
+
+/// The contents of `disks.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ListFile {
+    pub(crate) disk: Uuid,
+    #[serde(flatten)]
+    pub(crate) list: DiskList,
+}
+
+impl ListFile {
+    pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        read_json(&dir.join(LIST_NAME))
+    }
+
+    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        write_json(&dir.join(LIST_NAME), self)
+    }
+
+    /// Like [`Self::write`] on a disk that has a list. A full disk keeps that.
+    pub(crate) fn update(&self, dir: &Path) -> anyhow::Result<()> {
+        write_unless_disk_full(&dir.join(LIST_NAME), self)
+    }
+}
+
+/// Returns the directory of a replica. The one that founded its group has no suffix.
+pub(crate) fn replica_dir(dir: &Path, group: Group, raft_id: u64) -> PathBuf {
+    match raft_id {
+        1 => dir.join(group.name()),
+        _ => dir.join(format!("{}.{raft_id}", group.name())),
+    }
+}
+
+/// Returns the group and raft id of each replica's directory, complete or not.
+pub(crate) fn replicas_in(dir: &Path) -> anyhow::Result<Vec<(Group, u64)>> {
+    let parse = |name: &str| {
+        let (group, raft_id) = name.split_once('.').unwrap_or((name, "1"));
+        let group = Group::named(group)?;
+        Some((group, raft_id.parse().ok()?))
+    };
+    Ok(names_in(dir)?.iter().filter_map(|name| parse(name)).collect())
+}
+
+/// Returns the names in a directory, or none if it does not exist.
+pub(crate) fn names_in(dir: &Path) -> anyhow::Result<Vec<String>> {
+    match fs::current().list(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        names => names.with_context(|| format!("list {}", dir.display())),
+    }
+}
+
+/// Refuses to treat one of a server's several disks as a whole store.
+///
+/// # Errors
+/// If the directory is such a disk. The message names the others.
+pub(crate) fn refuse_member(dir: &Path) -> anyhow::Result<()> {
+    // Whoever opens a directory that cannot be read reports that better.
+    if !fs::exists(&dir.join(LIST_NAME)) {
+        return Ok(());
+    }
+    let Some(ListFile { list, .. }) = ListFile::read(dir)? else { return Ok(()) };
+    let [disks, metadata_dirs] = list
+        .directories()
+        .map(|paths| Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(" "));
+    let setting = match metadata_dirs.is_empty() {
+        true => String::new(),
+        false => format!(", and with {metadata_dirs} in metadata_dirs"),
+    };
+    bail!(
+        "{} is one of several disks of a server, and cannot be used alone. Start it with all of \
+         them: ferrozone server {disks}{setting}",
+        dir.display(),
+    )
+}
+
+/// Rejects the directory of a single replica or datanode, which lies one level below a disk's.
+pub(crate) fn reject_part_of_store(dir: &Path) -> anyhow::Result<()> {
+    let has_identity = |dir: &Path| fs::is_file(&dir.join(IDENTITY_NAME));
+    if has_identity(dir) && !STORE_NAMES.iter().any(|name| has_identity(&dir.join(name))) {
+        bail!(
+            "{} holds only a part of a store, and nothing was changed. Specify the \
+             directory that contains om, scm and disk1",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Returns the identity of a replica on a disk. The first has that of a server with one directory.
+pub(crate) fn member_on(
+    disk: Uuid,
+    raft_id: u64,
+    node: String,
+    address: Option<HostPort>,
+) -> Member {
+    let mixed = Uuid::from_u128(disk.as_u128() ^ u128::from(raft_id));
+    Member {
+        raft_id,
+        incarnation: if raft_id == 1 { Uuid::nil() } else { mixed },
+        node,
+        address: address.unwrap_or_else(Member::no_address),
+    }
+}
+
+/// Returns whether a directory with this name in it still counts as empty. A format that failed
+/// leaves the last two.
+pub(crate) fn is_harmless(name: &str) -> bool {
+    [LOST_AND_FOUND, REPLACE_NAME, "lock", "disks.new"].contains(&name)
+}
+
+/// Allows the server to format an empty directory, in place of the disk that was there.
+///
+/// # Errors
+/// If the directory is missing or holds anything.
+pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
+    if !fs::is_dir(dir) {
+        bail!("{} does not exist: mount the new disk there first", dir.display());
+    }
+    if let Some(name) = names_in(dir)?.into_iter().find(|name| !is_harmless(name)) {
+        bail!(
+            "{} is not empty (it holds {name}), and nothing was changed. Mount an empty disk \
+             there. If this is the old disk and it works again, restart the server instead",
+            dir.display()
+        );
+    }
+    write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
+}

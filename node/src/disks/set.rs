@@ -1,0 +1,102 @@
+//! The disks of a running node, in service or not.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use wire::domain::{DiskSetStatus, Drive, UnusedDisk};
+
+use super::blocking::on_disk;
+use super::disk::{Disk, name_of};
+use super::list::{DiskList, ListFile};
+use crate::config::Config;
+
+/// A node's disks.
+pub(crate) struct DiskSet {
+    config: Arc<Config>,
+    /// The disk in each directory, or why the directory was left out.
+    pub(crate) slots: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
+    /// Locked while it is written to the disks.
+    pub(crate) list: tokio::sync::Mutex<DiskList>,
+    /// The hardware that the list knew at the start, for the disks that were left out.
+    known_drives: BTreeMap<PathBuf, Drive>,
+}
+
+impl DiskSet {
+    /// Returns a set that has no disk in service yet.
+    pub(crate) fn new(
+        config: Arc<Config>,
+        list: DiskList,
+        left_out: BTreeMap<PathBuf, String>,
+    ) -> Self {
+        let slots = left_out.into_iter().map(|(path, why)| (path, Err(why))).collect();
+        Self {
+            config,
+            slots: Mutex::new(slots),
+            known_drives: list.drives.clone(),
+            list: list.into(),
+        }
+    }
+
+    /// Returns all disks that have been in service, including failed ones.
+    pub(crate) fn all(&self) -> Vec<Arc<Disk>> {
+        self.slots.lock().values().flatten().cloned().collect()
+    }
+
+    /// Writes the list to all working disks. One that misses it gets it at the next start.
+    pub(crate) async fn save_list(&self, list: &mut DiskList) {
+        list.advance();
+        let save = async |disk: Arc<Disk>| {
+            let (file, path) = (ListFile { disk: disk.id, list: list.clone() }, disk.path.clone());
+            if let Err(error) = on_disk(move || file.update(&path)).await {
+                tracing::warn!(disk = %disk.name(), %error, "the list of disks was not written");
+            }
+        };
+        join_all(self.working().into_iter().map(save)).await;
+    }
+
+    /// Returns the hardware of each disk, by its name.
+    pub(crate) fn drives(&self) -> BTreeMap<String, Drive> {
+        let disks = self.slots.lock();
+        let drives = disks.iter().map(|(path, disk)| match disk {
+            Ok(disk) => (disk.name(), disk.drive.clone()),
+            Err(_) => {
+                let known = self.known_drives.get(path).cloned();
+                (name_of(&self.config, path), known.unwrap_or_default())
+            }
+        });
+        drives.collect()
+    }
+
+    /// Returns what `status` must know beyond the reports of OM and SCM.
+    pub(crate) fn status(&self) -> DiskSetStatus {
+        let unused = self.slots.lock().clone().into_iter().filter_map(|(path, disk)| {
+            let why = disk.map_or_else(Some, |disk| match disk.may_return() {
+                true => disk.fault().map(str::to_owned),
+                false => Some(format!("{} (only a restart takes it back)", disk.fault()?)),
+            })?;
+            Some(UnusedDisk { path: name_of(&self.config, &path), why })
+        });
+
+        let mut by_device: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for disk in self.working() {
+            by_device.entry(disk.device).or_default().push(disk.name());
+        }
+        let on_one_device = by_device.into_values().filter(|paths| paths.len() > 1).collect();
+        DiskSetStatus {
+            disks: self.config.disks.len(),
+            metadata_dirs: self.config.metadata_dirs.len(),
+            unused: unused.collect(),
+            on_one_device,
+        }
+    }
+
+    /// Returns the disks in service, in the order in which they were named.
+    pub(crate) fn working(&self) -> Vec<Arc<Disk>> {
+        let disks = self.slots.lock();
+        let named = self.config.all_disks().filter_map(|path| disks.get(path)?.as_ref().ok());
+        named.filter(|disk| disk.fault().is_none()).cloned().collect()
+    }
+}

@@ -1,0 +1,188 @@
+//! How far the metadata has come according to a node's disks, and what the leaders said about that.
+//!
+//! Not here: the stamp's file (`holdings`), the exchange with the leaders (`recovery::rollback`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::bail;
+use consensus::KnownStamps;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use wire::clock::UnixMs;
+use wire::host::HostPort;
+use wire::recovery::{GroupStamp, NodeSurvey, Stamp, StampVerdict};
+
+use super::holdings::Holdings;
+use super::list::replica_dir;
+use super::note::FoundNote;
+use crate::config::{Config, Group};
+
+/// A verdict by which a leader has accepted the stamps.
+#[derive(Clone)]
+pub(crate) struct Acceptance {
+    /// When the leader was asked.
+    pub(crate) begun: Instant,
+    /// When it answered.
+    pub(crate) time_ms: UnixMs,
+    pub(crate) verdict: StampVerdict,
+}
+
+/// What the leaders have said about the stamps.
+#[derive(Default)]
+pub(crate) struct Acceptances {
+    /// The groups whose leader has accepted them when it was last asked.
+    pub(crate) by_group: BTreeMap<Group, Acceptance>,
+    /// Counts the disks that were recorded. A verdict says nothing about a later one.
+    pub(crate) disks: u64,
+    /// The parity that SCM has named last.
+    pub(crate) parity: Option<u32>,
+}
+
+/// What a node knows about how far the metadata has come.
+#[derive(Default)]
+pub(crate) struct NodeStamps {
+    /// The replicas share them.
+    known: Mutex<BTreeMap<Group, Arc<KnownStamps>>>,
+    /// The newest position of each group in the stamps of the node's disks.
+    pub(crate) newest: Mutex<Stamp>,
+    pub(crate) accepted: Mutex<Acceptances>,
+    /// The note, if it counts as a stamp, without the groups that have accepted it.
+    pub(crate) counted_note: Mutex<FoundNote>,
+    /// When the note was written last, and with which stamp. Locked for a whole round.
+    pub(crate) noted: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
+}
+
+/// Returns the groups that a stamp names, with what it says about each.
+pub(crate) fn groups_in(stamp: &Stamp) -> impl Iterator<Item = (Group, GroupStamp)> {
+    stamp.groups.iter().filter_map(|(name, it)| Some((Group::named(name)?, *it)))
+}
+
+impl NodeStamps {
+    /// Collects what the disks and the note say. Refuses disks of which some were recovered apart.
+    pub(crate) fn gather(
+        config: &Config,
+        is_alone: bool,
+        disks: &BTreeMap<PathBuf, Holdings>,
+        note: Option<&FoundNote>,
+    ) -> anyhow::Result<Self> {
+        let stamps = Self::default();
+        disks.iter().for_each(|(path, holdings)| stamps.record_holdings(path, holdings));
+
+        let of_disks =
+            disks.iter().filter_map(|(path, it)| Some((path.clone(), it.stamp.clone()?)));
+        let mixed = recovered_apart(&of_disks.collect(), note).filter(|_| is_alone);
+        if let Some(names) = mixed {
+            bail!(
+                "a recovery was run on {names}, but not on the other disks, and nothing was \
+                 changed. If that was a trial on a copy, take the copy out. Otherwise run: {}",
+                config.recover_command()
+            );
+        }
+
+        // A store that was restored whole is older than its note, and lacks no disk.
+        let is_empty = stamps.known.lock().values().all(|known| known.own().is_empty());
+        match note.filter(|_| !is_empty) {
+            Some(note) if !note.absent.is_empty() => {
+                let name = note.path.display().to_string();
+                for (group, noted) in groups_in(&note.stamp) {
+                    stamps.known(group).set(&name, noted.position);
+                }
+                *stamps.counted_note.lock() = note.clone();
+            }
+            Some(note) if stamps.newest.lock().is_behind(&note.stamp) => {
+                tracing::warn!(
+                    note = %note.path.display(),
+                    "all disks are older than at the last run, so they were restored from a copy or \
+                     a snapshot. Access keys that were revoked since may work again"
+                );
+            }
+            _ => {}
+        }
+        Ok(stamps)
+    }
+
+    /// Returns the positions of a group that the node knows.
+    pub(crate) fn known(&self, group: Group) -> Arc<KnownStamps> {
+        self.known.lock().entry(group).or_default().clone()
+    }
+
+    /// Notes how far the stamp, the replicas and the backups of a disk have come.
+    pub(crate) fn record_holdings(&self, path: &Path, holdings: &Holdings) {
+        holdings.stamp.as_ref().inspect(|stamp| self.record(&path.display().to_string(), stamp));
+        for replica in &holdings.replicas {
+            let dir = replica_dir(path, replica.group, replica.number).display().to_string();
+            let position = replica.summary.map(|it| it.applied.position).unwrap_or_default();
+            self.known(replica.group).set(&dir, position);
+        }
+        for (group, backup) in &holdings.backups {
+            self.known(*group).set(&backup.io.name(), backup.end.unwrap_or_default());
+        }
+
+        let mut accepted = self.accepted.lock();
+        accepted.disks += 1;
+        accepted.by_group.clear();
+    }
+
+    /// Notes that a directory has this stamp.
+    pub(crate) fn record(&self, name: &str, stamp: &Stamp) {
+        let mut newest = self.newest.lock();
+        newest.cluster = stamp.cluster;
+        for (group, stamped) in groups_in(stamp) {
+            self.known(group).set(name, stamped.position);
+            if stamped.position.rank() >= newest.of(group.name()).position.rank() {
+                newest.groups.insert(group.name().to_owned(), stamped);
+            }
+        }
+    }
+
+    /// Lets the replicas know the stamps of other nodes, so that none leads that lacks one.
+    pub(crate) fn learn(&self, surveys: &BTreeMap<HostPort, NodeSurvey>) {
+        for group in Group::possible() {
+            let of_node = |survey: &NodeSurvey| {
+                // Until a node has stamped an added group, its replica may be of a failed founding.
+                let counts =
+                    group.added().is_none() || survey.stamp.groups.contains_key(group.name());
+                let stamps = survey.of(group.name()).stamps.iter().filter(|_| counts);
+                Vec::from_iter(stamps.map(|(name, at)| (format!("{}:{name}", survey.node), *at)))
+            };
+            self.known(group).set_remote(surveys.values().flat_map(of_node).collect());
+        }
+    }
+
+    /// Returns the floor of the newest era of a group that the disks know.
+    pub(crate) fn era_floor(&self, group: Group) -> u64 {
+        self.newest.lock().of(group.name()).position.era.floor
+    }
+
+    /// Returns whether SCM and group 0 have accepted the stamps since the start.
+    pub(crate) fn were_accepted(&self) -> bool {
+        self.accepted.lock().parity.is_some()
+    }
+
+    pub(crate) fn acceptance(&self, group: Group) -> Option<Acceptance> {
+        self.accepted.lock().by_group.get(&group).cloned()
+    }
+
+    /// Returns the added groups that the disks or the note know.
+    pub(crate) fn added_groups(&self) -> BTreeSet<Group> {
+        let mut groups = BTreeSet::from_iter(groups_in(&self.newest.lock()).map(|it| it.0));
+        groups.extend(groups_in(&self.counted_note.lock().stamp).map(|it| it.0));
+        groups.retain(|group| group.added().is_some());
+        groups
+    }
+}
+
+/// Returns the disks of the newest era, if the others seem to have gone on without them.
+pub(crate) fn recovered_apart(
+    stamps: &BTreeMap<PathBuf, Stamp>,
+    note: Option<&FoundNote>,
+) -> Option<String> {
+    let floor_of = |stamp: &Stamp| stamp.of(Group::OM.name()).position.era.floor;
+    let floor = stamps.values().map(floor_of).max()?;
+    let (new, old): (Vec<_>, Vec<_>) = stamps.iter().partition(|(_, it)| floor_of(it) == floor);
+    let is_note_old = note.is_some_and(|note| floor_of(&note.stamp) < floor);
+    (old.len() + usize::from(is_note_old) > new.len())
+        .then(|| Vec::from_iter(new.iter().map(|(path, _)| path.display().to_string())).join(", "))
+}

@@ -1,0 +1,24 @@
+//! Who a node is: its record, the cluster's keys, its certificates and root's credentials.
+//!
+//! Every node has a [`NodeIdentity`]. A single server is the founder of a cluster of one, and has no
+//! address yet. It gets a record and a CA when it first starts with `--advertise`.
+//!
+//! Code map:
+//! * `record`: the node's name, address, certificates and known peers;
+//! * `cluster_keys`: `cluster.json`. `rotation`: the keys of a running node, and their rotation;
+//! * `authority`: the cluster's CA. `tls`: the certificates of the ports;
+//! * `credentials`: root's access key. `endpoints`: how commands find the node and that key.
+//!
+//! Not here: how a node gets its identity from a cluster (`cluster::join`).
+
+pub(crate) mod authority;
+pub(crate) mod cluster_keys;
+pub(crate) mod credentials;
+pub(crate) mod endpoints;
+pub(crate) mod record;
+pub(crate) mod rotation;
+pub(crate) mod tls;
+
+pub use self::cluster_keys::ClusterIdentity;
+pub use self::credentials::{Credentials, CredentialsOrigin};
+pub use self::record::NodeIdentity;

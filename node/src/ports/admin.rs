@@ -1,0 +1,116 @@
+//! The routes of the operators' port. Health and metrics answer at once. The admin API needs the
+//! clients that the roles make, so it is added later.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use admin::{Metrics, MetricsSettings, Readiness};
+use anyhow::{Context, bail, ensure};
+use axum::Router;
+use axum::extract::{ConnectInfo, Request};
+use axum::response::{IntoResponse, Response};
+use client::http::ClientOrigin;
+use client::http::tls::TlsSession;
+use gateway::TrustedProxies;
+use http::StatusCode;
+use platform::fs;
+use platform::worker::Workers;
+use tower::ServiceExt;
+
+use crate::config::{Admin, Config, Role};
+use crate::error::SetupError;
+use crate::identity::tls::Certificates;
+
+/// Minimum number of characters in the token for metrics. Nothing limits the rate of guesses.
+const TOKEN_LENGTH_MIN: usize = 16;
+
+/// The admin API of this process, once it is there.
+#[derive(Clone, Default)]
+pub(crate) struct AdminApi(Arc<OnceLock<Router>>);
+
+impl AdminApi {
+    /// Sets the routes. Only the first call counts.
+    pub(crate) fn set(&self, router: Router) {
+        self.0.get_or_init(|| router);
+    }
+
+    /// Answers a call. The status is 404 until the routes are set.
+    pub(crate) async fn call(self, request: Request) -> Response {
+        match self.0.get().cloned() {
+            Some(router) => router.oneshot(request).await.into_response(),
+            None => StatusCode::NOT_FOUND.into_response(),
+        }
+    }
+}
+
+/// Starts to record metrics.
+pub(crate) fn start_metrics(
+    config: &Config,
+    certificates: Certificates,
+    workers: &Workers,
+) -> anyhow::Result<Arc<Metrics>> {
+    let token = metrics_token(&config.admin).context(SetupError)?;
+    let settings = MetricsSettings {
+        reports_cluster: config.has_role(Role::Om),
+        reports_buckets: config.admin.has_bucket_metrics(),
+        token,
+        certificate_expiries: Box::new(move || certificates.expiries()),
+    };
+    Ok(Metrics::install(settings, workers)?)
+}
+
+/// Returns the token that `/metrics` requires, if one is set.
+fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
+    let (key, text) = match (&admin.metrics_token, &admin.metrics_token_file) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => {
+            bail!("set admin.metrics_token or admin.metrics_token_file, not both")
+        }
+        (Some(token), None) => ("admin.metrics_token", token.0.clone()),
+        (None, Some(file)) => {
+            let text = fs::read_to_string(file)
+                .with_context(|| format!("read {} (admin.metrics_token_file)", file.display()))?;
+            ("admin.metrics_token_file", text)
+        }
+    };
+
+    let token = text.trim();
+    ensure!(
+        token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
+        "the token of {key} needs at least {TOKEN_LENGTH_MIN} ASCII characters and no spaces; make \
+         one with `openssl rand -hex 32`"
+    );
+    Ok(Some(token.to_owned()))
+}
+
+/// Returns the routes of the port.
+pub(crate) fn router(
+    config: &Config,
+    readiness: Readiness,
+    metrics: Arc<Metrics>,
+    api: AdminApi,
+) -> anyhow::Result<Router> {
+    let proxies = config.trusted_proxies()?;
+    Ok(admin::router(readiness, metrics).fallback(move |mut request: Request| {
+        let is_secure = request.extensions().get::<TlsSession>().is_some();
+        describe_origin(&mut request, &proxies, is_secure, false);
+        api.call(request)
+    }))
+}
+
+/// Tells the admin API where a call comes from, for its policies and its limit of wrong signatures.
+pub(crate) fn describe_origin(
+    request: &mut Request,
+    proxies: &TrustedProxies,
+    is_secure: bool,
+    is_console: bool,
+) {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
+    let proxy = peer.filter(|peer| proxies.contains(*peer));
+    let forwarded = proxy.and_then(|_| proxies.client_address(request.headers()));
+
+    request.extensions_mut().insert(ClientOrigin { address: forwarded.or(peer), is_console });
+    if is_secure {
+        request.extensions_mut().insert(admin::SecureTransport);
+    }
+}

@@ -1,0 +1,128 @@
+//! Connects the web console and operators to the gateway of this process, and the console to its
+//! admin API.
+//!
+//! Not here: what the console does (the crate `web-console`), its port (`listeners`).
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use client::http::tls::TlsSession;
+use client::service::{CallError, GatewayService, ScmService, call_scm};
+use gateway::{Gateway, TrustedProxies};
+use platform::worker::{Progress, Spec, Worker};
+use tower::ServiceExt;
+use web_console::ConsoleSettings;
+use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
+use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::scm::{RawSpace, space_shares};
+use wire::status::{Failure, Status};
+
+use super::admin::{AdminApi, describe_origin};
+
+/// Time between two measurements of the space on all disks.
+const SPACE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The gateway of this process, once it serves. It must end with its last request, so nobody keeps
+/// it here.
+#[derive(Default)]
+pub(crate) struct LocalGateway(OnceLock<Weak<Gateway>>);
+
+impl LocalGateway {
+    /// Makes the gateway known. Only the first call counts.
+    pub(crate) fn set(&self, gateway: &Arc<Gateway>) {
+        // If it is already set, the first value stays.
+        let _ = self.0.set(Arc::downgrade(gateway));
+    }
+
+    fn get(&self) -> Option<Arc<Gateway>> {
+        self.0.get().and_then(Weak::upgrade)
+    }
+}
+
+/// Tells the gateway how much space the datanodes have, because it cannot ask SCM itself.
+pub(crate) struct SpaceHistory(pub(crate) Arc<dyn ScmService>);
+
+impl Worker for SpaceHistory {
+    type Owner = LocalGateway;
+
+    fn spec(&self, _: &LocalGateway) -> Spec {
+        Spec { is_quiet: true, ..Spec::new("space-history", "samples", SPACE_INTERVAL) }
+    }
+
+    async fn turn(&mut self, gateway: &Arc<LocalGateway>) -> Result<Progress, Failure> {
+        let datanodes = call_scm(&*self.0, ListDatanodes {}).await?;
+        if let Some(gateway) = gateway.get() {
+            gateway.remember_space(space_of(&datanodes));
+        }
+        Ok(Progress::done(1))
+    }
+}
+
+fn space_of(datanodes: &[DatanodeInfo]) -> ClusterSpace {
+    let disks =
+        datanodes.iter().flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
+    let RawSpace { capacity_bytes, available_bytes } = space_shares(disks.collect()).sum();
+    ClusterSpace { used_bytes: capacity_bytes.saturating_sub(available_bytes), capacity_bytes }
+}
+
+#[async_trait]
+impl GatewayService for LocalGateway {
+    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
+        let absent = || Failure::new(Status::NotReady, "the gateway is starting or stopping");
+        self.get().ok_or_else(absent)?.handle(request).await
+    }
+}
+
+/// Returns the console's routes.
+pub(crate) fn router(
+    settings: ConsoleSettings,
+    gateway: Arc<LocalGateway>,
+    api: AdminApi,
+    proxies: TrustedProxies,
+) -> Router {
+    let make = |is_secure| {
+        let (gateway, api, proxies) = (gateway.clone(), api.clone(), proxies.clone());
+        let backend = Arc::new(LocalBackend { gateway, api, proxies, is_secure });
+        web_console::router(backend, ConsoleSettings { is_secure, ..settings.clone() })
+    };
+    let plain = make(false);
+    if !settings.is_secure {
+        return plain;
+    }
+
+    // A port with a cluster's own certificate also takes plain HTTP from loopback. To a browser
+    // these are two sites, so they share no sessions.
+    let secure = make(true);
+    Router::new().fallback(move |request: Request| {
+        let has_tls = request.extensions().get::<TlsSession>().is_some();
+        if has_tls { secure } else { plain }.oneshot(request)
+    })
+}
+
+struct LocalBackend {
+    gateway: Arc<LocalGateway>,
+    api: AdminApi,
+    proxies: TrustedProxies,
+    is_secure: bool,
+}
+
+#[async_trait]
+impl web_console::Backend for LocalBackend {
+    async fn s3(&self, request: Request, peer: IpAddr) -> Response {
+        match self.gateway.get() {
+            Some(gateway) => gateway.handle_console_request(request, peer, self.is_secure).await,
+            None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+        }
+    }
+
+    async fn admin(&self, mut request: Request) -> Response {
+        describe_origin(&mut request, &self.proxies, self.is_secure, true);
+        self.api.clone().call(request).await
+    }
+}

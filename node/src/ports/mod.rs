@@ -1,0 +1,18 @@
+//! The ports for users and operators, and what they serve.
+//!
+//! Code map:
+//! * `listeners`: opens them;
+//! * `s3`: starts the gateway, with `vault`, `web_identity` (OpenID Connect) and `minio_targets`;
+//! * `admin`: health, metrics and the admin API. `admin_keys` generates the keys for a rotation;
+//! * `console`: the web console.
+//!
+//! Not here: the port for other nodes (`cluster::network`).
+
+pub(crate) mod admin;
+pub(crate) mod admin_keys;
+pub(crate) mod console;
+pub(crate) mod listeners;
+mod minio_targets;
+pub(crate) mod s3;
+mod vault;
+pub(crate) mod web_identity;

@@ -1,0 +1,233 @@
+//! Opens the gateway, after it has made the root user and the configured buckets known to OM.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::Readiness;
+use anyhow::{Context, bail};
+use client::router::OmRouter;
+use client::service::{CallError, OmService, ScmService, call_scm};
+use client::session::Session;
+use gateway::{
+    AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
+};
+use platform::open_files;
+use wire::cluster_key::ClusterKey;
+use wire::names::BucketName;
+use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, UserInfo};
+use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::status::Status;
+
+use super::vault::Vault;
+use crate::config::Config;
+use crate::recovery::upgrade::Upgrade;
+use crate::roles::Roles;
+use crate::supervisor::root_key::RootKeyKeeper;
+
+/// Time between two attempts to reach an OM that has no leader yet.
+const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until OM has a leader, then opens the gateway. `shared` has the settings that come from
+/// other parts of the node, and not from its configuration.
+pub(crate) async fn open_gateway(
+    config: &Config,
+    cluster: &ClusterKey,
+    root: &RootKeyKeeper,
+    roles: &Roles,
+    readiness: &Readiness,
+    shared: GatewayConfig,
+) -> anyhow::Result<Arc<Gateway>> {
+    readiness.wait_for("a leader of the ozone manager");
+    let session = open_session(roles).await?;
+
+    readiness.wait_for("the upgrade of the metadata");
+    Upgrade::new(config, roles.backups()).run().await;
+
+    readiness.wait_for("the root user");
+    match root.sync().await.map(drop) {
+        Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
+            tracing::warn!(
+                "the disk is full: keys that were changed in the configuration or removed from it \
+                 stay as they were until a start with room"
+            );
+        }
+        outcome => outcome.context("make the root user known")?,
+    }
+    create_buckets(config, cluster, &roles.om, &session).await?;
+    super::minio_targets::store(config, &root_user(cluster).id, &session).await?;
+    session.close().await;
+    // If kept, it would be renewed, although OM has just ended it.
+    drop(session);
+
+    readiness.wait_for("the gateway");
+    let mut settings = GatewayConfig {
+        minio: config.is_minio().then(|| MinioMode {
+            root: root.shared(),
+            datanodes: Arc::new(ScmDatanodes(roles.scm.clone())),
+        }),
+        first_account: Some(root_user(cluster).id),
+        cluster_key: Some(cluster.clone()),
+        event_origin: event_origin(config, cluster),
+        reserved_buckets: config.buckets.clone(),
+        workers: roles.workers.clone(),
+        ..gateway_config(config, shared)?
+    };
+    let mut om: Arc<dyn OmService> = roles.om.clone();
+    config.hooks.0.configure_gateway(&mut settings, &mut om);
+    let gateway = Gateway::new(settings, om, roles.datanodes.clone());
+    gateway.await.context("start the gateway")
+}
+
+/// The datanodes that SCM knows.
+struct ScmDatanodes(Arc<dyn ScmService>);
+
+impl std::fmt::Debug for ScmDatanodes {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("ScmDatanodes")
+    }
+}
+
+#[async_trait::async_trait]
+impl DatanodeList for ScmDatanodes {
+    async fn list(&self) -> Result<Vec<DatanodeInfo>, CallError> {
+        Ok(call_scm(&*self.0, ListDatanodes {}).await?)
+    }
+}
+
+/// Returns what MinIO's records say about this server.
+fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
+    let has_region = config.minio_events.has_region || !config.is_minio();
+    EventOrigin {
+        region: if has_region { config.s3.region.clone() } else { String::new() },
+        endpoint: config.console.s3_url.clone().unwrap_or_default(),
+        deployment_id: cluster.id.0.to_string(),
+    }
+}
+
+/// Opens a session with OM. Retries until enough nodes for a majority are up.
+async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
+    loop {
+        match Session::open(roles.om.clone()).await {
+            Ok(session) => return Ok(session),
+            Err(CallError::Failed(failure))
+                if matches!(
+                    failure.status,
+                    Status::Retry | Status::NotLeader | Status::Unknown
+                ) =>
+            {
+                tracing::warn!(%failure, "waiting for the ozone manager");
+                tokio::time::sleep(OM_RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error).context("reach the ozone manager"),
+        }
+    }
+}
+
+/// Returns the root user, as `<Owner>` shows it.
+pub(crate) fn root_user(cluster: &ClusterKey) -> UserInfo {
+    // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
+    let id = format!("{0}{0}", cluster.id.0.simple());
+    UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
+}
+
+async fn create_buckets(
+    config: &Config,
+    cluster: &ClusterKey,
+    om: &OmRouter,
+    session: &Session,
+) -> anyhow::Result<()> {
+    let owner = root_user(cluster);
+    let documents = if config.is_minio() { gateway::minio_bucket_documents() } else { Vec::new() };
+    for name in &config.buckets {
+        let name = BucketName::new(name)?;
+        let make = |context| CreateBucket {
+            context,
+            name: name.clone(),
+            owner: owner.clone(),
+            location: String::new(),
+            authority: Authority::default(),
+            options: NewBucketOptions { schedule: None, lock: None, documents: documents.clone() },
+        };
+
+        match session.command(make).await {
+            Ok(_) => tracing::info!(bucket = %name, "created"),
+            Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
+            // The gateway reserves these names, so the tenant had this one before it was configured.
+            Err(CallError::Rejected(Rejection::BucketExists { .. })) => bail!(
+                "bucket {name} of the configuration belongs to another account, which would \
+                 receive what you upload to it. Configure another name"
+            ),
+            Err(CallError::Rejected(Rejection::Closed)) => {
+                tracing::info!(bucket = %name, "the store is closed, so no bucket is created now");
+            }
+            Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
+                tracing::warn!(
+                    bucket = %name,
+                    "the disk is full: if this bucket does not exist yet, it is not made now"
+                );
+            }
+            // The start depends on group 0 alone.
+            Err(CallError::Failed(failure)) if om.refresh().await.is_ok_and(|it| it.len() > 1) => {
+                tracing::warn!(
+                    bucket = %name,
+                    %failure,
+                    "an OM group did not answer: if this bucket does not exist yet, it is not \
+                     made now"
+                );
+            }
+            Err(error) => return Err(error).with_context(|| format!("create bucket {name}")),
+        }
+    }
+    Ok(())
+}
+
+fn gateway_config(config: &Config, shared: GatewayConfig) -> anyhow::Result<GatewayConfig> {
+    let s3 = &config.s3;
+    // The other half of the open files is for disks, logs and other nodes.
+    let connections_max = open_files::share(s3.connections_max, 2);
+    if connections_max < s3.connections_max {
+        tracing::warn!(
+            "{connections_max} connections are served at once, not {} (s3.connections_max): the \
+             process may open only {} files. Raise its hard limit (ulimit -Hn, or LimitNOFILE of \
+             systemd) to twice the number of connections",
+            s3.connections_max,
+            open_files::limit()
+        );
+    }
+
+    let access_log = match &s3.access_log {
+        Some(directory) => Some(
+            AccessLog::open(directory, s3.access_log_days, s3.access_log_size.0)
+                .with_context(|| format!("s3.access_log: {}", directory.display()))?,
+        ),
+        None => None,
+    };
+    let vault = Vault::of(&config.vault)?;
+
+    Ok(GatewayConfig {
+        key_service: vault.map(|vault| Arc::new(vault) as Arc<dyn KeyService>),
+        address: config.advertise.clone(),
+        region: s3.region.clone(),
+        strict_region: s3.strict_region,
+        sigv2_presign: s3.sigv2_presign,
+        sigv2_header: s3.sigv2_header,
+        new_buckets_open: s3.new_buckets_open,
+        cors_origins: s3.cors_origins.clone(),
+        single_replica_classes: config.single_replica_classes()?,
+        customer_keys_without_tls: s3.customer_keys_without_tls,
+        domains: s3.domains.clone(),
+        website_domains: s3.website_domains.clone(),
+        connections_max,
+        trusted_proxies: config.trusted_proxies()?,
+        body_memory_bytes: config.body_memory_bytes() as usize,
+        slow_upload_bytes: (platform::memory::limit_bytes() / 8)
+            .min(shared.slow_upload_bytes as u64) as usize,
+        block_bytes: s3.block_size.0 as usize,
+        shutdown_deadline: s3.shutdown_deadline.0,
+        access_log,
+        bucket_log_interval: s3.bucket_log_interval.0,
+        witness: s3.witness,
+        has_bucket_metrics: config.admin.has_bucket_metrics(),
+        ..shared
+    })
+}

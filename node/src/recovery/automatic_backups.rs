@@ -1,0 +1,251 @@
+//! Runs the automatic backups that the leaders have asked this node's disks to keep.
+//!
+//! Invariants:
+//! * A disk gets the store's keys before it gets a backup.
+//! * A backup from before a recovery is set aside, never deleted.
+//!
+//! Not here: choosing the disks, and keeping a backup current (`consensus`).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use consensus::{
+    BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupConfig, GroupService,
+    SnapshotStream,
+};
+use futures_util::future::join_all;
+use futures_util::stream;
+use parking_lot::Mutex;
+use platform::disk::DiskIo;
+use platform::fs;
+use platform::task::AbortOnDropHandle;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::Notify;
+use wire::clock;
+use wire::group::ProtectionState;
+use wire::recovery::{BackupStatus, DiskOffer, GroupReply, GroupRequest, StampVerdict};
+use wire::status::{Failure, Status};
+
+use crate::config::Group;
+use crate::context::{GroupLeader, NodeContext};
+use crate::disks::blocking::on_disk;
+use crate::disks::disk::{Disk, DiskBackup};
+use crate::disks::holdings::{self, backup_dir};
+use crate::replicas::Replicas;
+use crate::role_config;
+
+/// A backup is deleted after the leader has not asked for it in this many rounds, about a minute. The
+/// leader asks for it until the voters and the other backups are enough and current.
+const UNWANTED_ROUNDS_MAX: u32 = 30;
+
+/// The automatic backups on a node's disks.
+pub(crate) struct AutomaticBackups {
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) replicas: Arc<Replicas>,
+}
+
+impl AutomaticBackups {
+    /// Returns the working disks as the leader of a group should know them.
+    pub(crate) fn offers(&self, group: Group) -> Vec<DiskOffer> {
+        // A server that is starting may have fewer voters than it will have in a moment.
+        let disks = self
+            .node
+            .disks
+            .working()
+            .into_iter()
+            .filter(|_| self.node.has_started.load(Ordering::Relaxed));
+        let replicas = self.replicas.of(group).all();
+        let offer = |disk: Arc<Disk>| DiskOffer {
+            name: disk.name(),
+            has_data: !disk.is_for_metadata,
+            has_replica: replicas.values().any(|it| it.disk.id == disk.id && it.is_running()),
+            is_for_rebuild: self.is_for_rebuild(&disk)
+                && replicas.values().any(|it| it.is_running()),
+            backup: disk.backup(group).map(|backup| backup.status.lock().0.clone()).or_else(|| {
+                let (name, state) = (disk.name(), ProtectionState::Failed);
+                let has_refused = disk.has_refused_backup.load(Ordering::Relaxed);
+                has_refused.then(|| BackupStatus { disk: name, state, ..BackupStatus::default() })
+            }),
+        };
+        disks.map(offer).collect()
+    }
+
+    /// Returns whether a sole voter on this node rebuilds its state from a backup on this disk.
+    pub(crate) fn is_for_rebuild(&self, disk: &Disk) -> bool {
+        disk.is_only() || (self.node.config.has_one_voter() && !disk.is_for_metadata)
+    }
+
+    /// Starts the worker of a backup. It only reads until the leaders have accepted the stamps.
+    pub(crate) fn start(self: &Arc<Self>, disk: &Disk, group: Group, io: Arc<dyn DiskIo>) {
+        let io = disk.fence.guard(io);
+        disk.keeps_shared_files.store(true, Ordering::Relaxed);
+        let follower = BackupFollower::new(BackupConfig {
+            name: disk.name(),
+            disk: io.clone(),
+            cluster_id: self.node.keys.key.id.0,
+            segment_bytes: role_config::segment_bytes(&self.node.config, group),
+            free_min_bytes: GroupConfig::DISK_FREE_MIN_BYTES,
+            scrub_interval: self.node.config.om.state_scrub_interval.0,
+        });
+        let backup = Arc::new(DiskBackup {
+            group,
+            dir: backup_dir(&disk.path, group),
+            io,
+            status: Mutex::new((follower.status(), None)),
+            follower: follower.into(),
+            room_bytes: Mutex::default(),
+            unwanted_rounds: AtomicU32::new(0),
+            is_set_aside: AtomicBool::new(false),
+            wakeup: Notify::new(),
+        });
+        let worker = AbortOnDropHandle::new(disk.workers.start(self, BackupWorker(backup.clone())));
+        disk.backups.lock().insert(group, (backup, worker));
+    }
+
+    /// Starts the backups that a leader asks for, and deletes those that it has long not.
+    pub(crate) async fn assign(self: &Arc<Self>, group: Group, verdict: &StampVerdict) {
+        for disk in self.node.disks.working() {
+            // A refusal is logged once, although each round tries again.
+            let had_refused = disk.has_refused_backup.load(Ordering::Relaxed);
+            if let Err(error) = self.assign_to_disk(&disk, group, verdict).await
+                && !had_refused
+            {
+                let (disk, error) = (disk.name(), format!("{error:#}"));
+                tracing::info!(disk, error, "its automatic backup was not begun or deleted");
+            }
+        }
+    }
+
+    async fn assign_to_disk(
+        self: &Arc<Self>,
+        disk: &Arc<Disk>,
+        group: Group,
+        verdict: &StampVerdict,
+    ) -> anyhow::Result<()> {
+        let is_wanted = verdict.backup_disks.contains(&disk.name());
+        disk.backups.lock().retain(|_, (it, _)| !it.is_set_aside.load(Ordering::Acquire));
+        if is_wanted && disk.backup(group).is_none() {
+            // If this fails, the leader chooses another disk.
+            disk.has_refused_backup.store(true, Ordering::Relaxed);
+            self.node.files.copy_to(disk).await?;
+            let dir = backup_dir(&disk.path, group);
+            self.start(disk, group, on_disk(move || Ok(fs::open_own_dir(&dir)?)).await?);
+            disk.has_refused_backup.store(false, Ordering::Relaxed);
+        }
+        let Some(backup) = disk.backup(group) else { return Ok(()) };
+
+        // A sole voter needs room for the state that it rebuilds.
+        let kept_bytes = if disk.is_only() && self.replicas.of(group).all().len() == 1 {
+            verdict.state_bytes
+        } else {
+            0
+        };
+        if backup.room_bytes.lock().replace((verdict.state_bytes, kept_bytes)).is_none() {
+            backup.wakeup.notify_one();
+        }
+
+        let rounds = if is_wanted { 0 } else { backup.unwanted_rounds.load(Ordering::Relaxed) + 1 };
+        backup.unwanted_rounds.store(rounds, Ordering::Relaxed);
+        let (status, end) = backup.status.lock().clone();
+        if rounds > UNWANTED_ROUNDS_MAX && (status.is_current || end.is_none()) {
+            disk.backups.lock().remove(&group);
+            self.node.stamps.known(group).remove(&backup.io.name());
+            tracing::info!(dir = %backup.dir.display(), "deleting a backup that is no longer needed");
+            on_disk(move || holdings::delete(&backup.dir)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes of a backup from a group's leader, as an automatic backup gets them.
+    pub(crate) fn fetch(self: &Arc<Self>, group: Group, is_urgent: bool) -> SnapshotStream {
+        let transfer = wire::random::u64();
+        let next = move |(backups, piece): (Arc<Self>, u64)| async move {
+            let reader = format!("{}#{transfer}", backups.node.config.node.name);
+            let request = GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent };
+            let GroupReply::Piece(bytes) =
+                GroupLeader(&backups.node.links, group).serve(request).await?
+            else {
+                return Err(Failure::new(Status::Internal, "the leader sent no snapshot"));
+            };
+            Ok(bytes.map(|bytes| (bytes.into_vec().into(), (backups, piece + 1))))
+        };
+        Box::pin(stream::try_unfold((self.clone(), 0), next))
+    }
+
+    fn all(&self) -> Vec<Arc<DiskBackup>> {
+        let of_disk = |disk: Arc<Disk>| Group::possible().map(move |group| disk.backup(group));
+        self.node.disks.working().into_iter().flat_map(of_disk).flatten().collect()
+    }
+
+    /// Returns whether a backup is still fetching its first snapshot.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.all().iter().any(|backup| backup.status.lock().0.state == ProtectionState::Copying)
+    }
+
+    /// Stops the workers of the backups, and gives each the last entries.
+    pub(crate) async fn finish(&self) {
+        let backups = self.all();
+        self.node.disks.working().iter().for_each(|disk| *disk.backups.lock() = Default::default());
+        let finish = async |backup: Arc<DiskBackup>| {
+            let mut follower = backup.follower.lock().await;
+            if backup.room_bytes.lock().is_some() && follower.open().await.is_ok() {
+                // What it lacks is fetched after the next start.
+                let _ = follower.follow(&GroupLeader(&self.node.links, backup.group)).await;
+            }
+        };
+        join_all(backups.into_iter().map(finish)).await;
+    }
+}
+
+struct BackupWorker(Arc<DiskBackup>);
+
+impl Worker for BackupWorker {
+    type Owner = AutomaticBackups;
+
+    fn spec(&self, _: &AutomaticBackups) -> Spec {
+        let essential = Some("the metadata would survive less than the data");
+        Spec { essential, ..Spec::new("automatic-backups", "steps", BACKUP_INTERVAL) }
+    }
+
+    async fn turn(&mut self, backups: &Arc<AutomaticBackups>) -> Result<Progress, Failure> {
+        let backup = &self.0;
+        if backup.is_set_aside.load(Ordering::Acquire) {
+            return Ok(Progress::done(0));
+        }
+        let mut follower = backup.follower.lock().await;
+        let room_bytes = *backup.room_bytes.lock();
+        let step = match room_bytes {
+            Some(room) => {
+                follower.step(&GroupLeader(&backups.node.links, backup.group), room).await
+            }
+            None => follower.open().await.map(|()| BackupStep::Rest),
+        };
+
+        let known = backups.node.stamps.known(backup.group);
+        if step == Ok(BackupStep::Superseded) {
+            let dir = backup.dir.clone();
+            let aside = on_disk(move || holdings::set_aside(&dir, clock::now_ms())).await;
+            let aside =
+                aside.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))?;
+            tracing::info!(dir = %aside.display(), "a backup from before a recovery was set aside");
+            known.remove(&backup.io.name());
+            backup.is_set_aside.store(true, Ordering::Release);
+            return Ok(Progress::done(1));
+        }
+
+        let end = follower.end();
+        if std::mem::replace(&mut *backup.status.lock(), (follower.status(), end)).1 != end {
+            end.inspect(|(position, _)| known.set(&backup.io.name(), *position));
+        }
+        match step {
+            Ok(step) => Ok(Progress { has_more: step == BackupStep::More, ..Progress::done(1) }),
+            Err(failure) if failure.status == Status::Internal => Err(failure),
+            // Status reports a group without a leader.
+            Err(_) => Ok(Progress::done(0)),
+        }
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.0.wakeup)
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads backups of the metadata from the replicas of this process, for the admin API and for
+//! scheduled backups. If no node can have all groups, it fetches the others from their leaders.
+//!
+//! A follower may lag behind. So a backup begins only when its replica has applied what the leader
+//! had committed when the backup was asked for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::{BackupStream, Backups};
+use client::router::OmRouter;
+use client::service::ScmService;
+use futures_util::{StreamExt, stream};
+use platform::scan::ScanSpeed;
+use tokio::time::{sleep, timeout};
+use wire::status::{Failure, Status};
+
+use super::automatic_backups::AutomaticBackups;
+use crate::cluster::contacts::leader_info;
+use crate::config::Group;
+
+/// How long a backup waits for the leader's answer, and then for its replica to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the replica is asked meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The replicas of this process.
+#[derive(Clone)]
+pub(crate) struct LocalBackups {
+    pub(crate) automatic: Arc<AutomaticBackups>,
+    /// Client of OM, wherever its leader runs.
+    pub(crate) om_client: Arc<OmRouter>,
+    /// Client of SCM, wherever its leader runs.
+    pub(crate) scm_client: Arc<dyn ScmService>,
+}
+
+impl LocalBackups {
+    /// Returns whether an operator has added an OM group, or has moved group 0 apart from SCM.
+    pub(crate) fn are_groups_apart(&self) -> bool {
+        self.om_client.known().iter().any(|it| !it.id.is_first() || !it.record.nodes.is_empty())
+    }
+
+    /// Returns the bytes of a backup, or `None` if another node must be asked.
+    pub(crate) fn stream(
+        &self,
+        group: Group,
+        needs_leader: bool,
+        speed: ScanSpeed,
+    ) -> Option<BackupStream> {
+        // This stream reads nothing until it is polled.
+        let Some(pieces) = self.automatic.replicas.of(group).backup(speed) else {
+            let is_urgent = !matches!(speed, ScanSpeed::Background);
+            return self.are_groups_apart().then(|| self.automatic.fetch(group, is_urgent));
+        };
+
+        let backups = self.clone();
+        let begin = async move {
+            match backups.catch_up(group, needs_leader).await {
+                // Another of several disks may have taken the lead meanwhile.
+                Ok(()) => backups.automatic.replicas.of(group).backup(speed).unwrap_or(pieces),
+                Err(failure) => Box::pin(stream::iter([Err(failure)])),
+            }
+        };
+        Some(Box::pin(stream::once(begin).flatten()))
+    }
+
+    async fn catch_up(&self, group: Group, needs_leader: bool) -> Result<(), Failure> {
+        let leader = leader_info(&self.om_client, &*self.scm_client, group);
+        let leader = timeout(CATCH_UP_TIMEOUT, leader).await.ok().flatten();
+        let Some(leader) = leader else {
+            let message = "no leader answers, so this node's metadata may be out of date";
+            return if needs_leader { Err(Failure::new(Status::Retry, message)) } else { Ok(()) };
+        };
+
+        let caught_up = async {
+            while self.applied_index(group).await < Some(leader.commit_index) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| {
+            let name = leader.group;
+            let message = format!("this node's replica of {name} is far behind its leader");
+            Failure::new(Status::Retry, message)
+        })
+    }
+
+    async fn applied_index(&self, group: Group) -> Option<u64> {
+        Some(self.automatic.replicas.of(group).info().await.ok()?.applied_index)
+    }
+}
+
+impl Backups for LocalBackups {
+    fn begin(&self, group: &str) -> Option<BackupStream> {
+        let group = Group::named(group)?;
+        // An operator may want to save the last replica of a group that has lost its majority.
+        self.stream(group, false, ScanSpeed::Full)
+    }
+}

@@ -1,0 +1,387 @@
+//! Recovers the metadata of a stopped node from all that is left of it (docs/recovery.md).
+//!
+//! ```text
+//!  survey: disks, nodes, files --> report --> the operator agrees --> fence --> continue
+//! ```
+//!
+//! One run recovers either SCM with OM's group 0, or one added OM group while the others serve.
+//!
+//! Invariants:
+//! * Nothing is written before [`Recovery::run`] or [`Recovery::fetch`].
+//! * Nothing is deleted. After a crash at any step, the next survey finds all that this one used.
+//!
+//! Code map: `sources` finds and reads, `report` describes, `execute` writes.
+//!
+//! Not here: choosing and applying entries (`consensus`), asking the operator (`cli`).
+
+mod execute;
+mod report;
+mod sources;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::bail;
+use consensus::{GroupSurvey, PreservedRow, RecoveryPlan};
+use platform::disk::BlockFile;
+use wire::clock::UnixMs;
+use wire::host::HostPort;
+use wire::ids::OmGroupId;
+use wire::recovery::{NamedPosition, Position, Stamp};
+
+use self::sources::{LocalDisks, Remote};
+use crate::config::{Config, Group};
+use crate::disks::stamps::recovered_apart;
+use crate::identity::NodeIdentity;
+
+/// A backup, a directory with metadata, or the name of a disk on another node.
+#[derive(Clone)]
+pub struct RecoverySource {
+    /// What the operator has named.
+    pub path: PathBuf,
+    /// The open file, if it is one.
+    pub file: Option<Arc<dyn BlockFile>>,
+}
+
+/// What the operator asks for.
+#[derive(Clone, Default)]
+pub struct RecoveryOptions {
+    /// Sources beside the node's disks.
+    pub sources: Vec<RecoverySource>,
+    /// Whether only these are used, even if the disks have more.
+    pub is_only: bool,
+    /// The disks or nodes that the operator declares lost.
+    pub lost: Vec<String>,
+    /// The OM group to recover. Otherwise the sources, the disks or the other nodes tell.
+    pub om_group: Option<OmGroupId>,
+}
+
+/// The error of a survey whose directories a server is using.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is in use. Stop the server before you recover it; nothing was changed")]
+pub struct StoreInUse(String);
+
+/// What was found of one group.
+struct GroupFindings {
+    group: Group,
+    survey: GroupSurvey,
+    /// `None` if only another node has a source.
+    plan: Option<RecoveryPlan>,
+    /// The backup on another node that reaches further: address, disk, end and time.
+    to_fetch: Option<(HostPort, String, Position, UnixMs)>,
+    /// With `--only`, a backup on another node that is fetched for its encryption keys alone.
+    with_keys: Option<(HostPort, String, Position, UnixMs)>,
+    /// The encryption keys in all that was read, whether or not it is recovered.
+    preserved: Vec<PreservedRow>,
+    /// All positions that are known to have been committed.
+    evidence: Vec<NamedPosition>,
+    /// Whether the group can elect a leader that has them all.
+    can_start: bool,
+}
+
+/// A recovery that was surveyed. It holds the locks of the node's directories.
+pub struct Recovery {
+    config: Config,
+    identity: Arc<NodeIdentity>,
+    options: RecoveryOptions,
+    local: LocalDisks,
+    remote: Option<Remote>,
+    /// The OM group, and then SCM if that is group 0.
+    groups: Vec<GroupFindings>,
+    /// The disks or nodes that could know more.
+    absent: BTreeSet<String>,
+}
+
+impl Recovery {
+    /// Reads all metadata on the node's disks and in the sources, and asks the other nodes.
+    ///
+    /// # Errors
+    /// [`StoreInUse`], or why the store cannot be recovered here, with what to do.
+    pub async fn survey(mut config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
+        let identity = crate::cluster::join::prepare(&mut config, &Default::default()).await?;
+        Self::survey_with(config, identity.into(), options, true).await
+    }
+
+    async fn survey_with(
+        config: Config,
+        identity: Arc<NodeIdentity>,
+        options: RecoveryOptions,
+        may_fetch: bool,
+    ) -> anyhow::Result<Self> {
+        let local = LocalDisks::lock(&config).await?;
+        let remote = Remote::survey(&config, &identity, &local.cluster).await?;
+        let om = sources::choose_group(&config, &options, &local, remote.as_ref())?;
+        // A later survey and the printed commands must mean the same group.
+        let options = RecoveryOptions { om_group: om.added().or(options.om_group), ..options };
+        let mut recovery = Self {
+            config,
+            identity,
+            options,
+            local,
+            remote,
+            groups: Vec::new(),
+            absent: BTreeSet::new(),
+        };
+        for group in om.of_same_era() {
+            let findings = recovery.survey_group(group, may_fetch).await?;
+            recovery.groups.push(findings);
+        }
+
+        recovery.absent = recovery.find_absent();
+        // A cluster may have had members that this metadata does not know.
+        let is_present = |name: &&String| match &recovery.remote {
+            Some(remote) => remote.surveys.values().any(|it| it.node == **name),
+            None => !recovery.absent.contains(*name),
+        };
+        if let Some(name) = recovery.options.lost.iter().find(is_present) {
+            bail!(
+                "{name} is not absent, so it cannot be declared lost. {}",
+                recovery.absent_text()
+            );
+        }
+        if recovery.is_needed() {
+            recovery.refuse_if_better_elsewhere()?;
+            recovery.check_space().await?;
+        }
+        Ok(recovery)
+    }
+
+    async fn survey_group(&self, group: Group, may_fetch: bool) -> anyhow::Result<GroupFindings> {
+        let (all, chosen) =
+            sources::read(group, &self.local, self.remote.as_ref(), &self.options).await?;
+        let mut evidence = self.stamped_positions(group);
+        evidence
+            .extend(all.plans().iter().map(|plan| (plan.source().to_owned(), plan.committed())));
+
+        let mut preserved = all.preserved();
+        preserved.extend(chosen.iter().flat_map(GroupSurvey::preserved));
+        let mut with_keys = None;
+        if group == Group::OM {
+            preserved.extend(sources::keys_in_archives(&self.config, &self.local).await?);
+            let newest = all.plans().first().map(|plan| plan.end().rank());
+            let remote = self.remote.iter().filter(|_| may_fetch && self.options.is_only);
+            let backups = remote.flat_map(|it| it.backups(group, &RecoveryOptions::default()));
+            with_keys =
+                backups.filter(|it| Some(it.2.rank()) > newest).max_by_key(|it| it.2.rank());
+        }
+
+        let survey = chosen.unwrap_or(all);
+        let plans = survey.plans();
+        let plan = plans.first().cloned();
+        let backups = self.remote.iter().flat_map(|remote| remote.backups(group, &self.options));
+        let backups: Vec<_> = backups.filter(|_| may_fetch).collect();
+
+        // What holds committed entries that the best plan lacks belongs to another history.
+        let is_ahead = |end: &Position| {
+            plan.as_ref().is_none_or(|plan| {
+                !plan.contains(*end) && plan.end().era == end.era && plan.end().rank() < end.rank()
+            })
+        };
+        let to_fetch =
+            backups.iter().filter(|it| is_ahead(&it.2)).max_by_key(|it| it.2.rank()).cloned();
+        if let Some(best) = plan.as_ref().filter(|_| to_fetch.is_none()) {
+            // A copy from before an earlier recovery may be named for its encryption keys.
+            let is_known =
+                |end| best.contains(end) || (self.options.is_only && best.supersedes(end));
+            let local = plans.iter().filter(|other| !is_known(other.committed()));
+            let local = local.map(|other| (other.source().to_owned(), survey.time_of(other)));
+            let remote = backups.iter().filter(|it| best.loses(it.2) && !best.supersedes(it.2));
+            let forks: Vec<_> = local.chain(remote.map(|it| (it.1.clone(), Some(it.3)))).collect();
+            if !forks.is_empty() {
+                bail!(self.fork_text(
+                    group,
+                    (best.source().to_owned(), survey.time_of(best)),
+                    forks
+                ));
+            }
+        }
+
+        // Group 0 may have been moved to nodes without a voter of SCM.
+        let lacks_scm = group == Group::Scm && plan.is_none() && !self.options.is_only;
+        let remote = self.remote.as_ref().filter(|_| lacks_scm && may_fetch);
+        let to_fetch = to_fetch.or_else(|| remote?.newest_replica(group));
+        if plan.is_none() && to_fetch.is_none() {
+            bail!(
+                "no usable metadata of {} was found, and nothing was changed. Mount all disks that \
+                 still work, start all nodes that do, or name a backup with {}. {}",
+                group.name(),
+                if self.options.is_only { "a further --only" } else { "--from FILE" },
+                survey.problems.join(". ")
+            );
+        }
+
+        // A server opens only the replicas that lie directly on its disks.
+        let is_on_disk =
+            |dir: &Path| self.local.found.iter().any(|at| dir.parent() == Some(&at.path));
+        let mut sound = survey.sound_replicas();
+        sound.retain(|(_, plan)| is_on_disk(Path::new(plan.source())));
+        sound.retain(|(_, plan)| self.local.is_writable(Path::new(plan.source())));
+        let running = self.remote.iter().flat_map(|remote| remote.replicas(group));
+        let present: BTreeSet<u64> =
+            running.map(|(_, info)| info.raft_id).chain(sound.iter().map(|it| it.0)).collect();
+        let can_start = sound.iter().any(|(_, own)| {
+            own.is_quorum(&present)
+                && evidence.iter().all(|(_, at)| !own.loses(*at) || own.supersedes(*at))
+        });
+        let can_start =
+            can_start || (lacks_scm && self.remote.iter().any(|it| it.leader(group).is_some()));
+        Ok(GroupFindings {
+            group,
+            survey,
+            plan,
+            to_fetch,
+            with_keys,
+            preserved,
+            evidence,
+            can_start,
+        })
+    }
+
+    /// Returns all stamps, each with its disk, note or node.
+    fn stamps(&self) -> Vec<(String, Stamp)> {
+        let note = self.local.note.iter().filter(|note| !note.absent.is_empty());
+        let note = note.map(|note| (note.path.display().to_string(), note.stamp.clone()));
+        let disks = self
+            .local
+            .stamps
+            .iter()
+            .map(|(path, stamp)| (path.display().to_string(), stamp.clone()));
+        let nodes = self.remote.iter().flat_map(|remote| remote.surveys.values());
+        disks.chain(note).chain(nodes.map(|it| (it.node.clone(), it.stamp.clone()))).collect()
+    }
+
+    fn stamped_positions(&self, group: Group) -> Vec<NamedPosition> {
+        let mut positions = Vec::new();
+        for (name, stamp) in self.stamps() {
+            let stamp = stamp.of(group.name());
+            positions.extend([stamp.position, stamp.replaced].map(|it| (name.clone(), it)));
+        }
+        for survey in self.remote.iter().flat_map(|remote| remote.surveys.values()) {
+            let stamps = survey.of(group.name()).stamps.iter();
+            positions.extend(stamps.map(|(_, position)| (survey.node.clone(), *position)));
+        }
+        positions.retain(|(_, position)| !position.is_none());
+        positions
+    }
+
+    fn find_absent(&self) -> BTreeSet<String> {
+        let Some(remote) = &self.remote else { return self.local.absent.clone() };
+        let voters = self.groups.iter().flat_map(|it| &it.plan).flat_map(RecoveryPlan::voters);
+        let voters = voters.filter(|voter| !voter.has_no_address());
+        let remembered = self.identity.voters();
+        let mut nodes: BTreeSet<&str> =
+            voters.filter_map(|voter| voter.node.split(":/").next()).collect();
+        // The members in a snapshot may be out of date.
+        if let Some(id) = self.groups[0].group.added() {
+            let records = remote.om_groups.iter().filter(|it| it.id == id);
+            nodes.extend(records.flat_map(|it| it.record.members.keys()).map(String::as_str));
+        } else if nodes.is_empty()
+            || self.groups[0].plan.as_ref().is_none_or(|it| !it.knows_voters())
+        {
+            let names = remembered.values().map(String::as_str);
+            nodes.extend(names.filter(|name| !name.is_empty()));
+        }
+        let answers = |name: &str| remote.surveys.values().any(|it| it.node == name);
+        nodes
+            .into_iter()
+            .filter(|it| *it != self.config.node.name && !answers(it))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Refuses if a voter on another node has entries that this one lacks. OM decides, because SCM
+    /// makes up for what it loses.
+    fn refuse_if_better_elsewhere(&self) -> anyhow::Result<()> {
+        let Some(remote) = self.remote.as_ref().filter(|_| !self.options.is_only) else {
+            return Ok(());
+        };
+        let own = self.groups.iter().map(|it| it.end().rank()).collect::<Vec<_>>();
+        for survey in remote.surveys.values() {
+            let best = self.groups.iter().map(|findings| {
+                let ranks = survey.of(findings.group.name()).replicas.iter().map(|info| {
+                    (info.recovery.era_floor, info.recovery.log_last_term, info.log_last_index)
+                });
+                ranks.max().unwrap_or_default()
+            });
+            if best.collect::<Vec<_>>() > own {
+                bail!(
+                    "node {0} has newer metadata than this one, and nothing was changed. Start this \
+                     node again, stop {0}, and run `ferrozone recover` there",
+                    survey.node
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the store needs a recovery, or the operator has asked for other metadata.
+    pub fn is_needed(&self) -> bool {
+        let is_mixed = recovered_apart(&self.local.stamps, self.local.note.as_ref()).is_some()
+            && self.groups[0].group == Group::OM;
+        self.options.is_only || is_mixed || self.groups.iter().any(|findings| !findings.can_start)
+    }
+
+    /// Returns whether a backup must be fetched from another node first.
+    pub fn needs_fetch(&self) -> bool {
+        self.groups
+            .iter()
+            .any(|findings| findings.to_fetch.is_some() || findings.with_keys.is_some())
+    }
+
+    /// Returns whether a stamp or a note proves entries beyond what is recovered.
+    pub fn proves_loss(&self) -> bool {
+        self.groups.iter().any(|findings| findings.lost().is_some())
+    }
+
+    /// Returns the absent disks or nodes that the operator must still declare lost. On a single
+    /// server, agreeing to the report does that, unless a loss is proven.
+    pub fn undeclared(&self) -> Vec<&str> {
+        let needs_names = self.remote.is_some() || self.proves_loss();
+        let absent =
+            self.absent.iter().filter(|name| needs_names && !self.options.lost.contains(name));
+        absent.map(String::as_str).collect()
+    }
+}
+
+impl GroupFindings {
+    /// Returns the last entry that is recovered.
+    fn end(&self) -> Position {
+        let fetched = self.to_fetch.as_ref().map(|it| it.2);
+        fetched.or(self.plan.as_ref().map(RecoveryPlan::end)).unwrap_or_default()
+    }
+
+    /// Returns the newest committed position that is not recovered, and what knows of it.
+    fn lost(&self) -> Option<&NamedPosition> {
+        let is_lost = |(_, at): &&NamedPosition| match (&self.to_fetch, &self.plan) {
+            // The stamp of a recovery that never started names no change.
+            _ if at.era.floor > 0 && at.leader == at.era.id => false,
+            (None, Some(plan)) => plan.loses(*at),
+            _ => at.rank() > self.end().rank(),
+        };
+        self.evidence.iter().filter(is_lost).max_by_key(|(_, at)| (at.era.floor, at.index))
+    }
+}
+
+/// Lets the one of two disks that is left go on, unless a stamp proves that it lacks anything. Each
+/// of the two has every commit.
+pub(crate) async fn continue_without_other_disk(
+    config: &Config,
+    identity: Arc<NodeIdentity>,
+) -> anyhow::Result<()> {
+    let recovery =
+        Recovery::survey_with(config.clone(), identity, RecoveryOptions::default(), true).await?;
+    if !recovery.is_needed() {
+        return Ok(());
+    }
+    let is_intact = recovery.groups.iter().flat_map(|it| &it.plan).all(RecoveryPlan::is_intact);
+    if recovery.proves_loss() || !is_intact {
+        bail!(
+            "the metadata on the disk that is left is old or damaged, and nothing was changed. Run: {}",
+            config.recover_command()
+        );
+    }
+    recovery.run(true, true).await?;
+    tracing::warn!("the metadata continues from the disk that is left. Nothing is lost");
+    Ok(())
+}

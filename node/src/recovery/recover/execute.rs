@@ -1,0 +1,403 @@
+//! Carries a recovery out.
+//!
+//! ```text
+//!  fence all disks, notes and nodes --> for each group: make the replica in TARGET/recovering-N
+//!      --> set the rest of TARGET aside --> move the replica up --> set all other metadata aside
+//! ```
+//!
+//! Invariant: from the first stamp on, no voter of the old era leads on a disk that has it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use bytesize::ByteSize;
+use client::service::call_node;
+use consensus::{ENTRIES_PER_MS, GroupConfig, RecoveryPlan, Restoration};
+use platform::disk::OpenMode;
+use platform::{fs, task};
+use tokio::time::sleep;
+use wire::clock;
+use wire::recovery::{
+    Era, FenceNode, GroupStamp, ListBackupFiles, Position, ReadBackupFile, Stamp,
+};
+
+use super::sources::{FETCHED_PREFIX, STAGING_PREFIX, is_of_group};
+use super::{GroupFindings, Recovery};
+use crate::cluster::peers::NodeSurveys;
+use crate::config::{Config, Group};
+use crate::disks::blocking::on_disk;
+use crate::disks::disk::name_of;
+use crate::disks::holdings::{self, is_empty, set_aside, set_contents_aside, write_stamp};
+use crate::disks::list::{member_on, names_in, replica_dir};
+use crate::disks::shared_files::{copy_shared_files, read_shared_files};
+use crate::disks::stamps::groups_in;
+use crate::disks::survey::Findings;
+use crate::disks::{data_dir, note};
+use crate::role_config;
+
+/// How many numbers are skipped if the clock is behind. As milliseconds this is 50 days.
+const NUMBERS_SKIPPED: u64 = 1 << 32;
+/// The highest floor, which as a time is in the year 2213. Ids have 48 bits for a Raft index.
+const FLOOR_MAX: u64 = (7 << 45) / ENTRIES_PER_MS;
+/// Bytes that a new replica needs beside its state, for its log.
+const LOG_BYTES: u64 = 16 << 20;
+/// How often a node is asked to take the new stamp. Its disks may be writing the last one.
+const FENCE_ATTEMPTS: u32 = 3;
+
+impl Recovery {
+    /// Returns the disk for the new voter of a group: where its state is, or else where metadata
+    /// belongs.
+    pub(super) fn target(&self, findings: &GroupFindings) -> &Findings {
+        let state = findings.plan.as_ref().and_then(RecoveryPlan::state_dir);
+        let is_there =
+            |at: &Findings| state.as_ref().is_some_and(|dir| Path::new(dir).starts_with(&at.path));
+        let rank = |at: &&Findings| {
+            (self.local.is_writable(&at.path), is_there(at), at.list.is_some(), !at.is_empty())
+        };
+        self.local.found.iter().rev().max_by_key(rank).expect("a directory has the key")
+    }
+
+    /// Returns whether the state file of a plan lies on its target, so that it need not be copied.
+    fn is_in_place(&self, findings: &GroupFindings) -> bool {
+        let state = findings.plan.as_ref().and_then(RecoveryPlan::state_dir);
+        state
+            .map(PathBuf::from)
+            .is_some_and(|dir| self.local.open.contains_key(&dir) && self.local.is_writable(&dir))
+    }
+
+    /// Refuses a recovery that a target has no room for.
+    pub(super) async fn check_space(&self) -> anyhow::Result<()> {
+        let needed_on = |disk: &Path| -> u64 {
+            let there = self.groups.iter().filter(|findings| self.target(findings).path == disk);
+            let needs = there.filter_map(|findings| {
+                let (state, more) = findings.plan.as_ref()?.bytes_needed();
+                Some(LOG_BYTES + more + if self.is_in_place(findings) { 0 } else { state })
+            });
+            needs.sum()
+        };
+        for findings in &self.groups {
+            let disk = &self.target(findings).path;
+            let own = self.local.open.get(&replica_dir(disk, findings.group, 1));
+            let any =
+                self.local.open.iter().find(|(dir, _)| dir.starts_with(disk)).map(|(_, io)| io);
+            let Some(io) = own.or(any).cloned() else { continue };
+
+            let (needed, free) =
+                (needed_on(disk), on_disk(move || Ok(io.space()?.available)).await?);
+            if free < needed {
+                bail!(
+                    "the recovery needs {} on {}, which has {} free. Nothing was changed. Make room \
+                     there, for example by moving replaced-* directories to another disk",
+                    ByteSize(needed),
+                    disk.display(),
+                    ByteSize(free)
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the backups from other nodes that reach further, and surveys again.
+    ///
+    /// # Errors
+    /// If a node or the disk fails, and as [`Self::survey`].
+    pub async fn fetch(self) -> anyhow::Result<Self> {
+        for (findings, remote) in
+            self.groups.iter().flat_map(|it| Some(it).zip(self.remote.as_ref()))
+        {
+            let wanted = findings.to_fetch.as_ref().or(findings.with_keys.as_ref());
+            let Some((address, disk, ..)) = wanted else { continue };
+            let group = findings.group.name().to_owned();
+            let dir = self.target(findings).path.join(format!("{FETCHED_PREFIX}{group}"));
+            let io =
+                on_disk(move || holdings::delete(&dir).and_then(|()| Ok(fs::open_own_dir(&dir)?)))
+                    .await?;
+
+            let (stub, backup) =
+                (remote.nodes.stub(address), ListBackupFiles { disk: disk.clone(), group });
+            for name in
+                call_node(&stub, backup.clone()).await.with_context(|| format!("ask {disk}"))?
+            {
+                // The name comes from another node.
+                anyhow::ensure!(!name.contains('/'), "{disk} names a file {name}");
+                let (file, mut offset) = (io.open(&name, OpenMode::Fresh)?, 0);
+                loop {
+                    let request =
+                        ReadBackupFile { backup: backup.clone(), name: name.clone(), offset };
+                    let bytes = call_node(&stub, request)
+                        .await
+                        .with_context(|| format!("read from {disk}"))?;
+                    if bytes.is_empty() {
+                        break;
+                    }
+                    file.write_at(offset, &[&bytes]).context("write the backup")?;
+                    offset += bytes.len() as u64;
+                }
+            }
+        }
+        let Self { config, identity, options, local, groups, .. } = self;
+        drop((local, groups));
+        Self::survey_with(config, identity, options, false).await
+    }
+
+    /// Fences the old era, and makes one voter of each group. Returns what the operator does next.
+    ///
+    /// # Errors
+    /// If a disk fails, or another node has changed. The recovery can be repeated.
+    pub async fn run(self, is_open: bool, is_confirmed: bool) -> anyhow::Result<String> {
+        self.refuse_if_changed().await?;
+
+        let (now_ms, stamps, om) = (clock::now_ms(), self.stamps(), &self.groups[0]);
+        let era = Era { id: wire::random::u64(), floor: self.floor(now_ms) };
+        if era.floor > FLOOR_MAX {
+            bail!("the clock is centuries ahead, and nothing was changed. Set it right first");
+        }
+        let lock_ms = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).lock_ms).max();
+        let lock_ms = lock_ms.filter(|ms| *ms > 0).or(om.time_ms()).unwrap_or(now_ms);
+        let mut stamp = Stamp { cluster: self.local.cluster.id, ..Stamp::default() };
+        for findings in &self.groups {
+            let plan = findings.plan.as_ref().context("the backups were not fetched")?;
+            let replaced = findings.lost().map_or(Position::default(), |it| it.1);
+            let stamped =
+                GroupStamp { position: plan.position_in(era), time_ms: now_ms, lock_ms, replaced };
+            stamp.groups.insert(findings.group.name().to_owned(), stamped);
+        }
+        let mut text = self.fence(&stamp).await?;
+
+        // Group 0 may go back to a time before it knew some of the others.
+        let stamped = stamps.iter().flat_map(|(_, stamp)| groups_in(stamp));
+        let added =
+            stamped.filter_map(|(group, _)| group.added()).filter(|_| om.group == Group::OM);
+        let om_groups = added.fold(0, |bits, id| bits | 1 << id.0);
+        let (floor, preserved) = (era.floor, Vec::new());
+        let restoration =
+            Restoration { now_ms, floor, is_open, is_confirmed, om_groups, preserved };
+        let work = move || {
+            let (mut aside, mut targets, mut is_open) = (BTreeSet::new(), Vec::new(), is_open);
+            for findings in &self.groups {
+                let restoration =
+                    Restoration { preserved: findings.preserved.clone(), ..restoration };
+                let (dir, is_complete) =
+                    self.continue_group(findings, &stamp, restoration, &mut aside)?;
+                targets.push(dir);
+                if !is_complete {
+                    is_open &= findings.group == Group::Scm;
+                    text += "A damaged row has cost the last changes, so less is recovered than was reported.\n";
+                }
+            }
+            self.set_rest_aside(&targets, era.floor, &mut aside, &mut text);
+
+            text += "The metadata is recovered.";
+            let aside = Vec::from_iter(
+                aside.iter().filter(|dir| fs::is_dir(dir)).map(|dir| dir.display().to_string()),
+            );
+            if !aside.is_empty() {
+                text += &format!(
+                    " The old files are in {}. Keep them until the recovery is confirmed and \
+                     `ferrozone status` reports no problem.",
+                    aside.join(", ")
+                );
+            }
+            if self.options.is_only && !aside.is_empty() {
+                let command = self.base_command();
+                text += &format!("\nTo undo this: {command} --only {}", aside.join(" --only "));
+            }
+            Ok(format!("{text}\n\nNext:\n{}", self.next_steps(is_open)))
+        };
+        task::spawn_blocking(work).await?
+    }
+
+    async fn refuse_if_changed(&self) -> anyhow::Result<()> {
+        let Some(remote) = &self.remote else { return Ok(()) };
+        let ends = |surveys: &NodeSurveys| {
+            let names = self.groups.iter().map(|findings| findings.group.name());
+            let replicas =
+                names.flat_map(|name| surveys.values().flat_map(|it| &it.of(name).replicas));
+            (surveys.len(), Vec::from_iter(replicas.map(|it| (it.raft_id, it.log_last_index))))
+        };
+        if ends(&remote.nodes.survey_with(remote.surveys.keys().cloned()).await)
+            != ends(&remote.surveys)
+        {
+            bail!(
+                "another node has changed since the report, and nothing was changed here. Run the command again"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns a number above all that an earlier era may have given. None grows faster than the time
+    /// in milliseconds.
+    fn floor(&self, now_ms: u64) -> u64 {
+        let ends = self
+            .groups
+            .iter()
+            .flat_map(|it| it.evidence.iter().map(|(_, at)| *at).chain([it.end()]));
+        let numbers = ends.map(|at| at.era.floor.max(at.index / ENTRIES_PER_MS));
+        let (stamps, om) = (self.stamps(), &self.groups[0]);
+        let floors =
+            stamps.iter().flat_map(|(_, it)| it.groups.values()).map(|it| it.position.era.floor);
+        let times = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).time_ms);
+        let times = times.chain(om.time_ms()).filter(|ms| *ms < FLOOR_MAX - NUMBERS_SKIPPED);
+        let highest = numbers.chain(floors).chain(times).max().unwrap_or(0);
+        if now_ms > highest { now_ms } else { highest + NUMBERS_SKIPPED }
+    }
+
+    /// Gives the stamp to all disks, the note and all nodes. Returns a line for each that failed.
+    async fn fence(&self, stamp: &Stamp) -> anyhow::Result<String> {
+        let updated = |old: Option<&Stamp>| old.unwrap_or(stamp).updated(stamp);
+        let mut text = String::new();
+        let is_target =
+            |at: &Findings| self.groups.iter().any(|it| self.target(it).path == at.path);
+        let is_skipped = wire::planted::recovery_skips_fence();
+        let disks: Vec<_> = self
+            .local
+            .found
+            .iter()
+            .filter(|at| is_target(at) || !(at.is_empty() || is_skipped))
+            .collect();
+        for at in &disks {
+            let config = Config { data_dir: at.path.clone(), ..self.config.clone() };
+            let stamp = updated(self.local.stamps.get(&at.path));
+            let write = move || {
+                data_dir::prepare(&config).and_then(|()| Ok(write_stamp(&config.data_dir, &stamp)?))
+            };
+            match on_disk(write).await {
+                Err(error) if is_target(at) => {
+                    return Err(error.context(format!("write to {}", at.path.display())));
+                }
+                Err(error) => {
+                    text += &format!(
+                        "{} cannot be written: {error:#}. Replace it.\n",
+                        at.path.display()
+                    )
+                }
+                Ok(()) => {}
+            }
+        }
+        let ids = disks.iter().map(|at| (at.path.clone(), at.id().unwrap_or_default()));
+        let noted = updated(self.local.note.as_ref().map(|note| &note.stamp));
+        note::write(&self.config, ids.collect(), BTreeSet::new(), noted).await;
+
+        for remote in self.remote.iter().filter(|_| !is_skipped) {
+            for (address, survey) in &remote.surveys {
+                let (stub, mut attempts) = (remote.nodes.stub(address), 1);
+                while let Err(failure) = call_node(&stub, FenceNode { stamp: stamp.clone() }).await
+                {
+                    if attempts == FENCE_ATTEMPTS {
+                        bail!(
+                            "node {} was not fenced: {failure}. Stop it, and run the command again",
+                            survey.node
+                        );
+                    }
+                    attempts += 1;
+                    sleep(Duration::from_secs(1)).await;
+                }
+            }
+        }
+        Ok(text)
+    }
+
+    /// Makes the new voter of a group. Returns its directory, and whether it has all that was planned.
+    /// Blocking.
+    fn continue_group(
+        &self,
+        findings: &GroupFindings,
+        stamp: &Stamp,
+        restoration: Restoration,
+        aside: &mut BTreeSet<PathBuf>,
+    ) -> anyhow::Result<(PathBuf, bool)> {
+        let (group, plan) = (findings.group, findings.plan.as_ref().context("there is no plan")?);
+        let (files, config, target) = (fs::current(), &self.config, self.target(findings));
+        let GroupStamp { position: Position { era, .. }, lock_ms, .. } = stamp.of(group.name());
+        copy_shared_files(
+            &read_shared_files(
+                &Config { data_dir: self.local.key_dir.clone(), ..config.clone() },
+                &self.identity,
+            )?,
+            &target.path,
+        )?;
+
+        // A plain server has no peers, which could mistake its new replica for the old one.
+        let is_plain = target.list.is_none() && self.remote.is_none();
+        let number = if is_plain { 1 } else { era.floor };
+        let (dir, staging_name) =
+            (replica_dir(&target.path, group, number), format!("{STAGING_PREFIX}{}", era.floor));
+        let staging = dir.join(&staging_name);
+        files.create_dir(&dir)?;
+        let io = fs::open_own_dir(&staging)?;
+        [&dir, &target.path].into_iter().try_for_each(|dir| files.sync_dir(dir))?;
+
+        // If the state cannot be moved, it is copied.
+        if let Some(from) =
+            plan.state_dir().map(PathBuf::from).filter(|_| self.is_in_place(findings))
+            && files.rename(&from.join(consensus::STATE), &staging.join(consensus::STATE)).is_ok()
+        {
+            [&staging, &from].into_iter().try_for_each(|dir| files.sync_dir(dir))?;
+        }
+
+        let node = name_of(config, &target.path);
+        let member =
+            member_on(target.id().unwrap_or_default(), number, node, config.advertise.clone());
+        let replica = GroupConfig {
+            raft_id: number,
+            incarnation: member.incarnation,
+            member: Some(member),
+            log_segment_bytes: role_config::segment_bytes(config, group),
+            reserve_bytes: 0,
+            ..GroupConfig::new(group.name(), io.clone(), stamp.cluster.0)
+        };
+        if group != Group::Scm {
+            meta::continue_clock(&*io, lock_ms)?;
+        }
+        let known: Vec<Position> =
+            findings.evidence.iter().map(|(_, position)| *position).collect();
+        let is_complete = plan.build(&replica, era, &known, restoration).with_context(|| {
+            format!(
+                "recover {} from {}. Run the command again, or name a backup with --only",
+                group.name(),
+                plan.source()
+            )
+        })?;
+        drop((replica, io));
+
+        // The identity comes last, because it makes the directory a replica.
+        aside.insert(set_contents_aside(&dir, era.floor, &staging_name)?);
+        let mut names = names_in(&staging)?;
+        names.retain(|name| name != "lock" && name != consensus::IDENTITY);
+        for names in [names, vec![consensus::IDENTITY.to_owned()]] {
+            names.iter().try_for_each(|name| files.rename(&staging.join(name), &dir.join(name)))?;
+            [&dir, &staging].into_iter().try_for_each(|dir| files.sync_dir(dir))?;
+        }
+        files.remove_dir_all(&staging)?;
+        Ok((dir, is_complete))
+    }
+
+    /// Sets all other metadata of these groups aside. The next start retires what stays. Blocking.
+    fn set_rest_aside(
+        &self,
+        targets: &[PathBuf],
+        floor: u64,
+        aside: &mut BTreeSet<PathBuf>,
+        text: &mut String,
+    ) {
+        for at in &self.local.found {
+            let names = names_in(&at.path).unwrap_or_default();
+            let old = names
+                .iter()
+                .filter(|name| self.groups.iter().any(|it| is_of_group(name, it.group)));
+            for dir in old
+                .map(|name| at.path.join(name))
+                .filter(|dir| !targets.contains(dir) && !is_empty(dir))
+            {
+                match set_aside(&dir, floor) {
+                    Ok(dir) => drop(aside.insert(dir)),
+                    Err(error) => {
+                        *text += &format!("{} stays, and is not used: {error:#}\n", dir.display())
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,422 @@
+//! Keeps the stamps of a node's disks, by which metadata that went back in time is noticed.
+//!
+//! ```text
+//!  every two seconds: show each leader its stamps --> it has them: write newer ones
+//!                                                 --> otherwise: ask the other nodes
+//! ```
+//!
+//! SCM and OM's group 0 share their eras, so they accept stamps only together. Every other OM group
+//! does that alone, and nothing waits for one that is down.
+//!
+//! Invariants:
+//! * A stamp names only committed entries, so a crash never leaves it ahead.
+//! * A position is replaced only when its group has accepted it. So putting the right disks back
+//!   ends an alarm.
+//! * A datanode obeys an order that removes or overwrites data only if SCM, group 0 and the
+//!   container's group have just accepted the stamps.
+//!
+//! Not here: the file (`disks::holdings`), what replicas and leaders do about stamps (`consensus`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use client::service::{CallError, ScmService, call_om};
+use consensus::GroupService;
+use futures_util::future::join_all;
+use platform::task;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::{Instant, sleep, timeout};
+use wire::clock;
+use wire::ids::ContainerId;
+use wire::om::ChangeOmGroups;
+use wire::reconcile::{HoldDeletion, ReconcileContainers};
+use wire::recovery::{GroupReply, GroupRequest, GroupStamp, ShowStamps, Stamp, StampVerdict};
+use wire::scm::{DatanodeAction, DatanodeCommand, ScmReply, ScmRequest};
+use wire::status::{Failure, Status};
+
+use super::automatic_backups::AutomaticBackups;
+use crate::config::Group;
+use crate::context::{GroupLeader, NodeContext, failure_of};
+use crate::disks::blocking::on_disk;
+use crate::disks::disk::{Disk, POLL_INTERVAL};
+use crate::disks::holdings::write_stamp;
+use crate::disks::note;
+use crate::disks::stamps::Acceptance;
+use crate::replicas::Replicas;
+
+/// Time between two rounds. Each costs a disk one sync, if anything was committed.
+const STAMP_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a round waits for the leaders.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a datanode's orders and a shutdown wait for them, and how long their answer counts.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a round or an order waits for an added group. A later answer counts for the next one.
+const ADDED_GROUP_TIMEOUT: Duration = Duration::from_millis(250);
+/// The minimum time between two writes of the note.
+const NOTE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a start waits for its first backups. Those of a new store take a moment.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Exchanges a node's stamps with the leaders.
+pub(crate) struct RollbackGuard {
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) backups: Arc<AutomaticBackups>,
+}
+
+impl RollbackGuard {
+    /// Takes the first rounds of a single server or a sole voter, so that a new store is protected when it serves.
+    pub(crate) async fn protect_new_store(self: &Arc<Self>) {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while self.keep_stamps(false).await.is_ok() && Instant::now() < deadline {
+            if self.node.stamps.newest.lock().groups.is_empty() || self.backups.is_copying() {
+                sleep(POLL_INTERVAL).await;
+            } else {
+                // The leader learns of the backups.
+                let _ = self.keep_stamps(false).await;
+                return;
+            }
+        }
+    }
+
+    /// Shows the stamps to the leaders of a group and of those that share its eras. Fails unless
+    /// they accept them.
+    pub(crate) async fn show_stamps(&self, group: Group, limit: Duration) -> Result<(), Failure> {
+        let (begun, stamps, groups) = (Instant::now(), &self.node.stamps, group.of_same_era());
+        let disks = stamps.accepted.lock().disks;
+        let late = |_| Err(Failure::new(Status::Retry, "no leader has answered"));
+        let verdicts = timeout(limit, self.fetch_verdicts(&groups)).await.unwrap_or_else(late);
+
+        let mut accepted = stamps.accepted.lock();
+        if accepted.disks != disks {
+            return Err(Failure::new(Status::Retry, "a disk has returned meanwhile"));
+        }
+        accepted.by_group.retain(|group, it| !groups.contains(group) || it.begun > begun);
+        for (group, verdict) in groups.into_iter().zip(verdicts?) {
+            let (known, mut note) = (stamps.known(group), stamps.counted_note.lock());
+            let note =
+                note.stamp.groups.remove(group.name()).map(|_| note.path.display().to_string());
+            verdict.late.iter().chain(&note).for_each(|name| known.remove(name));
+            if !self.may_have_old_voter(group, &verdict) {
+                known.set_remote(Vec::new());
+            }
+            if group == Group::Scm {
+                accepted.parity = Some(verdict.parity);
+            }
+            let time_ms = clock::now_ms();
+            accepted.by_group.entry(group).or_insert(Acceptance { begun, time_ms, verdict });
+        }
+        Ok(())
+    }
+
+    /// Returns whether an added group may have a replica here from before its leader's era. That is
+    /// retired only in the next round, and the stamps of other nodes must keep it from campaigning.
+    fn may_have_old_voter(&self, group: Group, verdict: &StampVerdict) -> bool {
+        let is_old = |id: &u64| verdict.position.is_none() || *id < verdict.position.era.floor;
+        group.added().is_some() && self.replicas.of(group).all().keys().any(is_old)
+    }
+
+    /// Returns the verdicts of the groups of one era, if all of them accept the stamps.
+    async fn fetch_verdicts(&self, groups: &[Group]) -> Result<Vec<StampVerdict>, Failure> {
+        let (stamps, om) = (&self.node.stamps, groups[0]);
+        let show = async |group: Group| {
+            let shown = ShowStamps {
+                node: self
+                    .node
+                    .config
+                    .advertise
+                    .as_ref()
+                    .map(|_| self.node.config.node.name.clone())
+                    .unwrap_or_default(),
+                stamps: stamps.known(group).own(),
+                disks: self.backups.offers(group),
+                parity: stamps.accepted.lock().parity.unwrap_or(0),
+            };
+            match GroupLeader(&self.node.links, group)
+                .serve(GroupRequest::ShowStamps(shown))
+                .await?
+            {
+                GroupReply::Verdict(verdict) if verdict.foreign.is_empty() => Ok(verdict),
+                _ => Err(Failure::new(Status::Retry, "the metadata lacks what a disk knows of")),
+            }
+        };
+        let verdicts = join_all(groups.iter().copied().map(show)).await;
+        let verdicts = verdicts.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+        let last_era = stamps.acceptance(om).map(|it| it.verdict.position.era);
+        if om == Group::OM && last_era != Some(verdicts[0].position.era) {
+            self.recall_groups().await.map_err(failure_of)?;
+        }
+        if let Some(name) = verdicts[0].late.first() {
+            let doubt = format!(
+                "{name} on node {} has come back, and proves that the last recovery lost more \
+                 changes than it reported",
+                self.node.config.node.name
+            );
+            self.hold_deletion(om, doubt).await?;
+        }
+        Ok(verdicts)
+    }
+
+    /// Tells group 0 of the groups in the stamps that it has forgotten in a recovery.
+    async fn recall_groups(&self) -> Result<(), CallError> {
+        let mut forgotten = self.node.stamps.added_groups();
+        if !forgotten.is_empty() {
+            for known in
+                self.node.links.om.refresh().await?.iter().filter(|it| it.record.is_founded)
+            {
+                forgotten.remove(&Group::Om(known.id));
+            }
+        }
+        for id in forgotten.into_iter().filter_map(Group::added) {
+            call_om(&**self.node.links.om.first(), ChangeOmGroups::Recall(id)).await?;
+        }
+        Ok(())
+    }
+
+    /// Shows the stamps to added groups in the background. It waits a moment for those that have
+    /// accepted them last time.
+    async fn show_to_added(self: &Arc<Self>, groups: BTreeSet<Group>) {
+        let mut awaited = Vec::new();
+        for group in groups {
+            let guard = self.clone();
+            let shown = task::spawn(async move { guard.show_stamps(group, ROUND_TIMEOUT).await });
+            awaited.extend(self.node.stamps.acceptance(group).map(|_| shown));
+        }
+        let _ = timeout(ADDED_GROUP_TIMEOUT, join_all(awaited)).await;
+    }
+
+    /// Returns the added groups that are founded. Any other may still begin anew.
+    fn founded_groups(&self) -> BTreeSet<Group> {
+        // A replica of an abandoned founding would raise an alarm. It is set aside in a moment.
+        let known = self.node.links.om.known().into_iter().filter(|it| {
+            self.replicas.of(Group::Om(it.id)).all().keys().all(|id| *id >= it.record.first_raft_id)
+        });
+        let founded = known.filter(|it| it.record.is_founded && !it.id.is_first());
+        founded.map(|it| Group::Om(it.id)).chain(self.node.stamps.added_groups()).collect()
+    }
+
+    /// Stops the deletion of the blocks that depend on a group, until an operator confirms it.
+    pub(crate) async fn hold_deletion(&self, group: Group, doubt: String) -> Result<(), Failure> {
+        let (om, hold) = (&self.node.links.om, HoldDeletion { doubt: doubt.clone() });
+        call_om(&*om.group(group.added().unwrap_or_default()), hold.clone())
+            .await
+            .map_err(failure_of)?;
+        // A group that is down must not keep SCM from replacing a voter.
+        let added = self.founded_groups().into_iter().filter_map(Group::added);
+        for id in added.filter(|_| group == Group::Scm) {
+            let (om, hold) = (om.group(id), hold.clone());
+            self.node.spawn(async move {
+                while call_om(&*om, hold.clone()).await.is_err() {
+                    sleep(STAMP_INTERVAL).await;
+                }
+            });
+        }
+        tracing::warn!("{doubt}. No block is freed until `ferrozone recover --confirm`");
+        Ok(())
+    }
+
+    /// Takes a round: shows the stamps, writes newer ones, and keeps the backups that the leaders
+    /// ask for. `is_final` is set at a shutdown. Fails unless SCM and group 0 accept the stamps.
+    pub(crate) async fn keep_stamps(self: &Arc<Self>, is_final: bool) -> Result<(), Failure> {
+        let mut noted = self.node.stamps.noted.lock().await;
+        let (limit, added) =
+            (if is_final { SHORT_TIMEOUT } else { ROUND_TIMEOUT }, self.founded_groups());
+        let (outcome, ()) =
+            tokio::join!(self.show_stamps(Group::OM, limit), self.show_to_added(added.clone()));
+
+        // A new leader names no position at first.
+        let accepted = self.node.stamps.accepted.lock().by_group.clone();
+        let has_position =
+            |it: &Group| accepted.get(it).is_some_and(|it| !it.verdict.position.is_none());
+        let added = added.into_iter().filter(|_| !wire::planted::group_not_stamped());
+        let mut groups = Vec::from_iter(Group::ALL.into_iter().chain(added));
+        groups.retain(|group| group.of_same_era().iter().all(has_position));
+        if groups.is_empty() {
+            return outcome;
+        }
+
+        let mut stamp = Stamp { cluster: self.node.keys.key.id, is_final, ..Stamp::default() };
+        for group in &groups {
+            let Acceptance { time_ms, ref verdict, .. } = accepted[group];
+            let StampVerdict { mut position, lock_ms, .. } = *verdict;
+            position.index +=
+                u64::from(*group == Group::OM && wire::planted::stamp_ahead_of_commit());
+            let stamped = GroupStamp { position, time_ms, lock_ms, ..GroupStamp::default() };
+            stamp.groups.insert(group.name().to_owned(), stamped);
+        }
+        self.replicas.retire(&stamp).await;
+        // A disk that hangs must not delay the next round of the others.
+        let _ = timeout(SHORT_TIMEOUT, self.write_stamps(&stamp)).await;
+
+        let is_due = noted.as_ref().is_none_or(|(at, old)| {
+            !old.has_positions_of(&stamp) && (is_final || at.elapsed() >= NOTE_INTERVAL)
+        });
+        if is_due {
+            let _ = timeout(SHORT_TIMEOUT, self.write_note(&stamp)).await;
+            *noted = Some((Instant::now(), stamp));
+        }
+        for group in groups.into_iter().filter(|_| !is_final) {
+            self.backups.assign(group, &accepted[&group].verdict).await;
+        }
+        outcome
+    }
+
+    pub(crate) async fn write_note(&self, stamp: &Stamp) {
+        // It goes on counting for a group that is down.
+        let old = self.node.stamps.counted_note.lock().clone();
+        let absent = if old.stamp.groups.is_empty() { BTreeSet::new() } else { old.absent };
+        let stamp = self.node.stamps.newest.lock().updated(&old.stamp).updated(stamp);
+        let disks =
+            self.node.disks.working().iter().map(|disk| (disk.path.clone(), disk.id)).collect();
+        note::write(&self.node.config, disks, absent, stamp).await;
+    }
+
+    /// Updates these groups in the stamps of the working disks. Returns whether all have them.
+    pub(crate) async fn write_stamps(self: &Arc<Self>, stamp: &Stamp) -> bool {
+        let write = |disk: Arc<Disk>| {
+            let (guard, stamp) = (self.clone(), stamp.clone());
+            // It goes on if the caller does not wait.
+            task::spawn(async move {
+                let Ok(mut written) = disk.stamp.clone().try_lock_owned() else { return false };
+                let old = written.clone().unwrap_or_default();
+                let stamp = old.updated(&stamp);
+                let is_kept = old.has_positions_of(&stamp) && old.is_final == stamp.is_final;
+                let target = disk.clone();
+                let write = move || {
+                    target.check_mounted()?;
+                    write_stamp(&target.path, &stamp)?;
+                    *written = Some(stamp.clone());
+                    Ok(stamp)
+                };
+                if is_kept {
+                    return true;
+                }
+                match on_disk(write).await {
+                    Ok(stamp) => guard.node.stamps.record(&disk.path.display().to_string(), &stamp),
+                    // The watch over the disk decides whether it has failed.
+                    Err(error) => {
+                        tracing::debug!(disk = %disk.name(), %error, "its stamp was not written");
+                        return false;
+                    }
+                }
+                true
+            })
+        };
+        let outcomes = join_all(self.node.disks.working().into_iter().map(write)).await;
+        outcomes.into_iter().all(|outcome| outcome.unwrap_or(false))
+    }
+
+    /// Has the unsealed containers of a disk compared with the metadata, if the disk may be a snapshot
+    /// or a copy of a running one. Its datanode must be open.
+    pub(crate) async fn reconcile_if_old(self: Arc<Self>, disk: Arc<Disk>) {
+        let Some(datanode) = disk.datanode().filter(|_| disk.may_be_old) else { return };
+        let unsealed = datanode.report().1.into_iter().filter(|replica| !replica.is_sealed);
+        let mut by_group: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        unsealed
+            .for_each(|it| by_group.entry(it.container.group()).or_default().push(it.container));
+        datanode.wait_registered().await;
+
+        let reconcile = async |containers: Vec<ContainerId>| {
+            let request = ReconcileContainers { containers };
+            while call_om(&*self.node.links.om, request.clone()).await.is_err() {
+                sleep(STAMP_INTERVAL).await;
+            }
+        };
+        join_all(by_group.into_values().map(reconcile)).await;
+    }
+}
+
+/// The worker that takes the rounds.
+pub(crate) struct StampKeeper;
+
+impl Worker for StampKeeper {
+    type Owner = RollbackGuard;
+
+    fn spec(&self, _: &RollbackGuard) -> Spec {
+        let essential = Some("it notices metadata that went back in time");
+        Spec { essential, ..Spec::new("stamps", "rounds", STAMP_INTERVAL) }
+    }
+
+    async fn turn(&mut self, guard: &Arc<RollbackGuard>) -> Result<Progress, Failure> {
+        guard.node.wait_until_started().await;
+        // Status reports a group without a leader, or one that has stopped.
+        let is_accepted = guard.keep_stamps(false).await.is_ok();
+        let is_own_and_down =
+            |it| !guard.replicas.of(it).is_empty() && guard.node.stamps.acceptance(it).is_none();
+        match guard.node.links.nodes.clone() {
+            Some(nodes) if !is_accepted => guard.node.stamps.learn(&nodes.survey().await),
+            // The nodes of that group may be silent, which must not delay the next round.
+            Some(nodes) if guard.founded_groups().into_iter().any(is_own_and_down) => {
+                let own = guard.clone();
+                guard.node.spawn(async move { own.node.stamps.learn(&nodes.survey().await) });
+            }
+            _ => {}
+        }
+        Ok(Progress::done(is_accepted.into()))
+    }
+}
+
+/// A datanode's client of SCM. It drops the orders that remove or overwrite data, unless SCM, group
+/// 0 and the container's group have just accepted the node's stamps. SCM repeats them.
+pub(crate) struct GuardedScm {
+    pub(crate) scm: Arc<dyn ScmService>,
+    pub(crate) guard: Weak<RollbackGuard>,
+    pub(crate) disk: Weak<Disk>,
+}
+
+impl GuardedScm {
+    /// Returns the OM group that must agree to an order, or `None` if the order changes no data.
+    fn group_to_ask(&self, order: &DatanodeCommand) -> Option<Group> {
+        use DatanodeAction::{BuildShard, CheckBlocks, Close, CopyReplica, ReadBack};
+        let has_replica = || Some(self.disk.upgrade()?.datanode()?.has_replica(order.container));
+        match order.action {
+            Close | CheckBlocks(_) | ReadBack { .. } => None,
+            // A further copy loses nothing, so the data of a group that is down stays protected.
+            CopyReplica { .. } | BuildShard(_) if has_replica() == Some(false) => Some(Group::OM),
+            _ => Some(Group::Om(order.container.group())),
+        }
+    }
+
+    /// Returns those of the groups that have just accepted the stamps. There are none unless SCM
+    /// and group 0 have too.
+    async fn accepting(&self, mut groups: BTreeSet<Group>) -> BTreeSet<Group> {
+        let Some(guard) = self.guard.upgrade().filter(|_| !groups.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let now = Instant::now();
+        let is_recent =
+            |group| Some(guard.node.stamps.acceptance(group)?.begun + SHORT_TIMEOUT > now);
+
+        // Only the rounds ask an added group that is down.
+        let added = groups.iter().copied().filter(|group| group.added().is_some());
+        let to_ask = added.filter(|group| is_recent(*group) == Some(false)).collect();
+        let first = async {
+            is_recent(Group::OM) == Some(true)
+                || guard.show_stamps(Group::OM, SHORT_TIMEOUT).await.is_ok()
+        };
+        let (has_first, ()) = tokio::join!(first, guard.show_to_added(to_ask));
+        groups.retain(|group| has_first && is_recent(*group) == Some(true));
+        groups
+    }
+}
+
+#[async_trait]
+impl ScmService for GuardedScm {
+    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
+        let mut reply = self.scm.handle(request).await?;
+        let orders = match &mut reply {
+            ScmReply::Heartbeat(reply) => &mut reply.commands,
+            ScmReply::RegisterDatanode(reply) => &mut reply.commands,
+            _ => return Ok(reply),
+        };
+
+        let needed = orders.iter().filter_map(|order| self.group_to_ask(order)).collect();
+        let accepting = self.accepting(needed).await;
+        orders.retain(|order| self.group_to_ask(order).is_none_or(|it| accepting.contains(&it)));
+        Ok(reply)
+    }
+}

@@ -1,0 +1,149 @@
+//! Tells whether the groups of a lone node can elect a leader.
+//!
+//! A node of a larger cluster waits for its peers indefinitely. A node that is alone has nobody to wait
+//! for, so it ends its start with advice.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::bail;
+use tokio::time::{Instant, timeout};
+use wire::group::{GroupInfo, MemberInfo, MemberRole};
+
+use super::Replicas;
+use super::group::{Replica, Voters};
+use crate::disks::disk::POLL_INTERVAL;
+
+/// After this long without a leader, the start checks whether enough voters are left.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Replicas {
+    /// Waits until a group of a lone node has a leader, or turns out to have members on other nodes.
+    /// Fails if it cannot have one.
+    pub(crate) async fn wait_for_leader(&self, voters: &Voters) -> anyhow::Result<()> {
+        let mut deadline = Instant::now() + ELECTION_TIMEOUT;
+        while timeout(5 * POLL_INTERVAL, voters.wait_for_leader()).await.is_err() {
+            let replicas = voters.all();
+            let alive: Vec<_> = replicas
+                .values()
+                .filter(|it| !it.bulkhead.is_stopped())
+                .map(|it| it.info())
+                .collect();
+            let is_late = Instant::now() >= deadline;
+            if alive.iter().flatten().any(|info| self.has_remote_member(info)) {
+                break;
+            }
+
+            // A learner may turn out to be a voter when its log is applied.
+            let is_voter = |info: &GroupInfo| {
+                info.members
+                    .iter()
+                    .any(|it| it.member.raft_id == info.raft_id && it.role == MemberRole::Voter)
+            };
+            let may_lead = |info: &Option<GroupInfo>| {
+                info.as_ref()
+                    .is_none_or(|it| it.recovery.conflicts.is_empty() && (!is_late || is_voter(it)))
+            };
+            let conflicts = alive.iter().flatten().map(|info| &info.recovery.conflicts);
+            if let Some(names) = conflicts.filter(|it| !it.is_empty()).min_by_key(|it| it.len())
+                && !alive.iter().any(may_lead)
+                && !voters.has_leader()
+            {
+                // The replicas that did not open may have these changes.
+                let stopped =
+                    stop_reasons(voters).map(|why| format!(" A replica has not opened: {why}."));
+                bail!(
+                    "the metadata of {} lacks changes that {} knows of, so it is older than it was. \
+                     Nothing was served or deleted.{} If a disk or a directory is absent, or was set \
+                     back to a copy or a snapshot, put the right one there and start again. \
+                     Otherwise run: {}",
+                    voters.group.name(),
+                    names.join(", "),
+                    String::from_iter(stopped.take(1)),
+                    self.node.config.recover_command()
+                );
+            }
+            if is_late || alive.is_empty() {
+                self.refuse_without_majority(voters).await?;
+                deadline = Instant::now() + ELECTION_TIMEOUT;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a line for each directory that is not in use, with the reason.
+    pub(crate) fn unused_text(&self) -> Vec<String> {
+        self.node
+            .disks
+            .status()
+            .unused
+            .iter()
+            .map(|disk| format!("{}: {}", disk.path, disk.why))
+            .collect()
+    }
+
+    /// Fails if a group has no leader because too few of its voters are here.
+    async fn refuse_without_majority(&self, voters: &Voters) -> anyhow::Result<()> {
+        let replicas = voters.all();
+        let is_alive = |id: &u64| replicas.get(id).is_some_and(|it| !it.bulkhead.is_stopped());
+        let infos = replicas.values().filter_map(|replica| replica.info());
+        let newest = infos.max_by_key(|info| (info.recovery.log_last_term, info.log_last_index));
+        if newest.as_ref().is_some_and(|info| self.has_remote_member(info)) {
+            return Ok(());
+        }
+        let members = newest.map(|info| info.members).unwrap_or_default();
+        let all: Vec<u64> = members
+            .iter()
+            .filter(|it| it.role == MemberRole::Voter)
+            .map(|it| it.member.raft_id)
+            .collect();
+        let is_opening = replicas.values().any(|it| !it.is_running() && !it.bulkhead.is_stopped());
+        let alive = all.iter().filter(|id| is_alive(id)).count();
+        if 2 * alive > all.len() || (is_opening && all.is_empty()) {
+            return Ok(());
+        }
+
+        let stopped = stop_reasons(voters);
+        let unused = self.unused_text().into_iter();
+        let advice = match self.node.disks.list.lock().await.paths.len() {
+            2 if alive > 0 && !self.node.config.has_one_voter() => {
+                "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
+                 place, run `ferrozone disk replace DIR`, and start again".to_owned()
+            }
+            _ => format!("Mount and name the others. If they are lost, run: {}", self.node.config.recover_command()),
+        };
+        bail!(
+            "too few of the disks with the metadata of {} can be used. {}. {advice}",
+            voters.group.name(),
+            unused.chain(stopped).collect::<Vec<_>>().join("; ")
+        )
+    }
+
+    /// Restarts the process if a group has lost its majority, because only a start tries the disks
+    /// again.
+    pub(crate) async fn restart_without_majority(&self, voters: &Voters) {
+        if self.node.has_started.load(Ordering::Relaxed)
+            && self.node.identity.is_alone()
+            && let Err(error) = self.refuse_without_majority(voters).await
+        {
+            tracing::error!(%error, "the server restarts");
+            platform::abort::restart(&error.to_string());
+        }
+    }
+
+    /// Returns whether a group has a member on another node, which the record may not list yet.
+    fn has_remote_member(&self, group: &GroupInfo) -> bool {
+        let is_own = |it: &MemberInfo| {
+            it.member.has_no_address() || it.member.is_on(&self.node.config.node.name)
+        };
+        !group.members.iter().all(is_own)
+    }
+}
+
+/// Returns a line for each replica that has stopped, with the reason.
+fn stop_reasons(voters: &Voters) -> impl Iterator<Item = String> + use<> {
+    let line =
+        |it: Arc<Replica>| Some(format!("{}: {}", it.disk.name(), it.bulkhead.stop_reason()?));
+    voters.all().into_values().filter_map(line)
+}

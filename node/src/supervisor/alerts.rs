@@ -1,0 +1,361 @@
+//! Tells the targets of alerts when a problem of `status` begins or ends.
+//!
+//! The node on which OM leads does it, and records in OM what each target was told. So a new leader
+//! repeats nothing. Every meta node keeps the targets in a file. While it reaches no leader it
+//! sends what it sees itself, and records that later.
+//!
+//! Invariants:
+//! * A message is recorded only after its target has accepted it.
+//! * A problem that was seen is sent even if it ends while the target is down, unless this process
+//!   ends first.
+//! * No end is announced while a service that could show the problem does not answer.
+//!
+//! Not here: finding problems (`admin`), the formats (`delivery`).
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::AdminContext;
+use admin_api::{Problem, ProblemCode, Severity};
+use client::router::OmRouter;
+use client::service::call_om;
+use futures_util::future::join_all;
+use gateway::{Alert, send_alert};
+use platform::bulkhead::run_detached;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::{Instant, timeout};
+use wire::clock::{UnixMs, now_ms};
+use wire::ids::OmGroupId;
+use wire::om::{AlertState, ENTRIES_PER_ROW_MAX, GetAlerts, NoteAlerts, merge_entries};
+use wire::status::{Failure, Status};
+use wire::worker::ALERT_WORKER;
+
+use super::Supervisor;
+use crate::config::{Config, Group};
+use crate::files::{ALERTS_NAME, read_json, write_json};
+
+/// The time between two looks, and the time that OM gets to answer.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// A problem must be there, or gone, for this long. An election or a restart is no news.
+const SETTLE_TIME: Duration = Duration::from_secs(14);
+/// The time between two messages about a failed start, in milliseconds.
+const REFUSAL_PAUSE_MS: u64 = 3_600_000;
+/// Maximum length of a message in bytes. ntfy shows 4 KiB.
+const MESSAGE_BYTES_MAX: usize = 3900;
+/// Maximum number of characters of a problem's description, and of its advice.
+const WHAT_CHARS_MAX: usize = 300;
+const ACTION_CHARS_MAX: usize = 640;
+
+/// Changes of [`AlertState::announced`].
+type Notes = BTreeMap<String, Option<String>>;
+
+/// The worker that sends alerts.
+pub(crate) struct Alerts {
+    om: Arc<OmRouter>,
+    admin: Arc<AdminContext>,
+    /// What the titles call this node.
+    source: String,
+    /// What was sent and is not in OM yet.
+    unrecorded: Notes,
+    tracker: ProblemTracker,
+}
+
+/// Compares the problems with what was announced. Its keys are those of [`AlertState::announced`].
+#[derive(Default)]
+struct ProblemTracker {
+    /// Since when each problem differs from what was announced.
+    changing: BTreeMap<String, Instant>,
+    /// What is due: the beginning of a problem, or with `None` its end.
+    due: BTreeMap<String, Option<Problem>>,
+}
+
+/// Returns what stays the same while a problem lasts. Its text has numbers that change.
+fn identity(problem: &Problem) -> String {
+    // A disk that gets worse has not ended its problem.
+    let code = match problem.code {
+        ProblemCode::DatanodeStale | ProblemCode::DatanodeDead | ProblemCode::DatanodeUnknown => {
+            ProblemCode::DatanodeSilent
+        }
+        code => code,
+    };
+    format!("{code:?} {:?} {}", problem.severity, problem.subject)
+}
+
+fn target_of(key: &str) -> &str {
+    key.split(' ').next().unwrap_or_default()
+}
+
+/// Returns the subject in a key.
+fn subject_of(key: &str) -> Option<&str> {
+    key.splitn(4, ' ').nth(3)
+}
+
+/// Returns one line of at most `max` characters. Users choose the names in it.
+fn clip(text: &str, max: usize) -> String {
+    text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(max).collect()
+}
+
+impl ProblemTracker {
+    fn look(&mut self, state: &AlertState, problems: &[Problem], now: Instant) {
+        let of_target =
+            |name| problems.iter().map(move |it| (format!("{name} {}", identity(it)), it));
+        let present = BTreeMap::from_iter(state.targets.keys().flat_map(of_target));
+        // A disk that was slow and is dead now is not well again.
+        let has_ended = |key: &&String| {
+            let is_same = |it: &Problem| subject_of(key) == Some(&it.subject) && is_outage(it);
+            !problems.iter().any(|it| hides(it, key))
+                && !present.contains_key(*key)
+                && !problems.iter().any(is_same)
+        };
+
+        self.due.retain(|_, begun| begun.is_some());
+        let begun = present.keys().filter(|key| !state.announced.contains_key(*key));
+        let before = std::mem::take(&mut self.changing);
+        for key in begun.chain(state.announced.keys().filter(has_ended)) {
+            let since = before.get(key).copied().unwrap_or(now);
+            self.changing.insert(key.clone(), since);
+            if now - since >= SETTLE_TIME && self.due.len() < ENTRIES_PER_ROW_MAX {
+                self.due.insert(key.clone(), present.get(key).copied().cloned());
+            }
+        }
+    }
+
+    /// Returns the next message for a target, and what to record once it is sent.
+    fn message(&self, state: &AlertState, target: &str, source: &str) -> Option<(Alert, Notes)> {
+        let mut due = Vec::from_iter(self.due.iter().filter(|(key, _)| target_of(key) == target));
+        // A phone shows only the first lines, so a cause comes before its effects.
+        let rank = |problem: &Problem| (problem.severity, !is_outage(problem));
+        due.sort_by_key(|(_, begun)| (begun.is_none(), begun.as_ref().map(rank)));
+        let worst = due.first()?.1.as_ref().map(|problem| problem.severity);
+
+        let (mut text, mut notes) = (String::new(), Notes::new());
+        for (key, begun) in due {
+            let what = begun.as_ref().map(|problem| clip(&problem.what, WHAT_CHARS_MAX));
+            let paragraph = match begun.as_ref().zip(what.as_ref()) {
+                Some((problem, what)) => format!(
+                    "{:?}: {what}\nWhat to do: {}\n\n",
+                    problem.severity,
+                    clip(&problem.action, ACTION_CHARS_MAX)
+                ),
+                None => format!("Ended: {}\n\n", state.announced.get(key)?),
+            };
+            if text.len() + paragraph.len() > MESSAGE_BYTES_MAX {
+                break;
+            }
+            text += &paragraph;
+            notes.insert(key.clone(), what);
+        }
+
+        let news = match worst {
+            Some(Severity::Critical) => "critical",
+            Some(Severity::Warning) => "warning",
+            None => "a problem has ended",
+        };
+        let (title, text) = (format!("Ferrozone on {source}: {news}"), text.trim_end().to_owned());
+        Some((Alert { title, text, is_urgent: worst == Some(Severity::Critical) }, notes))
+    }
+}
+
+/// Returns whether status cannot see the problem with this key while `cause` lasts.
+fn hides(cause: &Problem, key: &str) -> bool {
+    let is_added = |name: &str| (1..OmGroupId::COUNT_MAX).any(|id| OmGroupId(id).name() == name);
+    if cause.code != ProblemCode::ServiceSilent || !is_added(&cause.subject) {
+        return matches!(cause.code, ProblemCode::ServiceSilent | ProblemCode::CheckFailed);
+    }
+
+    // An added OM group says nothing about the hardware or about other groups.
+    let (code, subject) = (key.split(' ').nth(1).unwrap_or_default(), subject_of(key));
+    let is_hardware = ["Disk", "Datanode", "Link"].iter().any(|kind| code.starts_with(kind));
+    let is_other =
+        |name: &str| name != cause.subject && (is_added(name) || matches!(name, "om" | "scm"));
+    !is_hardware && !subject.is_some_and(is_other)
+}
+
+/// Returns whether a problem hides the lesser ones of its subject.
+fn is_outage(problem: &Problem) -> bool {
+    use ProblemCode::{DatanodeDead, DatanodeSilent, DatanodeStale, DatanodeUnknown};
+    problem.severity == Severity::Critical
+        || matches!(problem.code, ProblemCode::DiskFailed | ProblemCode::DiskUnused)
+        || matches!(problem.code, DatanodeSilent | DatanodeStale | DatanodeDead | DatanodeUnknown)
+}
+
+/// Returns the state as OM last gave it, also before a restart.
+async fn cached(supervisor: &Supervisor) -> AlertState {
+    let value = supervisor.node.files.get(ALERTS_NAME).await;
+    value.and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
+}
+
+/// Tells the targets that any readable disk names why the server does not start. It tries once,
+/// because the process ends. A supervisor may start it again and again, so it tells them once an
+/// hour.
+pub async fn report_refused_start(config: &Config, error: &anyhow::Error) {
+    let read = |dir: &PathBuf| {
+        let (file, sent) = (dir.join(ALERTS_NAME), dir.join(ALERTS_NAME).with_extension("sent"));
+        run_detached(LOOK_INTERVAL, move || {
+            let state: AlertState = read_json(&file).ok()??;
+            Some((read_json::<UnixMs>(&sent).ok().flatten().unwrap_or(0), sent, state.targets))
+        })
+    };
+    let found = join_all(config.all_disks().map(read)).await.into_iter().flatten().flatten();
+    let due = found.max_by_key(|it| it.0).filter(|it| now_ms().abs_diff(it.0) >= REFUSAL_PAUSE_MS);
+    let Some((_, sent, targets)) = due.filter(|it| !it.2.is_empty()) else { return };
+
+    let alert = Alert {
+        title: format!("Ferrozone on {}: a start has failed", config.name_for_people()),
+        text: clip(&format!("{error:#}"), WHAT_CHARS_MAX + ACTION_CHARS_MAX),
+        is_urgent: true,
+    };
+    let outcomes = join_all(targets.values().map(|target| send_alert(target, &alert))).await;
+    match outcomes.into_iter().find_map(Result::err) {
+        Some(error) => tracing::warn!(error, "an alert was not delivered"),
+        // If this fails, the message is only repeated.
+        None => drop(run_detached(LOOK_INTERVAL, move || write_json(&sent, &now_ms())).await),
+    }
+}
+
+impl Alerts {
+    pub(crate) fn new(om: Arc<OmRouter>, admin: Arc<AdminContext>, source: String) -> Self {
+        Self { om, admin, source, unrecorded: Notes::new(), tracker: ProblemTracker::default() }
+    }
+
+    async fn record(&mut self) {
+        let request = NoteAlerts(self.unrecorded.clone());
+        if !request.0.is_empty()
+            && let Ok(Ok(())) = timeout(LOOK_INTERVAL, call_om(&*self.om, request)).await
+        {
+            self.unrecorded.clear();
+        }
+    }
+}
+
+impl Worker for Alerts {
+    type Owner = Supervisor;
+
+    fn spec(&self, _: &Supervisor) -> Spec {
+        Spec {
+            essential: Some("it must work while no leader can say whether it is paused"),
+            retry_interval: LOOK_INTERVAL,
+            rests_first: true,
+            ..Spec::new(ALERT_WORKER, "messages", LOOK_INTERVAL)
+        }
+    }
+
+    async fn turn(&mut self, supervisor: &Arc<Supervisor>) -> Result<Progress, Failure> {
+        let mut state = cached(supervisor).await;
+        let fresh = timeout(LOOK_INTERVAL, call_om(&*self.om, GetAlerts {})).await;
+        let fresh = fresh.ok().and_then(Result::ok);
+        let has_leader = fresh.is_some();
+        if let Some(fresh) = fresh.filter(|fresh| *fresh != state) {
+            state = fresh;
+            supervisor.node.files.set(ALERTS_NAME, serde_json::json!(state)).await;
+        }
+
+        let is_deleted = |key: &&String| !state.targets.contains_key(target_of(key));
+        self.unrecorded
+            .extend(state.announced.keys().filter(is_deleted).map(|it| (it.clone(), None)));
+        merge_entries(&mut state.announced, self.unrecorded.clone());
+        self.tracker.due.retain(|key, begun| {
+            begun.is_some() && !is_deleted(&key) && !state.announced.contains_key(key)
+        });
+
+        let (mut sent, mut failure) = (0, None);
+        if state.targets.is_empty()
+            || (has_leader && !supervisor.replicas.of(Group::OM).has_leader())
+        {
+            self.tracker.changing.clear();
+        } else {
+            match self.admin.problems().await {
+                Ok(mut problems) => {
+                    problems.retain(|problem| problem.code != ProblemCode::AlertsFailing);
+                    self.tracker.look(&state, &problems, Instant::now());
+                }
+                Err(error) => {
+                    failure = Some(Failure::new(Status::Retry, format!("list problems: {error}")));
+                }
+            }
+        }
+
+        // A target that hangs does not keep the others waiting.
+        let sends = Vec::from_iter(state.targets.iter().filter_map(|(name, target)| {
+            let (alert, notes) = self.tracker.message(&state, name, &self.source)?;
+            Some(async move { (name, notes, send_alert(target, &alert).await) })
+        }));
+        for (name, notes, outcome) in join_all(sends).await {
+            if let Err(error) = outcome {
+                failure = Some(Failure::new(Status::Retry, format!("target {name}: {error}")));
+                continue;
+            }
+            self.tracker.due.retain(|key, _| !notes.contains_key(key));
+            self.tracker.changing.retain(|key, _| !notes.contains_key(key));
+            self.unrecorded.extend(notes);
+            sent += 1;
+        }
+        if has_leader {
+            self.record().await;
+        }
+        failure.map_or(Ok(Progress::done(sent)), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the message after problems with these codes were seen, `SETTLE_TIME` apart.
+    fn text_after(announced: &[ProblemCode], looks: &[&[ProblemCode]]) -> Option<String> {
+        let problem = |code: &ProblemCode| {
+            let (what, action, subject) = (format!("{code:?}"), "act".into(), "d1".into());
+            Problem { code: *code, severity: Severity::Warning, what, action, subject }
+        };
+        let target = json!({"settings": {"kind": "webhook", "url": "http://x"}});
+        let announced = announced.iter().map(problem);
+        let state = AlertState {
+            targets: [("t".to_owned(), serde_json::from_value(target).unwrap())].into(),
+            announced: announced.map(|it| (format!("t {}", identity(&it)), it.what)).collect(),
+        };
+
+        let (mut tracker, start) = (ProblemTracker::default(), Instant::now());
+        for (codes, number) in looks.iter().zip(0..) {
+            let problems = Vec::from_iter(codes.iter().map(problem));
+            tracker.look(&state, &problems, start + SETTLE_TIME * number);
+        }
+        Some(tracker.message(&state, "t", "host")?.0.text)
+    }
+
+    #[test]
+    fn an_added_om_group_that_is_down_hides_only_what_it_could_show() {
+        use ProblemCode::{DiskNearlyFull, KeysAtRisk, ServiceSilent, VoterSilent};
+        let problem = |code, subject: &str| {
+            let (what, action, subject) = (String::new(), String::new(), subject.into());
+            Problem { code, severity: Severity::Warning, what, action, subject }
+        };
+        for (code, subject, is_hidden) in [
+            (DiskNearlyFull, "d1", false),
+            (ServiceSilent, "om1", false),
+            (VoterSilent, "om2", true),
+            (KeysAtRisk, "", true),
+        ] {
+            let key = format!("t {}", identity(&problem(code, subject)));
+            assert_eq!(hides(&problem(ServiceSilent, "om2"), &key), is_hidden, "{key}");
+            assert!(hides(&problem(ServiceSilent, "om"), &key), "{key}");
+        }
+    }
+
+    #[test]
+    fn only_lasting_news_is_sent_and_no_end_is_guessed() {
+        use ProblemCode::{DatanodeDead, DatanodeSilent, DiskSlow, DiskUnused, ServiceSilent};
+        assert_eq!(text_after(&[], &[&[DiskSlow], &[], &[DiskSlow]]), None);
+        let missed = text_after(&[], &[&[DiskSlow], &[DiskSlow], &[], &[]]);
+        assert_eq!(missed.unwrap(), "Warning: DiskSlow\nWhat to do: act");
+        assert_eq!(text_after(&[DiskSlow], &[&[], &[]]).unwrap(), "Ended: DiskSlow");
+        assert_eq!(text_after(&[DiskSlow], &[&[], &[], &[DiskSlow]]), None);
+        assert_eq!(text_after(&[DatanodeSilent], &[&[DatanodeDead], &[DatanodeDead]]), None);
+        for hiding in [ServiceSilent, DiskUnused] {
+            assert_eq!(text_after(&[DiskSlow, hiding], &[&[hiding], &[hiding]]), None);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Starts and stops everything that runs on a node's disks, and reacts when a disk fails.
+//!
+//! Code map:
+//! * here: the start and the shutdown. `ready`: waits until the node can serve;
+//! * `watch`: takes failed disks out of service, and new ones in. `returns`: takes a disk back;
+//! * `service`, `load`: answer the calls of other nodes and of the admin API;
+//! * `quorum_check`, `root_key`, `record`, `alerts`: workers of the node as a whole.
+
+pub(crate) mod alerts;
+mod load;
+pub(crate) mod quorum_check;
+mod ready;
+mod record;
+mod returns;
+pub(crate) mod root_key;
+pub(crate) mod service;
+mod watch;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use admin::Readiness;
+use anyhow::bail;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use platform::worker::Workers;
+use tokio::time::timeout;
+use wire::domain::DiskSetStatus;
+use wire::recovery::Stamp;
+
+use self::record::RecordKeeper;
+use crate::cluster::peers::NodeSurveys;
+use crate::config::{Config, Group};
+use crate::context::{Links, NodeContext};
+use crate::disks::disk::Disk;
+use crate::disks::holdings::Holdings;
+use crate::disks::note;
+use crate::disks::set::DiskSet;
+use crate::disks::shared_files::SharedFiles;
+use crate::disks::stamps::NodeStamps;
+use crate::disks::survey::Survey;
+use crate::identity::rotation::NodeKeys;
+use crate::recovery::automatic_backups::AutomaticBackups;
+use crate::recovery::rollback::{GuardedScm, RollbackGuard, SHORT_TIMEOUT, StampKeeper};
+use crate::replicas::{Groups, Replicas};
+use crate::role_config;
+use crate::voters::VoterManager;
+
+/// The parts of a node that work with its disks. Each uses only those above it.
+pub(crate) struct Supervisor {
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) backups: Arc<AutomaticBackups>,
+    guard: Arc<RollbackGuard>,
+    voters: Arc<VoterManager>,
+    /// The snapshot that a recovery on another node is reading, and how many bytes it has read.
+    lent_snapshot: Mutex<Option<(u64, consensus::SnapshotStream)>>,
+    /// Whether this start founds the store, or has only one directory to found it in.
+    is_new: bool,
+}
+
+impl Supervisor {
+    /// Starts everything on the surveyed disks. It waits for a disk only if that is the only one.
+    pub(crate) async fn start(
+        config: &Config,
+        keys: &Arc<NodeKeys>,
+        (survey, others): (Survey, &NodeSurveys),
+        (links, groups): (Links, Groups),
+        workers: &Arc<Workers>,
+        readiness: &Readiness,
+    ) -> anyhow::Result<Arc<Self>> {
+        let Survey { list, disks, left_out, to_found, holdings, note } = survey;
+        let is_alone = keys.node.is_alone();
+        let stamps = NodeStamps::gather(config, is_alone, &holdings, note.as_ref())?;
+        stamps.learn(others);
+        for (path, why) in &left_out {
+            tracing::error!(disk = %path.display(), why, "a disk is left out");
+        }
+        if !to_found.is_empty() && !left_out.is_empty() {
+            let (path, why) = left_out.first_key_value().expect("it is not empty");
+            bail!("a new store needs all its disks, and {} cannot be used: {why}", path.display());
+        }
+
+        let config = Arc::new(config.clone());
+        let disk_set = Arc::new(DiskSet::new(config.clone(), list, left_out));
+        let node = Arc::new(NodeContext {
+            files: SharedFiles::open(config.clone(), &keys.node, disk_set.clone())?,
+            config,
+            identity: keys.node.clone(),
+            keys: keys.clone(),
+            links,
+            disks: disk_set,
+            stamps,
+            workers: workers.clone(),
+            has_started: AtomicBool::new(!is_alone),
+            tasks: Mutex::default(),
+        });
+        let supervisor = Self::new(node.clone(), groups, !to_found.is_empty());
+
+        // A disk that is older than another one or than the note may be a snapshot.
+        let newest =
+            [note.map(|note| note.stamp).unwrap_or_default(), node.stamps.newest.lock().clone()];
+        let age_of = |path: &Path| {
+            let stamp = holdings[path].stamp.as_ref();
+            let is_old = |it: &Stamp| !it.is_final || newest.iter().any(|new| it.is_behind(new));
+            (stamp.cloned(), stamp.is_some_and(is_old))
+        };
+
+        // All disks are in service before any replica opens, because it may need another's backup.
+        let mut in_use = Vec::new();
+        for adopted in disks {
+            let (is_replacement, age) =
+                (adopted.findings.is_replacement, age_of(&adopted.findings.path));
+            let disk = Disk::new(adopted, &node.config, (workers, &node.links.scm), age, 0)?;
+            supervisor.take_in(&disk, &holdings[&disk.path]);
+            in_use.push((disk, is_replacement));
+        }
+
+        let replicas = &supervisor.replicas;
+        for (disk, is_replacement) in in_use {
+            let holdings = &holdings[&disk.path];
+            if disk.is_only() {
+                // The datanode proves that the store exists, so it comes last.
+                replicas.open_inline(&disk, (holdings, &to_found), readiness).await?;
+                readiness.wait_for("the datanode");
+                supervisor.start_datanode(&disk).await?;
+                continue;
+            }
+            replicas.start_found(&disk, holdings, &to_found)?;
+            for group in to_found.iter().filter(|_| disk.path == node.config.data_dir) {
+                replicas.start(replicas.of(*group), &disk, 1, None)?;
+            }
+            node.spawn(supervisor.clone().watch(disk, is_replacement, supervisor.is_new));
+        }
+
+        supervisor.start_workers();
+        Ok(supervisor)
+    }
+
+    fn new(node: Arc<NodeContext>, groups: Groups, is_new: bool) -> Arc<Self> {
+        let replicas = Replicas::new(node.clone(), groups);
+        let backups = Arc::new(AutomaticBackups { node: node.clone(), replicas: replicas.clone() });
+        let guard = Arc::new(RollbackGuard {
+            node: node.clone(),
+            replicas: replicas.clone(),
+            backups: backups.clone(),
+        });
+        let voters = VoterManager::new(guard.clone());
+        let lent_snapshot = Mutex::default();
+        Arc::new(Self { node, replicas, backups, guard, voters, lent_snapshot, is_new })
+    }
+
+    fn start_workers(self: &Arc<Self>) {
+        let node = &self.node;
+        let unused = node.disks.slots.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
+        unused.for_each(|(path, _)| node.spawn(self.clone().await_disk(path)));
+
+        self.voters.start_keepers();
+        if node.identity.record().is_some() {
+            node.start_worker(node, RecordKeeper::default());
+        }
+        if note::keeps_data(&node.config) {
+            node.start_worker(&self.guard, StampKeeper);
+        }
+    }
+
+    /// Returns what `status` reports about the disks. There is nothing to say about an only directory.
+    pub(crate) fn disk_status(&self) -> Option<DiskSetStatus> {
+        (!self.node.config.has_one_directory()).then(|| self.node.disks.status())
+    }
+
+    /// Takes a disk into service, with its backups.
+    fn take_in(self: &Arc<Self>, disk: &Arc<Disk>, holdings: &Holdings) {
+        self.node.disks.slots.lock().insert(disk.path.clone(), Ok(disk.clone()));
+        for (group, found) in &holdings.backups {
+            self.backups.start(disk, *group, found.io.clone());
+        }
+        if self.backups.is_for_rebuild(disk) {
+            self.replicas.for_rebuild.lock().clone_from(&holdings.backups);
+        }
+    }
+
+    /// Stops callers before the services that they call.
+    pub(crate) async fn stop(self: &Arc<Self>) {
+        self.voters.stop();
+        self.node.stop_tasks().await;
+        let is_accepted =
+            self.node.stamps.were_accepted() && self.guard.keep_stamps(true).await.is_ok();
+        let limit = if is_accepted { SHORT_TIMEOUT } else { Duration::ZERO };
+        let _ = timeout(limit, self.backups.finish()).await;
+
+        for voters in self.replicas.groups.values().filter(|it| it.group != Group::Scm) {
+            voters.close().await;
+        }
+        let disks = self.node.disks.all();
+        join_all(disks.iter().map(|disk| disk.close())).await;
+        self.replicas.of(Group::Scm).close().await;
+
+        // The system keeps a process whose threads wait for a disk that hangs, and with it its locks.
+        disks.iter().for_each(|disk| disk.release());
+        join_all(disks.iter().map(|disk| disk.wait_for_release())).await;
+    }
+
+    /// Opens and starts the datanode of a disk, if it has one.
+    async fn start_datanode(self: &Arc<Self>, disk: &Arc<Disk>) -> anyhow::Result<()> {
+        if disk.is_for_metadata {
+            return Ok(());
+        }
+        let NodeContext { config, keys, links, .. } = &*self.node;
+        let settings = role_config::datanode_config(config, &keys.key);
+        let (scm, guard) = (links.scm.clone(), Arc::downgrade(&self.guard));
+        let scm = Arc::new(GuardedScm { scm, guard, disk: Arc::downgrade(disk) });
+        disk.start_datanode(settings, (links.datanodes.clone(), scm), config.hooks.0.clone())
+            .await?;
+        self.node.spawn(self.guard.clone().reconcile_if_old(disk.clone()));
+        Ok(())
+    }
+}

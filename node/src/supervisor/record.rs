@@ -1,0 +1,60 @@
+//! Keeps the node's record on all its disks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use platform::worker::{Progress, Spec, Worker};
+use uuid::Uuid;
+use wire::status::Failure;
+
+use crate::config::Role;
+use crate::context::NodeContext;
+use crate::disks::blocking::on_disk;
+use crate::files::{NODE_NAME, write_if_changed};
+use crate::voters::RECORD_WORKER;
+
+/// How often the record is compared with what was last written.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The worker that writes the record when it has changed, or when a disk was added.
+#[derive(Default)]
+pub(super) struct RecordKeeper {
+    /// The revision that was last written, and the disks that have it.
+    saved: (u64, Vec<Uuid>),
+}
+
+impl Worker for RecordKeeper {
+    type Owner = NodeContext;
+
+    fn spec(&self, _: &NodeContext) -> Spec {
+        let essential = Some("the node may not find its cluster again");
+        Spec { essential, ..Spec::new(RECORD_WORKER, "checks", CHECK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, node: &Arc<NodeContext>) -> Result<Progress, Failure> {
+        let disks = Vec::from_iter(node.disks.working().iter().map(|disk| disk.id));
+        let record = node.identity.record().filter(|it| (it.revision, disks.clone()) != self.saved);
+        let Some(record) = record else { return Ok(Progress::done(1)) };
+
+        // Like the note of the disks, this marker stops nothing if it cannot be written.
+        let cluster = record.cluster;
+        let could_found = node.config.has_role(Role::Om) && !node.identity.is_alone();
+        let marker = node.config.peers_marker(&record.address).filter(|_| could_found);
+        if let Some(file) = marker
+            && let Err(error) = on_disk(move || write_if_changed(&file, &cluster)).await
+        {
+            tracing::warn!(
+                %error,
+                "this machine could not note its cluster. If it loses all its disks, start it with \
+                 --join, or it founds a new store"
+            );
+        }
+
+        let value = serde_json::json!(record.clone().for_disks(&node.config));
+        let is_saved = node.files.set(NODE_NAME, value).await;
+        if is_saved {
+            self.saved = (record.revision, disks);
+        }
+        Ok(Progress::done(is_saved.into()))
+    }
+}

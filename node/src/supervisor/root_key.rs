@@ -1,0 +1,135 @@
+//! Keeps root's credentials the same on all nodes.
+//!
+//! OM has the ones that count. Each node has a copy, with which operators get in while OM has no
+//! leader. A node gives its copy to OM if the operator has set it, or after a recovery. Otherwise
+//! it takes OM's.
+//!
+//! Invariant: a node of a cluster applies each value of the environment once. So one that still
+//! starts with an old password does not bring it back. A single server applies its
+//! environment at every start.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use client::router::OmRouter;
+use client::service::{CallError, call_om};
+use parking_lot::RwLock;
+use platform::worker::{Progress, Spec, Worker};
+use wire::om::{
+    CheckRootKey, KeyOrigin, PutUser, RetainAccessKeys, RootKey, RootKeyState, UserInfo,
+};
+use wire::status::{Failure, Status};
+
+use crate::context::NodeContext;
+use crate::disks::blocking::on_disk;
+use crate::files::write_json;
+use crate::identity::Credentials;
+use crate::identity::credentials::RootKeyFile;
+
+/// The time between two comparisons with OM.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Compares the node's copy with OM's, at the start and as a worker.
+#[derive(Clone)]
+pub(crate) struct RootKeyKeeper {
+    om: Arc<OmRouter>,
+    user: UserInfo,
+    key: Arc<RwLock<RootKey>>,
+    has_synced: Arc<AtomicBool>,
+    /// What the node's file has.
+    saved: RootKeyFile,
+}
+
+impl RootKeyKeeper {
+    pub(crate) fn new(om: Arc<OmRouter>, user: UserInfo, file: RootKeyFile) -> Self {
+        let key = Arc::new(RwLock::new(file.key.clone()));
+        Self { om, user, key, has_synced: Arc::default(), saved: file }
+    }
+
+    /// Returns a handle that always has the node's current copy.
+    pub(crate) fn shared(&self) -> Arc<RwLock<RootKey>> {
+        self.key.clone()
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        let RootKey { access_key, secret_key, .. } = self.key.read().clone();
+        Credentials { access_key, secret_key: secret_key.0 }
+    }
+
+    /// Returns whether the copy was compared with OM's since the start.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.has_synced.load(Ordering::Acquire)
+    }
+
+    /// Makes OM and the copy in memory agree. Returns whether either has changed.
+    pub(crate) async fn sync(&self) -> Result<bool, CallError> {
+        self.exchange().await.inspect(|_| self.has_synced.store(true, Ordering::Release))
+    }
+
+    async fn exchange(&self) -> Result<bool, CallError> {
+        let RootKey { access_key, secret_key: secret, version } = self.key.read().clone();
+        let check = CheckRootKey { access_key: access_key.clone(), version };
+        let mut state = match version {
+            0 => RootKeyState::Missing,
+            _ => call_om(&*self.om, check.clone()).await?,
+        };
+
+        if state == RootKeyState::Missing {
+            let (user, origin) = (self.user.clone(), KeyOrigin::Configuration);
+            let access_keys = vec![access_key.clone()];
+            call_om(&*self.om, PutUser { user, access_key, secret, origin }).await?;
+            call_om(&*self.om, RetainAccessKeys { access_keys }).await?;
+            state = call_om(&*self.om, check).await?;
+        }
+
+        let RootKeyState::Replaced(key) = state else { return Ok(false) };
+        let former = std::mem::replace(&mut *self.key.write(), key.clone());
+        if former.secret_key != key.secret_key {
+            tracing::warn!(
+                "root's password on this node was replaced by the one that another node has set"
+            );
+        }
+        Ok(true)
+    }
+
+    /// Writes the copy to the node's file, if it has changed. After a failure the next call retries.
+    pub(crate) async fn save(&mut self, node: &NodeContext) -> anyhow::Result<()> {
+        let mut file = self.saved.clone();
+        file.key = self.key.read().clone();
+        if file.key == self.saved.key {
+            return Ok(());
+        }
+
+        let value = serde_json::to_value(&file)?;
+        let is_saved = match node.config.cluster.credentials_file.clone() {
+            Some(path) => on_disk(move || write_json(&path, &value)).await.map(|()| true)?,
+            None => node.files.set("credentials.json", value).await,
+        };
+        if is_saved {
+            self.saved = file;
+        }
+        Ok(())
+    }
+}
+
+impl Worker for RootKeyKeeper {
+    type Owner = NodeContext;
+
+    fn spec(&self, _: &NodeContext) -> Spec {
+        let essential = Some("an old root password would stay valid");
+        Spec { essential, is_quiet: true, ..Spec::new("root-key", "renewals", CHECK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, node: &Arc<NodeContext>) -> Result<Progress, Failure> {
+        // Status reports an OM that does not answer, and the next turn tries again.
+        let has_changed = match self.sync().await {
+            Err(error @ CallError::Rejected(_)) => {
+                return Err(Failure::new(Status::Retry, error.to_string()));
+            }
+            outcome => outcome.unwrap_or(false),
+        };
+        self.save(node).await.map_err(|error| Failure::new(Status::Retry, format!("{error:#}")))?;
+        Ok(Progress::done(has_changed.into()))
+    }
+}

@@ -1,0 +1,161 @@
+//! Answers the calls to a node as a whole: what it holds of the metadata, the steps of a key
+//! rotation, and measurements. None of them needs a leader.
+//!
+//! Not here: making these calls (`cluster::peers`, `recovery`, the crate `admin`).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use client::service::NodeService;
+use futures_util::TryStreamExt;
+use platform::disk::{DiskIo, OpenMode};
+use platform::scan::ScanSpeed;
+use serde_bytes::ByteBuf;
+use tokio::time::sleep;
+use wire::recovery::{
+    FenceNode, GroupHoldings, ListBackupFiles, NodeReply, NodeRequest, NodeSurvey, ReadBackupFile,
+};
+use wire::status::{Failure, Status};
+
+use super::Supervisor;
+use crate::cluster::peers::replica_as_backup;
+use crate::config::Group;
+use crate::disks::blocking::on_disk;
+use crate::disks::disk::Disk;
+
+/// Bytes of a backup's file in one answer.
+const READ_BYTES: usize = 1 << 20;
+/// The only file of a replica that is read as an automatic backup (docs/formats/recovery.md).
+const SNAPSHOT_NAME: &str = "snapshot.0000000000000000.0000000000000000";
+/// Such a snapshot is dropped after this long without a read, because it keeps pages from reuse.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A node as others call it.
+pub(crate) struct NodeEndpoint(pub(crate) Weak<Supervisor>);
+
+#[async_trait]
+impl NodeService for NodeEndpoint {
+    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
+        let supervisor =
+            self.0.upgrade().ok_or_else(|| Failure::new(Status::Retry, "it has stopped"))?;
+        let failed = |error: anyhow::Error| Failure::new(Status::Internal, format!("{error:#}"));
+        let is_replica =
+            |it: &ListBackupFiles| it.disk == replica_as_backup(&supervisor.node.config.node.name);
+        Ok(match request {
+            NodeRequest::SurveyNode(_) => NodeReply::SurveyNode(NodeSurvey {
+                node: supervisor.node.config.node.name.clone(),
+                groups: Group::possible()
+                    .map(|group| (group.name().to_owned(), supervisor.holdings(group)))
+                    .filter(|(_, it)| !it.is_unused || !it.replicas.is_empty())
+                    .collect(),
+                stamp: supervisor.node.stamps.newest.lock().clone(),
+            }),
+            NodeRequest::FenceNode(FenceNode { stamp }) => {
+                let groups = Vec::from_iter(stamp.groups.keys().cloned()).join(", ");
+                tracing::warn!(
+                    groups,
+                    "the store is being recovered, so this node's metadata is retired"
+                );
+                supervisor.replicas.retire(&stamp).await;
+                supervisor.guard.write_note(&stamp).await;
+                if !supervisor.guard.write_stamps(&stamp).await {
+                    return Err(Failure::new(Status::Retry, "a disk has not taken the stamp"));
+                }
+                NodeReply::FenceNode(())
+            }
+            NodeRequest::GetKeyState(_) => {
+                NodeReply::GetKeyState(supervisor.node.keys.identity().state())
+            }
+            NodeRequest::AdvanceKey(step) => {
+                // The step goes on if the caller disconnects.
+                let step = platform::task::spawn(async move {
+                    supervisor
+                        .node
+                        .keys
+                        .advance(step, |after| supervisor.node.files.store_key(after))
+                        .await
+                });
+                step.await.map_err(anyhow::Error::from).flatten().map_err(failed)?;
+                NodeReply::AdvanceKey(())
+            }
+            NodeRequest::MeasureNode(request) => {
+                NodeReply::MeasureNode(supervisor.measure(&request.peers).await)
+            }
+            NodeRequest::ListBackupFiles(backup) if is_replica(&backup) => {
+                NodeReply::ListBackupFiles(vec![SNAPSHOT_NAME.to_owned()])
+            }
+            NodeRequest::ReadBackupFile(read) if is_replica(&read.backup) => {
+                NodeReply::ReadBackupFile(
+                    supervisor.read_snapshot(&read.backup.group, read.offset).await?,
+                )
+            }
+            NodeRequest::ListBackupFiles(backup) => {
+                let io = supervisor.backup_at(&backup)?;
+                let names = on_disk(move || Ok(consensus::backup_files(&*io)?)).await;
+                NodeReply::ListBackupFiles(names.map_err(failed)?)
+            }
+            NodeRequest::ReadBackupFile(ReadBackupFile { backup, name, offset }) => {
+                let io = supervisor.backup_at(&backup)?;
+                let read = move || {
+                    anyhow::ensure!(consensus::backup_files(&*io)?.contains(&name), "no such file");
+                    Ok(io.open(&name, OpenMode::Existing)?.read_at(offset, READ_BYTES)?)
+                };
+                NodeReply::ReadBackupFile(ByteBuf::from(on_disk(read).await.map_err(failed)?))
+            }
+        })
+    }
+}
+
+impl Supervisor {
+    /// Returns what this node holds of a group.
+    fn holdings(&self, group: Group) -> GroupHoldings {
+        let (all, stamps) = (self.replicas.of(group).all(), self.node.stamps.known(group).own());
+        let replicas: Vec<_> = all.values().filter_map(|replica| replica.info()).collect();
+        let is_unused = stamps.is_empty()
+            && all
+                .values()
+                .all(|it| it.is_incomplete() || it.info().is_some_and(|info| info.term == 0));
+
+        let backup_of = |disk: Arc<Disk>| {
+            let (position, time_ms) = disk.backup(group)?.status.lock().1?;
+            Some((disk.name(), position, time_ms))
+        };
+        let backups = self.node.disks.working().into_iter().filter_map(backup_of).collect();
+        GroupHoldings { stamps, replicas, backups, is_unused }
+    }
+
+    /// Returns the next bytes of a snapshot of this node's replica, which needs no leader.
+    async fn read_snapshot(self: &Arc<Self>, group: &str, offset: u64) -> Result<ByteBuf, Failure> {
+        let pieces = match self.lent_snapshot.lock().take() {
+            _ if offset == 0 => {
+                Group::named(group).and_then(|it| self.replicas.of(it).backup(ScanSpeed::Full))
+            }
+            lent => lent.filter(|(read, _)| *read == offset).map(|(_, pieces)| pieces),
+        };
+        let mut pieces =
+            pieces.ok_or_else(|| Failure::new(Status::NotFound, "no such snapshot"))?;
+
+        let mut bytes = Vec::new();
+        while bytes.is_empty() {
+            let Some(piece) = pieces.try_next().await? else { return Ok(ByteBuf::new()) };
+            bytes = piece.into();
+        }
+        let (read, supervisor) = (offset + bytes.len() as u64, self.clone());
+        *self.lent_snapshot.lock() = Some((read, pieces));
+        self.node.spawn(async move {
+            sleep(SNAPSHOT_TIMEOUT).await;
+            supervisor.lent_snapshot.lock().take_if(|lent| lent.0 == read);
+        });
+        Ok(bytes.into())
+    }
+
+    fn backup_at(&self, wanted: &ListBackupFiles) -> Result<Arc<dyn DiskIo>, Failure> {
+        let group = Group::named(&wanted.group);
+        let disk = self.node.disks.working().into_iter().find(|disk| disk.name() == wanted.disk);
+        let backup = disk.zip(group).and_then(|(disk, group)| disk.backup(group));
+        backup
+            .map(|it| it.io.clone())
+            .ok_or_else(|| Failure::new(Status::NotFound, "no such backup"))
+    }
+}

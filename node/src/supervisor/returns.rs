@@ -91,6 +91,8 @@ impl Supervisor {
         self.node.stamps.record_holdings(&adopted.findings.path, &holdings);
         let mut list = self.node.disks.list.lock().await;
         list.place(&adopted);
+        // A new disk may have failed before SCM forgot its predecessor.
+        let is_replacement = adopted.findings.is_replacement;
         let disk = Disk::new(
             adopted,
             &self.node.config,
@@ -107,7 +109,7 @@ impl Supervisor {
             disk.take_out(&format!("{error:#}"));
         }
         tracing::info!(disk = %disk.name(), "a disk has returned");
-        self.node.spawn(self.clone().watch(disk.clone(), false, false));
+        self.node.spawn(self.clone().watch(disk.clone(), is_replacement, false));
 
         self.node.disks.save_list(&mut list).await;
         drop(list);

@@ -133,6 +133,11 @@ impl Sponsor {
         voters.insert(own.address, own.name);
         let root = self.root.read().clone();
 
+        // A rotation that begins after the next check must see this admission.
+        if !self.keys.identity().is_rotating() {
+            self.keys.note_admission();
+        }
+
         // The authority and root's secret may be newer than the key that has admitted the guest.
         let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
         if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {

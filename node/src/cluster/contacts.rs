@@ -28,6 +28,9 @@ use wire::worker::ListPausedWorkers;
 use crate::config::Group;
 use crate::identity::NodeIdentity;
 
+/// Time until the next request after the members have changed. Voters move in quick succession while
+/// a cluster forms. The time then doubles up to [`POLL_INTERVAL`].
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time between two requests for the members.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of unanswered requests between two warnings. This makes one warning an hour.
@@ -64,11 +67,18 @@ pub(crate) struct Contacts {
     /// Whether the node has the roles OM and SCM.
     has_metadata: bool,
     backoff: WarningBackoff,
+    interval: Duration,
 }
 
 impl Contacts {
     pub(crate) fn new(om: Arc<OmClient>, node: Arc<NodeIdentity>, has_metadata: bool) -> Self {
-        Self { om, node, has_metadata, backoff: WarningBackoff::default() }
+        Self {
+            om,
+            node,
+            has_metadata,
+            backoff: WarningBackoff::default(),
+            interval: POLL_INTERVAL_MIN,
+        }
     }
 }
 
@@ -77,16 +87,24 @@ impl Worker for Contacts {
 
     fn spec(&self, _: &ScmClient) -> Spec {
         let essential = Some("a node that misses new members may not find the cluster again");
-        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", POLL_INTERVAL) }
+        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", self.interval) }
     }
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
-        let Self { om, node, has_metadata, backoff } = self;
+        let Self { om, node, has_metadata, backoff, interval } = self;
+        *interval = POLL_INTERVAL.min(2 * *interval);
+
+        // The voter keepers add to the record too.
+        let known = node.voters();
+        for address in known.keys() {
+            om.learn(address);
+            scm.learn(address);
+        }
         let of_om = call_om(&**om, GetGroup {}).await;
         let of_scm = call_scm(&**scm, GetGroup {}).await;
 
         if let Some(error) = backoff.error_to_log(&of_om, &of_scm) {
-            let asked = Vec::from_iter(node.voters().keys().map(ToString::to_string));
+            let asked = Vec::from_iter(known.keys().map(ToString::to_string));
             tracing::warn!(
                 asked = asked.join(", "),
                 %error,
@@ -109,6 +127,9 @@ impl Worker for Contacts {
         if is_whole {
             let voters = groups.iter().flatten().flat_map(voters_of);
             node.update(|record| record.voters = voters.collect());
+            if node.voters() != known {
+                *interval = POLL_INTERVAL_MIN;
+            }
         }
 
         if is_whole && *has_metadata {

@@ -14,6 +14,7 @@ use client::http::tls::{ClusterCertificates, Tls};
 use parking_lot::Mutex;
 use platform::fs;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::join::Fingerprint;
@@ -145,6 +146,8 @@ pub(crate) struct NewKeys {
 pub struct NodeIdentity {
     /// `None` until the node has an address.
     record: Mutex<Option<NodeRecord>>,
+    /// Wakes the worker that writes the record.
+    pub(crate) changed: Notify,
     /// The certificate of the second CA that is accepted during a rotation.
     other_authority: Mutex<Option<String>>,
     /// The keys that the cluster gave to this node because it had missed a rotation.
@@ -176,7 +179,10 @@ impl NodeIdentity {
         if let Some(record) = &mut *self.record.lock() {
             let before = record.clone();
             change(record);
-            record.revision += u64::from(*record != before);
+            if *record != before {
+                record.revision += 1;
+                self.changed.notify_one();
+            }
         }
     }
 

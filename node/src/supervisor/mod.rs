@@ -159,7 +159,9 @@ impl Supervisor {
 
         self.voters.start_keepers();
         if node.identity.record().is_some() {
-            node.start_worker(node, RecordKeeper::default());
+            let keeper =
+                RecordKeeper { identity: node.identity.clone(), saved: Default::default() };
+            node.start_worker(node, keeper);
         }
         if note::keeps_data(&node.config) {
             node.start_worker(&self.guard, StampKeeper);

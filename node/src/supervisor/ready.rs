@@ -15,6 +15,7 @@ use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::host::HostPort;
 
 use super::Supervisor;
+use crate::cluster::contacts::voters_of;
 use crate::config::Group;
 use crate::disks::disk::{Disk, POLL_INTERVAL};
 use crate::disks::only_copy;
@@ -69,6 +70,7 @@ impl Supervisor {
         let peers = self.node.identity.new_peers;
         let is_spread = async |group| {
             let info = self.replicas.leader_info(group).await?;
+            self.node.identity.update(|record| record.voters.extend(voters_of(&info)));
             let voters = info.members.iter().filter(|it| it.role == MemberRole::Voter);
             let count = BTreeSet::from_iter(voters.map(|it| &it.member.address)).len();
             if count >= peers.min(VOTERS) {

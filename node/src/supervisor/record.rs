@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::Notify;
 use uuid::Uuid;
 use wire::status::Failure;
 
@@ -11,16 +12,17 @@ use crate::config::Role;
 use crate::context::NodeContext;
 use crate::disks::blocking::on_disk;
 use crate::files::{NODE_NAME, write_if_changed};
+use crate::identity::NodeIdentity;
 use crate::voters::RECORD_WORKER;
 
 /// How often the record is compared with what was last written.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The worker that writes the record when it has changed, or when a disk was added.
-#[derive(Default)]
 pub(super) struct RecordKeeper {
+    pub(super) identity: Arc<NodeIdentity>,
     /// The revision that was last written, and the disks that have it.
-    saved: (u64, Vec<Uuid>),
+    pub(super) saved: (u64, Vec<Uuid>),
 }
 
 impl Worker for RecordKeeper {
@@ -56,5 +58,9 @@ impl Worker for RecordKeeper {
             self.saved = (record.revision, disks);
         }
         Ok(Progress::done(is_saved.into()))
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.identity.changed)
     }
 }

@@ -92,11 +92,16 @@ pub fn now() -> Instant {
 
 /// Runs `publish` when the disk calls of the running task are done. On a real machine that is at once.
 pub fn when_done<T: Send + Sync + 'static>(shared: &Arc<T>, publish: fn(&T)) {
-    let clock = LOCAL.with_borrow(|local| local.as_ref()?.clock);
-    let Some(done) = clock.filter(|clock| *clock > Instant::now()) else { return publish(shared) };
+    let pending = LOCAL.with_borrow(|local| {
+        let LocalTime { clock, disks } = local.as_ref()?;
+        let is_hanging = disks.iter().any(|disk| *disk.is_hanging.borrow());
+        (is_hanging || *clock > Some(Instant::now())).then(|| (*clock, disks.clone()))
+    });
+    let Some((clock, disks)) = pending else { return publish(shared) };
+
     let shared = shared.clone();
     crate::task::spawn(async move {
-        sleep_until(done).await;
+        wait(clock, disks).await;
         publish(&shared);
     });
 }

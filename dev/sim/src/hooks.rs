@@ -310,9 +310,9 @@ impl ScmService for ScmTap {
 
         let mut reply = self.scm.handle(request).await?;
         let commands = match &mut reply {
-            ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands[..],
+            ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands,
             ScmReply::RegisterDatanode(registered) => &mut registered.commands,
-            _ => &mut [],
+            _ => &mut Vec::new(),
         };
         log.coding.note_heartbeat(self.disk, &reports, commands);
         self.check_grace(commands);

@@ -3,8 +3,11 @@
 //! Not here: runs with random faults (`run`).
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use admin_api::DecommissionDatanode;
+use checker::BUCKETS;
 use checker::{Condition, OpRequest, RequestOptions};
 use futures_util::future::join_all;
 use node::config::Role;
@@ -12,6 +15,7 @@ use platform::disk_time::DiskSpeed;
 use platform::simulated::DiskFaults;
 use tokio::time::{Instant, sleep};
 use wire::ids::OmGroupId;
+use wire::scm::ContainerState;
 
 use crate::accidents::{self, CRASH_STEP, subsets};
 use crate::audit::{self, within};
@@ -56,6 +60,8 @@ pub(crate) enum Scenario {
     BadSectors,
     /// The disk of a datanode is put back to an earlier image.
     EarlierImage,
+    /// A datanode is decommissioned under uploads, and its containers are sealed late.
+    LateSeal,
     /// A store whose metadata disks are its limit grows from one OM group to several.
     GroupsScale,
     /// Many clients write to OM group 1, and the calls to group 0 are counted.
@@ -241,6 +247,7 @@ impl Scenario {
                 Self::Pause | Self::CodedPause => slowness::pause(run, variant).await,
                 Self::CutLink => slowness::cut_link(run).await,
                 Self::BadSectors => slowness::bad_sectors(run).await,
+                Self::LateSeal => late_seal(run).await,
                 Self::EarlierImage => earlier_image(run).await,
                 Self::GroupsScale => group_scenarios::scaling(run).await,
                 Self::SharedChecks => group_scenarios::shared_checks(run).await,
@@ -416,14 +423,16 @@ async fn copy_onto_failed_disk(run: &Rc<Run>, fault: DiskFault) {
     let cluster = &run.cluster;
     upload(run, 2, LONG_BYTES).await;
 
-    // Lose a replica of the fullest container.
+    // Lose a replica of the fullest container. The groups would not survive the loss of two voters,
+    // so prefer a node without one.
     let containers = audit::containers(run).await.unwrap_or_default();
     let blocks =
         |it: &&wire::operator::ContainerDetails| audit::valid(it).map(|it| it.used_bytes).max();
     let fullest = containers.iter().max_by_key(blocks).expect("the uploads have a container");
     close_all(run).await;
     sleep(Duration::from_secs(5)).await;
-    let holder = cluster.registry().home_of(fullest.replicas[0].datanode).expect("it has run");
+    let homes = fullest.replicas.iter().filter_map(|it| cluster.registry().home_of(it.datanode));
+    let holder = homes.max().expect("it has run");
     cluster.end(holder.node, CrashKind::PowerLost);
 
     // Break the disk that receives the copy.
@@ -452,6 +461,33 @@ async fn copy_onto_failed_disk(run: &Rc<Run>, fault: DiskFault) {
         let seconds = begun.elapsed().as_secs();
         run.violation(format!("a copy onto a failed disk held the repair up for {seconds} s"));
     }
+}
+
+/// A container takes blocks until it is sealed, so an earlier copy of it would lack some.
+async fn late_seal(run: &Rc<Run>) {
+    let (cluster, commands) = (&run.cluster, &run.cluster.log.stale_commands);
+    tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
+    let s3 = cluster.s3(cluster.gateways()[0], None);
+    let put = async |number: u32| {
+        let put =
+            s3.put_object(BUCKETS[0], &format!("late/{number}"), vec![7; 50_000].into()).await;
+        put.map_err(|error| run.violation(format!("late/{number}: {error}"))).ok();
+    };
+    cluster.outside.run(put(0)).await;
+
+    commands.loses_closes.store(true, Ordering::Relaxed);
+    let containers = audit::containers(run).await.unwrap_or_default();
+    let open = containers.iter().filter(|it| it.state == ContainerState::Open);
+    let used = open.flat_map(|it| &it.replicas).max_by_key(|it| it.used_bytes);
+    let id = used.expect("the upload has a container").datanode.to_string();
+    cluster.admin(DecommissionDatanode { id, force: false }).await.expect("five are left");
+    for number in 1..100 {
+        cluster.outside.run(put(number)).await;
+        sleep(Duration::from_millis(100)).await;
+    }
+
+    commands.loses_closes.store(false, Ordering::Relaxed);
+    within(run, "replicas are not whole", audit::REPAIR_TIMEOUT, audit::intact).await;
 }
 
 /// The other replicas have what the disk has forgotten, so every key must still be read.

@@ -21,6 +21,8 @@ use crate::shape::DiskSlot;
 #[derive(Default)]
 pub(crate) struct StaleCommands {
     is_on: AtomicBool,
+    /// Whether orders to seal a replica are lost. SCM repeats them.
+    pub(crate) loses_closes: AtomicBool,
     shared: Mutex<DeletionTracker>,
 }
 
@@ -107,8 +109,12 @@ impl StaleCommands {
         &self,
         disk: DiskSlot,
         reports: &[ReplicaReport],
-        commands: &mut [DatanodeCommand],
+        commands: &mut Vec<DatanodeCommand>,
     ) {
+        if self.loses_closes.load(Ordering::Relaxed) {
+            commands.retain(|command| !matches!(command.action, DatanodeAction::Close));
+        }
+
         let mut shared = self.shared.lock();
         for report in reports {
             shared.check(disk, report);

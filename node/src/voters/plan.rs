@@ -251,8 +251,11 @@ impl EligibleNodes {
             (true, _, false) => covered.len() >= self.wanted && !covered.contains(node_name(info)),
             (true, _, true) => covered.len() > self.wanted && working == group.members.len(),
         };
+        // The node with the most votes loses one first, or it could end up with half of them.
         let rank = |info: &&MemberInfo| {
-            (is_active(info), self.allows(info), info.is_leader, Reverse(info.member.raft_id))
+            let votes = voters(group).filter(|it| node_name(it) == node_name(info)).count();
+            let last = (info.is_leader, Reverse(info.member.raft_id));
+            (is_active(info), self.allows(info), Reverse(votes), last)
         };
         Some(group.members.iter().filter(may_go).min_by_key(rank)?.member.raft_id)
     }

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for a replica.
 #[derive(Debug, Clone, Args)]
 pub(super) struct CatchUpArgs {
-    /// How long a replica may take to catch up. Repeat the command to go on waiting.
+    /// How long a replica may take to catch up. Repeat the command to continue waiting.
     #[arg(long, default_value = "10m", value_parser = span)]
     timeout: Duration,
 }

@@ -304,7 +304,7 @@ impl Replicas {
         }
     }
 
-    /// Stops the replicas from before the eras that a stamp names, for good.
+    /// Permanently stops the replicas that predate the recoveries recorded in a stamp.
     pub(crate) async fn retire(&self, stamp: &Stamp) {
         let floors = groups_in(stamp).map(|(group, it)| (group, it.position.era.floor));
         for (group, floor) in Vec::from_iter(floors.filter(|(_, floor)| *floor > 0)) {

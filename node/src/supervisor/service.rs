@@ -68,7 +68,7 @@ impl NodeService for NodeEndpoint {
                 NodeReply::GetKeyState(supervisor.node.keys.identity().state())
             }
             NodeRequest::AdvanceKey(step) => {
-                // The step goes on if the caller disconnects.
+                // The step continues if the caller disconnects.
                 let step = platform::task::spawn(async move {
                     supervisor
                         .node

@@ -46,8 +46,8 @@ impl Worker for WorkerReport {
 
         let hardware = (self.hardware)();
         let is_rotating_key = self.keys.as_ref().is_some_and(|keys| keys.identity().is_rotating());
-        let request =
-            ReportProcess { workers, program: ProgramVersion::own(), hardware, is_rotating_key };
+        let (program, id) = (ProgramVersion::own(), self.keys.as_ref().and_then(|it| it.node.id()));
+        let request = ReportProcess { workers, program, hardware, is_rotating_key, id };
         let paused = call_scm(&**scm, request).await?;
         report.set_paused(&paused);
         Ok(Progress::done(1))

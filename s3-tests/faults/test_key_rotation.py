@@ -348,6 +348,30 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
 
 
 @pytest.mark.slow
+def test_a_gateway_that_is_down_is_not_locked_out_unasked(hosts):
+    first, gateway = hosts[:2]
+    token = first.start().token()
+    gateway.line = f"""FERROZONE_NODE__ROLES='["gateway", "admin"]' {gateway.line}"""
+    gateway.start(f"--join {token}")
+    gateway.processes[-1].terminate()
+    gateway.processes[-1].wait(DEADLINE_S)
+
+    # The gateway has ended its session, and a new leader has no reports. Only its record is left.
+    first.restart()
+    assert gateway.ip not in first("ferrozone admin upgrade status")
+    old = first.file("cluster.json")
+    assert gateway.ip in first.run(ROTATE).stderr
+    assert first.file("cluster.json") == old
+
+    assert f"Locked out: {gateway.ip}" in first(f"{ROTATE} --without {gateway.ip}")
+    assert gateway.ip not in first(ROTATE)
+
+    gateway.start(f"--join {first.token()}")
+    assert gateway.ip in first(ROTATE)
+    assert outcome(gateway.root().s3.list_buckets) == OK
+
+
+@pytest.mark.slow
 def test_two_rotations_at_once_leave_one_key(hosts):
     nodes = hosts[:3]
     joined(*nodes)

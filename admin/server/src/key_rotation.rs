@@ -19,6 +19,7 @@ use wire::group::MemberRole;
 use wire::host::HostPort;
 use wire::join::Fingerprint;
 use wire::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState, NextKeys};
+use wire::node::{ListNodes, NodeInfo, RemoveNode};
 use wire::om::OmGroupInfo;
 use wire::recovery::NodeCall;
 use wire::status::{Failure, Status};
@@ -75,7 +76,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn rotate(context: &AdminContext, request: RotateClusterKey) -> ApiResult<RotatedClusterKey> {
     let issuer = context.key_issuer.get().ok_or_else(|| stopped("this process has no node"))?;
-    let (nodes, without) = choose_nodes(context, &request.without).await?;
+    let (nodes, left_out) = choose_nodes(context, &request.without).await?;
 
     // A node that has switched to a key cannot go back, so an earlier rotation is completed first.
     let states = call_all(context, &nodes, GetKeyState {}).await?;
@@ -97,6 +98,11 @@ async fn rotate(context: &AdminContext, request: RotateClusterKey) -> ApiResult<
     }
     switch_and_settle(context, &nodes, id).await?;
 
+    if let Err(error) = forget_locked_out(context, &left_out).await {
+        tracing::warn!(%error, "the next rotation needs the same --without");
+    }
+
+    let without = Vec::from_iter(left_out.into_values());
     tracing::info!(actor = actor(), generation, ?without, "the cluster key was rotated");
     let fingerprint = issuer.fingerprint().map(|it| it.to_string());
     let still_known =
@@ -157,15 +163,38 @@ fn stopped(why: &str) -> ApiError {
     ApiError::Failed { service: "a node", failure: Failure::new(Status::Retry, message) }
 }
 
-/// Returns the nodes that get the key, and the names of the others.
+/// Returns the records of the gateways, and of the nodes that were admitted but have not started.
+async fn nodes_without_disks(context: &AdminContext) -> ApiResult<Vec<NodeInfo>> {
+    let mut records = context.scm(ListNodes {}).await?;
+    records.retain(|record| record.datanodes.is_empty());
+    Ok(records)
+}
+
+/// Removes the records of the nodes that were left out and hold no data. They must join again.
+async fn forget_locked_out(
+    context: &AdminContext,
+    left_out: &BTreeMap<HostPort, String>,
+) -> ApiResult<()> {
+    if left_out.is_empty() {
+        return Ok(());
+    }
+    for NodeInfo { id, address, .. } in nodes_without_disks(context).await? {
+        if left_out.contains_key(&address) {
+            context.scm(RemoveNode { id }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the nodes that get the key, and the others.
 async fn choose_nodes(
     context: &AdminContext,
     without: &[String],
-) -> ApiResult<(Nodes, Vec<String>)> {
+) -> ApiResult<(Nodes, BTreeMap<HostPort, String>)> {
     let Some(own) = context.token_issuer.get().map(|issuer| &issuer.address) else {
         return match without.first() {
             Some(name) => Err(ApiError::NotFound(Reason::NoSuchNode, format!("node {name}"))),
-            None => Ok(([(None, "the server".to_owned())].into(), Vec::new())),
+            None => Ok(([(None, "the server".to_owned())].into(), BTreeMap::new())),
         };
     };
 
@@ -173,6 +202,9 @@ async fn choose_nodes(
     let mut nodes = upgrade::expected_nodes(context, &groups).await?;
     let processes = context.scm(ListProcesses {}).await?.into_iter();
     nodes.extend(processes.filter_map(|process| Some((process.address?, process.node))));
+    // The others were listed above, unless they are decommissioned.
+    let records = nodes_without_disks(context).await?.into_iter();
+    nodes.extend(records.map(|record| (record.address, record.name)));
     nodes.entry(own.clone()).or_insert_with(|| own.to_string());
     // Datanodes and members have the name of their disk after that of their node.
     nodes.values_mut().for_each(|name| name.truncate(name.find(":/").unwrap_or(name.len())));
@@ -194,7 +226,7 @@ async fn choose_nodes(
     }
 
     let nodes = nodes.into_iter().map(|(address, name)| (Some(address), name));
-    Ok((nodes.collect(), left_out.into_values().collect()))
+    Ok((nodes.collect(), left_out))
 }
 
 /// Refuses to lock out nodes without which a group has no leader. Nobody could admit them again.

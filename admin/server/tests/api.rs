@@ -414,6 +414,7 @@ impl ScmService for FakeServices {
             Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
             Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::newest()),
             Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
+            Q::ListNodes(_) => ScmReply::ListNodes(Vec::new()),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
             Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
             Q::ListWorkers(_) => ScmReply::ListWorkers(vec![

@@ -15,7 +15,8 @@ use crate::input::{SEPARATOR, damage, split};
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (proof, address, cluster) = (ByteArray::new([1_u8; 32]), "node1:9100", Uuid::nil());
     let (program, settings) = (ProgramVersion::own(), BTreeMap::from([("s3.region", "here")]));
-    let application = (("id", 9), proof, "node1", address, 7, 1000, program, settings, cluster);
+    let (claim, node) = (("id", 9), Uuid::max());
+    let application = (claim, proof, "node1", address, 7, 1000, program, settings, cluster, node);
 
     let (key, voters) = ("ab".repeat(32), BTreeMap::from([(address, "node1")]));
     let identity = format!(r#"{{"id":"{cluster}","key":"{key}","former_keys":["{key}"]}}"#);

@@ -181,6 +181,19 @@ uuid_id!(
     DatanodeId
 );
 uuid_id!(
+    /// A node. The id is drawn when it founds or joins a cluster, and never changes.
+    NodeId
+);
+
+impl NodeId {
+    /// Returns the id of a node from before ids existed. `text` must be unique to that node.
+    pub fn derive(text: &str) -> Self {
+        let digest = crate::cluster_key::body_digest(text.as_bytes());
+        Self(uuid::Builder::from_random_bytes(std::array::from_fn(|at| digest[at])).into_uuid())
+    }
+}
+
+uuid_id!(
     /// A cluster. Data directories and peers of other clusters are refused.
     ClusterId
 );

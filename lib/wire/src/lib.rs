@@ -25,6 +25,7 @@ pub mod load;
 pub mod message;
 pub mod message_pack;
 pub mod names;
+pub mod node;
 pub mod om;
 pub mod operator;
 pub mod planted;

@@ -20,6 +20,7 @@ use crate::health::{DiskFigures, ProbeTargets, ReportLinks};
 use crate::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId,
 };
+use crate::node::{ListNodes, NodeInfo, RegisterNode, RemoveNode};
 use crate::operator::{
     CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
@@ -323,6 +324,9 @@ service_calls! {
     read GetCoding => CodingInfo,
     once GroupRequest => GroupReply,
     once CallInEra => Box<ScmReply>,
+    change RegisterNode => (),
+    change RemoveNode => (),
+    read ListNodes => Vec<NodeInfo>,
 }
 
 impl ScmRequest {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::NodeHardware;
 use crate::host::HostPort;
+use crate::ids::NodeId;
 use crate::worker::ReportWorkers;
 
 /// See [`FeatureLevel::add_test_level`].
@@ -91,6 +92,8 @@ pub struct ReportProcess {
     pub hardware: NodeHardware,
     /// Whether it accepts two cluster keys, because a rotation has not ended.
     pub is_rotating_key: bool,
+    /// The id of its node, if that has an address. SCM keeps the node's record up to date.
+    pub id: Option<NodeId>,
 }
 
 /// Asks SCM for the processes that have reported in the last seconds.

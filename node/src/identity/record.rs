@@ -16,7 +16,7 @@ use platform::fs;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use wire::host::HostPort;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 use wire::join::Fingerprint;
 use wire::om::Secret;
 
@@ -34,6 +34,9 @@ pub(crate) struct NodeRecord {
     /// Rises with each change. The highest one on any disk counts.
     pub(crate) revision: u64,
     pub(crate) cluster: ClusterId,
+    /// Nil in a legacy record, until [`Self::ensure_id`].
+    #[serde(default)]
+    pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) address: HostPort,
     /// Whether the store began here. Its first replicas have the raft id 1.
@@ -59,6 +62,7 @@ impl NodeRecord {
         let mut record = Self {
             revision: 0,
             cluster,
+            id: NodeId::random(),
             name,
             address: address.clone(),
             is_founder: false,
@@ -81,6 +85,15 @@ impl NodeRecord {
         let authority = CertificateAuthority::random(&cluster.to_string())?;
         let authority = (authority.certificate().to_owned(), authority.key());
         Ok(Self { is_founder: true, ..Self::new(cluster, authority, name, address)? })
+    }
+
+    /// Gives a legacy record its id. It is derived from the record, so that a start that is
+    /// interrupted cannot leave different ids on the node's disks.
+    pub(crate) fn ensure_id(&mut self) {
+        if self.id.0.is_nil() {
+            self.id = NodeId::derive(&format!("{} {} {}", self.cluster, self.name, self.address));
+            self.revision += 1;
+        }
     }
 
     /// Sets the address, and makes a certificate for it. The name stays.
@@ -184,6 +197,11 @@ impl NodeIdentity {
                 self.changed.notify_one();
             }
         }
+    }
+
+    /// Returns the node's id, if it has an address.
+    pub(crate) fn id(&self) -> Option<NodeId> {
+        self.read(|record| record.id)
     }
 
     /// Returns whether the store began on this node.

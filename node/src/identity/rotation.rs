@@ -6,19 +6,14 @@
 //! that was away (`cluster::join`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
 use wire::cluster_key::ClusterKey;
 use wire::key_rotation::{AdvanceKey, KeyState};
 
 use super::cluster_keys::ClusterIdentity;
 use super::record::NodeIdentity;
 use super::tls::Certificates;
-
-/// How long a node may take from its admission to its first report to SCM.
-const JOIN_TIME: Duration = Duration::from_secs(10);
 
 /// The keys with which a node runs.
 pub(crate) struct NodeKeys {
@@ -29,8 +24,6 @@ pub(crate) struct NodeKeys {
     step: tokio::sync::Mutex<()>,
     pub(crate) node: Arc<NodeIdentity>,
     certificates: Certificates,
-    /// When every node that got the keys from this one should be known to SCM.
-    joins_end: Mutex<Instant>,
 }
 
 impl NodeKeys {
@@ -40,14 +33,7 @@ impl NodeKeys {
         certificates: Certificates,
     ) -> anyhow::Result<Arc<Self>> {
         let (key, step) = (identity.key()?, tokio::sync::Mutex::default());
-        let (identity, joins_end) = (identity.into(), Instant::now().into());
-        Ok(Arc::new(Self { key, identity, step, node, certificates, joins_end }))
-    }
-
-    /// Records that a new node is about to get the keys. A rotation then waits for its first report,
-    /// because a node that SCM does not list would miss the new key.
-    pub(crate) fn note_admission(&self) {
-        *self.joins_end.lock() = Instant::now() + JOIN_TIME;
+        Ok(Arc::new(Self { key, identity: identity.into(), step, node, certificates }))
     }
 
     /// Returns what `cluster.json` has now.
@@ -79,9 +65,6 @@ impl NodeKeys {
             tracing::info!(generation, ?phase, "took a step in the rotation of the cluster key");
         }
         *self.identity.lock() = after;
-
-        let joins_end = *self.joins_end.lock();
-        sleep_until(joins_end).await;
         Ok(())
     }
 }

@@ -9,8 +9,9 @@ use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;
 use wire::erasure::{ErasureCode, Shard, is_first};
-use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, NodeId, OmGroupId};
 use wire::message_pack;
+use wire::node::RegisterNode;
 use wire::recovery::OmEra;
 use wire::worker::PauseWorker;
 
@@ -86,6 +87,10 @@ pub(crate) enum Command {
     PassManyDeletions(Vec<PassDeletions>),
     /// Takes one step to follow the recovery of an OM group other than 0.
     BeginOmEra(BeginOmEra),
+    /// Creates or updates the record of a node.
+    RegisterNode(RegisterNode),
+    /// Deletes the record of a node.
+    RemoveNode(NodeId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

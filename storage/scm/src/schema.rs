@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::erasure::{CodeChoice, ErasureCode};
-use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, NodeId, OmGroupId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
 
@@ -44,6 +44,9 @@ pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 pub(crate) const HISTORY: Table =
     Table::new(10, "history").since(wire::upgrade::FeatureLevel::V0_4);
 
+/// Nodes by id.
+pub(crate) const NODE: Table = Table::new(11, "node").since(wire::upgrade::FeatureLevel::V0_5);
+
 /// Every table, in order.
 pub const TABLES: &[Table] = &[
     META,
@@ -57,6 +60,7 @@ pub const TABLES: &[Table] = &[
     TOKEN_KEY,
     REPLICATING,
     HISTORY,
+    NODE,
 ];
 
 /// Names of the rows in [`META`].
@@ -210,6 +214,13 @@ pub(crate) struct DatanodeRow {
     /// When a maintenance ends by itself.
     #[serde(default)]
     pub(crate) maintenance_until_ms: Option<UnixMs>,
+}
+
+/// A node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeRow {
+    pub(crate) name: String,
+    pub(crate) address: wire::host::HostPort,
 }
 
 /// The members of a pipeline.
@@ -409,6 +420,17 @@ pub(crate) fn datanodes(rows: &impl Rows) -> Result<BTreeMap<DatanodeId, Datanod
     let mut nodes = BTreeMap::new();
     scan(rows, DATANODE, &[], None, |row_key, row: DatanodeRow| {
         nodes.insert(parse_datanode(row_key)?, row);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(nodes)
+}
+
+/// Returns all nodes by id.
+pub(crate) fn nodes(rows: &impl Rows) -> Result<BTreeMap<NodeId, NodeRow>, StoreError> {
+    let mut nodes = BTreeMap::new();
+    scan(rows, NODE, &[], None, |row_key, row: NodeRow| {
+        let id = uuid::Uuid::from_slice(row_key).map_err(|_| corrupt(NODE, row_key))?;
+        nodes.insert(NodeId(id), row);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(nodes)

@@ -12,7 +12,7 @@ use http_client::CertificatePin;
 use platform::task::AbortOnDropHandle;
 use tokio::time::{Instant, sleep, timeout};
 use wire::host::HostPort;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 use wire::join::{Fingerprint, JoinToken, TokenClaim};
 use wire::upgrade::ProgramVersion;
 
@@ -82,6 +82,7 @@ pub(super) async fn check_own_address(config: &Config, address: &HostPort) -> an
 
 struct Applicant<'a> {
     config: &'a Config,
+    id: NodeId,
     pin: CertificatePin,
     claim: Option<TokenClaim>,
     secret: [u8; 32],
@@ -100,8 +101,8 @@ pub(super) async fn renew_by_token(
     let JoinToken { addresses, fingerprint, claim, secret } = token;
     let pin = CertificatePin::Authority(Fingerprint(fingerprint));
     let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
-    let mut applicant =
-        Applicant { config, pin, claim: Some(claim), secret, port, record: Some(record) };
+    let (id, claim) = (record.id, Some(claim));
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: Some(record) };
     let grant = applicant.ask_all(&addresses, false).await;
     applicant.close().await;
     Ok(grant?.map(|grant| grant.cluster))
@@ -128,14 +129,8 @@ pub(super) async fn renew_by_peers(
 
     // Without the secret, the port tells nobody that this node is empty.
     let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
-    let mut applicant = Applicant {
-        config,
-        pin: CertificatePin::Any,
-        claim: None,
-        secret,
-        port,
-        record: Some(record),
-    };
+    let (id, pin, claim) = (record.id, CertificatePin::Any, None);
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: Some(record) };
     let mut renewed = None;
     for peer in &unknown {
         let why = match applicant.ask(peer).await {
@@ -177,14 +172,15 @@ pub(super) async fn apply(
         None => None,
     };
 
-    let mut applicant = Applicant { config, pin, claim, secret, port, record: None };
+    let id = NodeId::random();
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: None };
     let grant = applicant.ask_all(&nodes, is_first).await?;
     let address = applicant.port.context("no node was asked")?.close().await;
     let Some(Grant { cluster, root, authority, voters }) = grant else { return Ok(None) };
 
     tracing::info!(cluster = %cluster.id, %address, "the cluster has admitted this node");
     let mut record = NodeRecord::new(cluster.id, authority, name_of(config, &address), address)?;
-    record.voters = voters;
+    (record.id, record.voters) = (id, voters);
     let root = RootKeyFile::of_new_node(config, root)?;
     let root = Some(serde_json::to_value(root)?);
     Ok(Some((record, NewKeys { cluster, root })))
@@ -262,6 +258,7 @@ impl Applicant<'_> {
                 .record
                 .map_or_else(|| name_of(self.config, &port.address), |it| it.name.clone()),
             cluster: self.record.map(|record| record.cluster),
+            id: self.id,
             address: port.address.clone(),
             nonce: port.nonce,
             now_ms: wire::clock::now_ms(),

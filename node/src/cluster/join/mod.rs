@@ -13,8 +13,8 @@
 //! replicas follow from those (docs/design/0051).
 //!
 //! Invariants:
-//! * A join changes nothing in the cluster, and nothing on the disks before it is granted. So it
-//!   can be repeated after a kill or a refusal.
+//! * A join changes nothing on the disks before it is granted, and only the node's record in the
+//!   cluster, which the next attempt replaces. So it can be repeated after a kill or a rejection.
 //! * No message has the token or the secret.
 //!
 //! Code map: `settings` (finds the node's file, and what follows from it), `protocol`
@@ -155,6 +155,8 @@ async fn decide(
     let foreign = |dir: &PathBuf| format!("{} {FOREIGN_STORE}", dir.display());
 
     if let Some(mut record) = found.record {
+        record.ensure_id();
+
         // A corrupt copy of the keys must not stop the start. The survey chooses among the copies.
         let keys = found.cluster.filter(|keys| keys.id == record.cluster);
         let _ = keys.map(|keys| record.follow(&keys));

@@ -30,7 +30,7 @@ use tokio_rustls::rustls::{ConnectionCommon, ProtocolVersion};
 use wire::clock::UnixMs;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 use wire::join::TokenClaim;
 use wire::message_pack;
 use wire::om::RootKey;
@@ -73,6 +73,7 @@ pub(super) struct Application {
     pub(super) settings: BTreeMap<String, String>,
     /// The cluster of its disks, if it is a node that has missed a rotation of the key.
     pub(super) cluster: Option<ClusterId>,
+    pub(super) id: NodeId,
 }
 
 /// The sponsor's proof and its decision. `None` if the applicant's proof was wrong.

@@ -12,6 +12,7 @@ use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::join::TokenClaim;
+use wire::node::RegisterNode;
 use wire::om::{ListJoinTokens, RootKey};
 use wire::operator::{GetGroup, ListDatanodes};
 use wire::upgrade::GetFeatureLevel;
@@ -133,9 +134,10 @@ impl Sponsor {
         voters.insert(own.address, own.name);
         let root = self.root.read().clone();
 
-        // A rotation that begins after the next check must see this admission.
+        // A rotation that begins after the next check must find the record of this node.
         if !self.keys.identity().is_rotating() {
-            self.keys.note_admission();
+            let (name, address) = (name.clone(), address.clone());
+            call_scm(&*self.scm, RegisterNode { id: application.id, name, address }).await?;
         }
 
         // The authority and root's secret may be newer than the key that has admitted the guest.

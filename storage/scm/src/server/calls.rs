@@ -16,6 +16,7 @@ use wire::failpoint;
 use wire::host::HostPort;
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 use wire::limits::CLOCK_SKEW_MS;
+use wire::node::RegisterNode;
 use wire::operator::PAGE_MAX;
 use wire::recovery::OmEra;
 use wire::scm::{
@@ -439,7 +440,16 @@ impl Scm {
         report: ReportProcess,
     ) -> Result<BTreeSet<String>, Failure> {
         let paused = self.paused_workers().await?;
+        let (name, address) = (report.workers.node.clone(), report.workers.address.clone());
+        let node = report.id.zip(address).map(|(id, address)| RegisterNode { id, name, address });
         leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
+
+        // The next report tries again.
+        if let Some(node) = node
+            && let Err(failure) = self.register_node(node).await
+        {
+            tracing::debug!(%failure, "the record of a node was not updated");
+        }
         Ok(paused)
     }
 
@@ -598,6 +608,12 @@ impl Scm {
             Q::ListProcesses(_) => {
                 Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))
             }
+            Q::RegisterNode(request) => {
+                self.read().await?;
+                self.register_node(request).await.map(A::RegisterNode)
+            }
+            Q::RemoveNode(request) => self.remove_node(request).await.map(A::RemoveNode),
+            Q::ListNodes(_) => self.list_nodes().await.map(A::ListNodes),
             Q::GetFeatureLevel(_) => {
                 self.read().await.map(|_| A::GetFeatureLevel(self.group.status().level))
             }

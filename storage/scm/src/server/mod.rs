@@ -1,7 +1,7 @@
 //! SCM's service: turns calls into commands, proposes them, and answers.
 //!
-//! * `calls`: the calls of OM and datanodes. `operator`, `coding`, `domains`, `checks` and
-//!   `restore` handle those about their topics.
+//! * `calls`: the calls of OM and datanodes. `operator`, `coding`, `domains`, `nodes`,
+//!   `checks` and `restore` handle those about their topics.
 //! * `leader`: the memory of one term. `workers`, `monitor` and `token_keys` do its regular work.
 //! * `open`: starts a replica. `status`: what operators see.
 //!   `visits`: goes through many containers.
@@ -20,6 +20,7 @@ mod coding;
 mod domains;
 mod leader;
 mod monitor;
+mod nodes;
 pub(crate) mod open;
 mod operator;
 mod restore;

@@ -44,7 +44,7 @@ impl WorkerReports {
 
     /// Keeps a report that is answered with the names in `paused`.
     pub(crate) fn insert(&mut self, report: ReportProcess, paused: &BTreeSet<String>, now_ns: u64) {
-        let ReportProcess { workers, program, hardware, is_rotating_key } = report;
+        let ReportProcess { workers, program, hardware, is_rotating_key, .. } = report;
         let ReportWorkers { node, address, mut workers } = workers;
         workers.truncate(WORKERS_MAX);
 
@@ -130,6 +130,7 @@ mod tests {
             program: ProgramVersion::own(),
             hardware: NodeHardware::default(),
             is_rotating_key: false,
+            id: None,
         }
     }
 

@@ -12,7 +12,7 @@ use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
 
 use super::container::save_container;
-use super::{Reply, advance_clock};
+use super::{Reply, advance_clock, node};
 use crate::command::{ForgetDatanode, RegisterDatanode, SetDatanode, SetFailureDomain};
 use crate::schema::{
     DATANODE, DatanodeRow, META, OperationalState, container, load, meta, parse_datanode, save,
@@ -130,12 +130,15 @@ pub(super) fn forget(
     }
 
     let row_key = *command.datanode.0.as_bytes();
-    let is_known = load::<DatanodeRow>(batch, DATANODE, &row_key)?.is_some();
+    let known = load::<DatanodeRow>(batch, DATANODE, &row_key)?;
     for (id, row) in struck {
         save_container(batch, id, &row)?;
     }
-    if command.is_last && is_known {
+    if let Some(row) = known.filter(|_| command.is_last) {
         batch.delete(DATANODE, &row_key)?;
+        if let Some(address) = &row.address {
+            node::remove_if_empty(batch, address)?;
+        }
     }
     Ok(Reply::Done)
 }

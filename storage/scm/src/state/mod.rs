@@ -12,6 +12,7 @@ mod container;
 mod datanode;
 mod deletion;
 mod lease;
+mod node;
 pub(crate) mod om_era;
 mod pipeline;
 mod replica;
@@ -119,6 +120,8 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::ActivateContainer(id) => coding::activate(batch, id),
         Command::DiscardStandby(id) => coding::discard(batch, id),
         Command::RebuildShard(command) => coding::rebuild(batch, &command),
+        Command::RegisterNode(command) => node::register(batch, command),
+        Command::RemoveNode(id) => node::remove(batch, id),
     }
 }
 

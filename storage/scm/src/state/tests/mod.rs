@@ -2,6 +2,7 @@
 
 mod coding;
 mod format;
+mod nodes;
 mod om_groups;
 mod property;
 mod recorded;

@@ -16,7 +16,7 @@ use admin::{Gateways, Readiness};
 use anyhow::{Context, bail};
 use client::failover::{OmClient, ScmClient};
 use client::http::tls::Tls;
-use client::http::{self, GatewayStub, NodeStub, Transport as Stubs};
+use client::http::{self, GatewayStub, NodeStub, Transport as Stubs, TransportConfig};
 use client::router::OmRouter;
 use client::service::{Datanodes, GatewayService, NodeService};
 use platform::task::AbortOnDropHandle;
@@ -40,6 +40,7 @@ use crate::replicas::Groups;
 use crate::replicas::group::Voters;
 use crate::supervisor::Supervisor;
 use crate::supervisor::quorum_check::QuorumCheck;
+use crate::supervisor::record::RecordKeeper;
 use crate::supervisor::service::NodeEndpoint;
 use crate::worker_report::WorkerReport;
 
@@ -86,15 +87,18 @@ impl Roles {
         let surveys =
             ask_other_nodes(config, groups, nodes.as_deref()).await.context(SetupError)?;
 
-        let address = config.advertise.clone();
-        let listener = match address {
-            Some(_) => Some(bind("internal.address", config.internal.address).await?),
-            None => None,
-        };
-        let voters = keys.node.voters().into_keys().collect();
-        let network = Network::new(config, cluster_key.clone(), tls.clone(), voters);
+        let mut internal = None;
+        if let Some(OtherNodes { own, .. }) = nodes.as_deref() {
+            let listener = bind("internal.address", config.internal.address).await?;
+            let mut transport = TransportConfig::new(cluster_key.clone(), &config.node.name);
+            transport.tls = tls.clone();
+            let voters = keys.node.voters().into_keys().collect();
+            internal = Some((Network::new(own.clone(), transport, voters), listener));
+        }
+        let network = internal.as_ref().map(|(network, _)| network);
+        let (address, stubs) = (config.advertise.clone(), network.map(|it| it.stubs.clone()));
 
-        let (links, groups, served, first_om) = link(config, &network, nodes);
+        let (links, groups, served, first_om) = link(config, network, nodes);
         let Links { om, scm, datanodes, .. } = links.clone();
         let supervisor = Supervisor::start(
             config,
@@ -128,7 +132,8 @@ impl Roles {
         let mut node_workers = vec![workers.start(&scm, report)];
         node_workers.push(workers.start(&supervisor, check));
 
-        if let Some(listener) = listener {
+        if let Some((network, listener)) = internal {
+            supervisor.node.start_worker(&supervisor.node, RecordKeeper::new(keys.node.clone()));
             let contacts = Contacts::new(first_om, keys.node.clone(), config.has_role(Role::Om));
             node_workers.push(workers.start(&scm, contacts));
             let (health, node) = (datanodes.health().clone(), config.node.name.clone());
@@ -142,14 +147,14 @@ impl Roles {
                 cluster_key,
             );
             let stopped = stopping.clone().cancelled_owned();
-            platform::task::spawn(http::serve(listener, network.tls.clone(), router, stopped));
+            platform::task::spawn(http::serve(listener, tls.clone(), router, stopped));
         }
         Ok(Self {
             supervisor,
             om,
             scm,
             datanodes,
-            stubs: network.stubs,
+            stubs,
             workers: workers.clone(),
             _node_workers: node_workers.into_iter().map(AbortOnDropHandle::new).collect(),
         })
@@ -188,13 +193,13 @@ impl Roles {
 /// client of OM group 0.
 fn link(
     config: &Config,
-    network: &Network,
+    network: Option<&Network>,
     nodes: Option<Arc<OtherNodes>>,
 ) -> (Links, Groups, ServedRoles, Arc<OmClient>) {
-    let voters: Groups =
-        Group::possible().map(|it| (it, Voters::new(it, network.peers.clone()))).collect();
+    let peers = network.map(|network| network.peers.clone());
+    let voters: Groups = Group::possible().map(|it| (it, Voters::new(it, peers.clone()))).collect();
 
-    let datanodes = Arc::new(network.datanodes());
+    let datanodes = Arc::new(network.map_or_else(Datanodes::local_only, Network::datanodes));
     let local = datanodes.clone();
     let lookup = move |id: Option<_>| match id {
         Some(id) => Vec::from_iter(local.local(id)),
@@ -213,10 +218,16 @@ fn link(
         datanodes: config.has_role(Role::Datanode).then(|| Arc::new(lookup) as _),
     };
 
-    let first = network.om(served.om.get(&OmGroupId::FIRST).cloned());
-    let connect = nodes.as_ref().map(|_| network.group_connector(served.om.clone()));
-    let om = OmRouter::new(first.clone(), connect);
-    let scm = network.scm(served.scm.clone());
+    let (first, scm) = match network {
+        Some(network) => {
+            (network.om(served.om.get(&OmGroupId::FIRST).cloned()), network.scm(served.scm.clone()))
+        }
+        None => (
+            OmClient::sole(voters[&Group::OM].clone()),
+            ScmClient::sole(voters[&Group::Scm].clone()),
+        ),
+    };
+    let om = OmRouter::new(first.clone(), network.map(|it| it.group_connector(served.om.clone())));
     (Links { om, scm, datanodes, nodes }, voters, served, first)
 }
 

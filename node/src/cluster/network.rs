@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use client::failover::{Connector, OmClient, Routing, ScmClient};
-use client::http::tls::Tls;
 use client::http::{
     DatanodeLookup, DatanodeStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
     datanodes_router, gateway_router, node_router, om_group_router, scm_relay_router, scm_router,
@@ -28,7 +27,6 @@ use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::upgrade::FeatureLevel;
 
-use crate::config::Config;
 use crate::error::SetupError;
 
 /// The OM groups of which this process may have replicas.
@@ -45,31 +43,20 @@ pub(crate) struct ServedRoles {
 /// How this node reaches others and is reached by them.
 #[derive(Clone)]
 pub(crate) struct Network {
-    /// Certificates, if the nodes use TLS.
-    pub(crate) tls: Option<Arc<Tls>>,
-    pub(crate) stubs: Option<Arc<Stubs>>,
+    /// The address that others connect to.
+    own: HostPort,
+    pub(crate) stubs: Arc<Stubs>,
     /// Raft's connections to peers. They are separate, so that heartbeats never wait for other
     /// calls.
-    pub(crate) peers: Option<Arc<HttpPeers>>,
-    /// The address that others connect to. A single server has none.
-    pub(crate) advertised: Option<HostPort>,
+    pub(crate) peers: Arc<HttpPeers>,
     /// The nodes that had voters when this one last ran.
     voters: Vec<HostPort>,
 }
 
 impl Network {
-    pub(crate) fn new(
-        config: &Config,
-        key: ClusterKey,
-        tls: Option<Arc<Tls>>,
-        voters: Vec<HostPort>,
-    ) -> Self {
-        let advertised = config.advertise.clone();
-        let transport =
-            TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
-        let stubs = advertised.as_ref().map(|_| Stubs::of_node(transport.clone()));
-        let peers = stubs.as_ref().map(|_| HttpPeers::new(Stubs::of_node(transport)));
-        Self { tls, stubs, peers, advertised, voters }
+    pub(crate) fn new(own: HostPort, transport: TransportConfig, voters: Vec<HostPort>) -> Self {
+        let stubs = Stubs::of_node(transport.clone());
+        Self { own, stubs, peers: HttpPeers::new(Stubs::of_node(transport)), voters }
     }
 
     /// Returns the routes of the internal port.
@@ -80,7 +67,7 @@ impl Network {
         node: Arc<dyn NodeService>,
         key: ClusterKey,
     ) -> axum::Router {
-        let verifier = Verifier::of_node(key, self.advertised.iter().cloned().collect());
+        let verifier = Verifier::of_node(key, vec![self.own.clone()]);
         let replicas = served.peers.clone();
         // Programs from before the first release cannot run beside this one (see `upgrade`).
         verifier.require_level(move || {
@@ -111,7 +98,7 @@ impl Network {
 
     /// Returns where replicas of a group may be: on this node, and on the remembered ones.
     fn addresses(&self, has_replica: bool) -> impl Iterator<Item = HostPort> {
-        let own = self.advertised.as_ref().filter(|_| has_replica);
+        let own = has_replica.then_some(&self.own);
         let others = self.voters.iter().filter(move |address| Some(*address) != own);
         own.into_iter().chain(others).cloned()
     }
@@ -122,16 +109,10 @@ impl Network {
         group: OmGroupId,
         local: Option<Arc<dyn OmService>>,
     ) -> Connector<dyn OmService> {
-        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, routing| match (&local, &stubs, routing) {
-            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), _) => {
-                Arc::new(OmStub::of_group(stubs.clone(), peer.clone(), group, routing))
-            }
-            (Some(local), None, _) => local.clone(),
-            (None, None, _) => {
-                unreachable!("a process without OM has other nodes, and stubs for them")
-            }
+        let (own, stubs) = (self.own.clone(), self.stubs.clone());
+        Box::new(move |peer, routing| match &local {
+            Some(local) if own == *peer => local.clone(),
+            _ => Arc::new(OmStub::of_group(stubs.clone(), peer.clone(), group, routing)),
         })
     }
 
@@ -147,9 +128,6 @@ impl Network {
     /// Returns a client of OM's group 0 that knows the addresses of peers and follows the leader
     /// that they name.
     pub(crate) fn om(&self, local: Option<Arc<dyn OmService>>) -> Arc<OmClient> {
-        if let (None, Some(local)) = (&self.stubs, &local) {
-            return OmClient::sole(local.clone());
-        }
         let addresses = self.addresses(local.is_some());
         let connect = self.om_connector(OmGroupId::FIRST, local);
         let peers = addresses.map(|address| (address.clone(), connect(&address, Routing::Direct)));
@@ -158,27 +136,16 @@ impl Network {
 
     /// Returns a function that connects to an SCM, which may be the one in this process.
     fn scm_connector(&self, local: Option<Arc<dyn ScmService>>) -> Connector<dyn ScmService> {
-        let (own, stubs) = (self.advertised.clone(), self.stubs.clone());
-        Box::new(move |peer, routing| match (&local, &stubs, routing) {
-            (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
-            (_, Some(stubs), Routing::Direct) => {
-                Arc::new(ScmStub::new(stubs.clone(), peer.clone()))
-            }
-            (_, Some(stubs), Routing::Through) => {
-                Arc::new(ScmStub::through(stubs.clone(), peer.clone()))
-            }
-            (Some(local), None, _) => local.clone(),
-            (None, None, _) => {
-                unreachable!("a process without SCM has other nodes, and stubs for them")
-            }
+        let (own, stubs) = (self.own.clone(), self.stubs.clone());
+        Box::new(move |peer, routing| match (&local, routing) {
+            (Some(local), _) if own == *peer => local.clone(),
+            (_, Routing::Direct) => Arc::new(ScmStub::new(stubs.clone(), peer.clone())),
+            (_, Routing::Through) => Arc::new(ScmStub::through(stubs.clone(), peer.clone())),
         })
     }
 
     /// Returns a client of SCM, which works like that of OM.
     pub(crate) fn scm(&self, local: Option<Arc<dyn ScmService>>) -> Arc<ScmClient> {
-        if let (None, Some(local)) = (&self.stubs, &local) {
-            return ScmClient::sole(local.clone());
-        }
         let addresses = self.addresses(local.is_some());
         let connect = self.scm_connector(local);
         let peers = addresses.map(|address| (address.clone(), connect(&address, Routing::Direct)));
@@ -187,7 +154,7 @@ impl Network {
 
     /// Returns clients of the datanodes on other nodes.
     pub(crate) fn datanodes(&self) -> Datanodes {
-        let Some(stubs) = self.stubs.clone() else { return Datanodes::local_only() };
+        let stubs = self.stubs.clone();
         Datanodes::new(Box::new(move |datanode: &DatanodeAddress| {
             let stub = DatanodeStub::connect(stubs.clone(), datanode)?;
             Ok(Arc::new(stub) as Arc<dyn DatanodeService>)

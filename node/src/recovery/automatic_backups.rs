@@ -135,11 +135,9 @@ impl AutomaticBackups {
         let Some(backup) = disk.backup(group) else { return Ok(()) };
 
         // A sole voter needs room for the state that it rebuilds.
-        let kept_bytes = if disk.is_only() && self.replicas.of(group).all().len() == 1 {
-            verdict.state_bytes
-        } else {
-            0
-        };
+        let replicas = Vec::from_iter(self.replicas.of(group).all().into_values());
+        let is_here = matches!(&replicas[..], [sole] if Arc::ptr_eq(&sole.disk, disk));
+        let kept_bytes = if is_here && self.is_for_rebuild(disk) { verdict.state_bytes } else { 0 };
         if backup.room_bytes.lock().replace((verdict.state_bytes, kept_bytes)).is_none() {
             backup.wakeup.notify_one();
         }

@@ -280,7 +280,7 @@ impl Replicas {
         match group {
             Group::Om(group) => {
                 let first_group = (!group.is_first()).then(|| self.node.links.om.first().clone());
-                let shared_clock = (!at.disk.is_only()).then(|| self.clock.clone());
+                let shared_clock = Some(self.clock.clone());
                 let config = role_config::om_config(config, &self.node.identity, cluster, &at.dir)?;
                 let mut config =
                     OmConfig { group, first_group, replica, workers, shared_clock, ..config };

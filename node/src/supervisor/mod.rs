@@ -10,7 +10,7 @@ pub(crate) mod alerts;
 mod load;
 pub(crate) mod quorum_check;
 mod ready;
-mod record;
+pub(crate) mod record;
 mod returns;
 pub(crate) mod root_key;
 pub(crate) mod service;
@@ -30,7 +30,6 @@ use tokio::time::timeout;
 use wire::domain::DiskSetStatus;
 use wire::recovery::Stamp;
 
-use self::record::RecordKeeper;
 use crate::cluster::peers::NodeSurveys;
 use crate::config::{Config, Group};
 use crate::context::{Links, NodeContext};
@@ -158,11 +157,6 @@ impl Supervisor {
         unused.for_each(|(path, _)| node.spawn(self.clone().await_disk(path)));
 
         self.voters.start_keepers();
-        if node.identity.record().is_some() {
-            let keeper =
-                RecordKeeper { identity: node.identity.clone(), saved: Default::default() };
-            node.start_worker(node, keeper);
-        }
         if note::keeps_data(&node.config) {
             node.start_worker(&self.guard, StampKeeper);
         }

@@ -19,10 +19,16 @@ use crate::voters::RECORD_WORKER;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The worker that writes the record when it has changed, or when a disk was added.
-pub(super) struct RecordKeeper {
-    pub(super) identity: Arc<NodeIdentity>,
+pub(crate) struct RecordKeeper {
+    identity: Arc<NodeIdentity>,
     /// The revision that was last written, and the disks that have it.
-    pub(super) saved: (u64, Vec<Uuid>),
+    saved: (u64, Vec<Uuid>),
+}
+
+impl RecordKeeper {
+    pub(crate) fn new(identity: Arc<NodeIdentity>) -> Self {
+        Self { identity, saved: Default::default() }
+    }
 }
 
 impl Worker for RecordKeeper {

@@ -250,11 +250,12 @@ def test_a_lost_voter_is_replaced_through_a_snapshot(start_cluster):
     others = [node for node in cluster.of_role("om") if node is not lost]
     datanode = wipe(cluster, lost)
     bodies |= store(s3, "meanwhile", 3, 3 << 20)
-    wait_until("the new leader to truncate its log", is_log_truncated, DEADLINE_S)
 
     # These are the steps of the manual.
     wait_until_dead(cluster, datanode)
     admin(cluster, "datanode", "forget", lost.name)
+    # The new leader may have kept its whole log for the lost voter until now.
+    wait_until("the new leader to truncate its log", is_log_truncated, DEADLINE_S)
     [replacement] = cluster.join(1, VOTER)
     cluster.wait_for_voters([*others, replacement])
     assert "a snapshot is installed" in replacement.log()

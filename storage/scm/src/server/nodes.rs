@@ -2,7 +2,7 @@
 
 use consensus::Priority;
 use wire::node::{NodeInfo, RegisterNode, RemoveNode};
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 use wire::upgrade::FeatureLevel;
 
 use super::Scm;
@@ -27,8 +27,9 @@ impl Scm {
     }
 
     async fn change_node(&self, command: Command) -> Result<(), Failure> {
+        // The upgrade may be waiting for this node. Its first report after that creates the record.
         if self.group.status().level < FeatureLevel::V0_5 {
-            return Err(Failure::new(Status::Retry, "the metadata is not upgraded yet"));
+            return Ok(());
         }
         self.propose(command, Priority::Freeing).await.map(drop)
     }

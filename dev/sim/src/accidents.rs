@@ -318,9 +318,16 @@ pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, group: OmGroupId, count: usiz
         if keys.put(run).await {
             run.violation("empty nodes have begun anew".to_owned());
         }
-        cluster.stop(nodes[2]).await;
-        recover(run, nodes[2]).await;
-        start(run, nodes[2]).await;
+
+        // Without group 0, empty nodes cannot join. A datanode has the keys and finds a backup.
+        let has_keys = count < 3 || !group.is_first();
+        let survivor = if has_keys { nodes[2] } else { cluster.shape.plain_datanodes()[0] };
+        cluster.stop(survivor).await;
+        if !has_keys {
+            cluster.promote(survivor);
+        }
+        recover(run, survivor).await;
+        start(run, survivor).await;
     }
     keys.wait_for_write(run).await;
     let before = if count > 1 { struck - LOSS_MAX } else { Instant::now() };
@@ -390,8 +397,7 @@ pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups
     }
     keys.write(run, Duration::from_secs(15)).await;
 
-    // The voters of group 0 are on data disks, so no other disk keeps a backup of it.
-    let before = if has_backups && !group.is_first() { Instant::now() - LOSS_MAX } else { imaged };
+    let before = if has_backups { Instant::now() - LOSS_MAX } else { imaged };
     let stopped = if has_backups { nodes.clone() } else { cluster.nodes() };
     stopped.iter().for_each(|node| cluster.end(*node, CrashKind::PowerLost));
     mount(run, &old);

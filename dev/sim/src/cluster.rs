@@ -97,6 +97,8 @@ pub(crate) struct Cluster {
     processes: RefCell<BTreeMap<NodeIndex, Rc<Process>>>,
     /// The machines that stay switched off until they are released.
     held: RefCell<BTreeSet<NodeIndex>>,
+    /// The machines on which the operator has added the roles OM and SCM.
+    promoted: RefCell<BTreeSet<NodeIndex>>,
     joins: JoinState,
     /// The cluster's id and root's credentials, once a node has started.
     identity: OnceCell<(ClusterId, Credentials)>,
@@ -128,6 +130,7 @@ impl Cluster {
             trace,
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
+            promoted: RefCell::default(),
             joins: JoinState::default(),
             identity: OnceCell::new(),
         })
@@ -140,7 +143,7 @@ impl Cluster {
 
     /// Returns the machines that can have voters of SCM and OM group 0.
     pub(crate) fn metas(&self) -> Vec<NodeIndex> {
-        self.shape.with_role(Role::Om)
+        self.shape.with_role(Role::Om).into_iter().chain(self.promoted.borrow().clone()).collect()
     }
 
     /// Returns the machines with a gateway.
@@ -261,6 +264,11 @@ impl Cluster {
             self.disks.replace(disk);
             self.registry().remove_disk(disk);
         }
+    }
+
+    /// Adds the roles OM and SCM to the settings of a datanode.
+    pub(crate) fn promote(&self, node: NodeIndex) {
+        self.promoted.borrow_mut().insert(node);
     }
 
     /// Starts a node, unless it runs or is held.
@@ -437,7 +445,8 @@ impl Cluster {
 
         // Its roles, disks and ports.
         config.node.name = name_of_node(node);
-        config.node.roles = shape.roles.to_vec();
+        let is_promoted = self.promoted.borrow().contains(&node);
+        config.node.roles = if is_promoted { &Role::ALL } else { shape.roles }.to_vec();
         let mut dirs: Vec<_> = self.shape.disks_of(node).into_iter().map(DiskSlot::path).collect();
         config.metadata_dirs = dirs.split_off(shape.disks as usize);
         config.data_dir = config.metadata_dirs.first().unwrap_or(&dirs[0]).clone();

@@ -88,7 +88,7 @@ pub(crate) enum Scenario {
     RolledBack,
     /// The power fails during a recovery.
     RecoveryCrashes,
-    /// One or two of three meta nodes lose their disks.
+    /// One, two or all of three meta nodes lose their disks.
     MetaNodesLost,
     /// The founder of a cluster loses its replicas, but keeps its keys and its data.
     FounderMetadataLost,
@@ -119,8 +119,8 @@ impl Scenario {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost | Self::GroupVotersReturn => 2,
             Self::GroupRolledBack => 4,
-            Self::GroupNodesLost => 5,
-            Self::MetaNodesLost => 2,
+            Self::GroupNodesLost => 6,
+            Self::MetaNodesLost => 3,
             Self::SlowDisk => 9,
             Self::DiskReturns => 15,
             Self::Pause | Self::CodedPause => slowness::PAUSES,
@@ -265,8 +265,6 @@ impl Scenario {
                 Self::RolledBack => accidents::roll_back(run, subset, variant == 1).await,
                 Self::RecoveryCrashes => accidents::recovery_crashes(run).await,
                 Self::MetaNodesLost | Self::GroupNodesLost => {
-                    // The nodes of group 0 have data too, so it is promised to survive only two.
-                    let group = if variant == 2 { OmGroupId(1) } else { group };
                     let accident = accidents::lose_meta_nodes(run, group, variant as usize + 1);
                     accidents::beside(run, group, accident).await;
                 }

@@ -1,8 +1,14 @@
 //! What a leader knows about automatic backups: which disks should keep one, and what they need.
 //!
-//! Backups add only what the voters lack. Voters and backups together lie on one disk more than the
-//! data may lose, and at least one of them lies on a data disk. A replica without peers also gets
-//! one on its own node, from which it rebuilds a damaged state.
+//! Objects are useless without their metadata, so the metadata must outlive them. The voters often
+//! ensure that, and backups are added only where they do not:
+//!
+//! * Voters and backups together occupy one more disk than the data may lose.
+//! * At least one of them is on a data disk.
+//! * If the cluster has more nodes than voters, one backup is on a node without a voter. Otherwise
+//!   losing the three voter nodes of a large cluster would lose every object, although most of the
+//!   data is intact.
+//! * A replica without peers has one on its own node, from which it rebuilds a corrupt state.
 //!
 //! Nothing here is stored, because nodes repeat their offers every few seconds.
 //!
@@ -185,11 +191,17 @@ fn choose<'a>(
 ) -> Vec<(&'a str, &'a DiskOffer)> {
     let mut chosen: Vec<_> =
         all.iter().copied().filter(|(_, disk)| is_alone && disk.is_for_rebuild).collect();
+    let has_voter = |node: &str| all.iter().any(|(other, disk)| *other == node && disk.has_replica);
+    // Nodes are counted because one whose voter is still opening reports no replica.
+    let has_spare_node = BTreeSet::from_iter(all.iter().map(|(node, _)| node)).len() > voters;
+
     loop {
         let is_chosen = |disk: &DiskOffer| chosen.iter().any(|(_, it)| std::ptr::eq(*it, disk));
         let has_copy = |disk: &DiskOffer| disk.has_replica || is_chosen(disk);
         let count = voters + chosen.iter().filter(|(_, disk)| !disk.has_replica).count();
-        if count >= copies && all.iter().any(|(_, disk)| disk.has_data && has_copy(disk)) {
+        let has_enough =
+            count >= copies && all.iter().any(|(_, disk)| disk.has_data && has_copy(disk));
+        if has_enough && (!has_spare_node || chosen.iter().any(|(node, _)| !has_voter(node))) {
             return chosen;
         }
 
@@ -202,7 +214,8 @@ fn choose<'a>(
             (state.is_some_and(|state| !is_working(state)), state.is_none(), on_node.count())
         };
         let free = all.iter().copied().filter(|(_, disk)| disk.has_data && !has_copy(disk));
-        let Some(next) = free.min_by_key(rank) else { return chosen };
+        let useful = free.filter(|(node, _)| !has_enough || !has_voter(node));
+        let Some(next) = useful.min_by_key(rank) else { return chosen };
         chosen.push(next);
     }
 }
@@ -300,6 +313,10 @@ mod tests {
             ("vvvddkd", 3, &["0.5"]),
             ("vvvfddd", 3, &["0.4"]),
             ("v v v d d d", 3, &["3.0"]),
+            ("bd bd bd", 3, &[]),
+            ("bd bd bd dd d", 3, &["3.0"]),
+            ("b b b d k", 3, &["4.0"]),
+            ("vk vd vd d", 3, &["0.1", "3.0"]),
             ("bd b b dd", 5, &["3.0", "0.1"]),
             ("v dd d", 3, &["0.0", "1.0", "2.0"]),
         ] {

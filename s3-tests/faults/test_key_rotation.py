@@ -9,6 +9,7 @@ import shutil
 import socket
 import ssl
 import threading
+import time
 
 import pytest
 
@@ -303,7 +304,7 @@ def test_a_node_is_killed_at_each_step(hosts, victim):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way_back", ["token", "peers", "copy"])
+@pytest.mark.parametrize("way_back", ["token", "moved", "peers", "copy"])
 def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way_back):
     first, second, away = nodes = hosts[:3]
     if way_back != "peers":
@@ -331,6 +332,9 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
         away.launch(away.line).sees("cat log", "new join token")
         assert "2 of 3 live" in first("ferrozone status")
         away.line += f" --join {first.token()}"
+    elif way_back == "moved":
+        away.ip = hosts[3].ip
+        away.line = f"ferrozone server data --advertise {away.ip} --join {first.token()}"
     elif way_back == "copy":
         second.kill()
         shutil.copy(first.home / "data/cluster.json", away.home / "data")
@@ -347,12 +351,17 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
         secrets.check(away)
 
 
+def start_gateway(host, name, token):
+    roles = """FERROZONE_NODE__ROLES='["gateway", "admin"]'"""
+    host.line = f"{roles} FERROZONE_NODE__NAME={name} ferrozone server data --advertise {host.ip}"
+    host.start(f"--join {token}")
+
+
 @pytest.mark.slow
 def test_a_gateway_that_is_down_is_not_locked_out_unasked(hosts):
     first, gateway = hosts[:2]
     token = first.start().token()
-    gateway.line = f"""FERROZONE_NODE__ROLES='["gateway", "admin"]' {gateway.line}"""
-    gateway.start(f"--join {token}")
+    start_gateway(gateway, gateway.ip, token)
     gateway.processes[-1].terminate()
     gateway.processes[-1].wait(DEADLINE_S)
 
@@ -369,6 +378,50 @@ def test_a_gateway_that_is_down_is_not_locked_out_unasked(hosts):
     gateway.start(f"--join {first.token()}")
     assert gateway.ip in first(ROTATE)
     assert outcome(gateway.root().s3.list_buckets) == OK
+
+
+@pytest.mark.slow
+def test_gateways_with_the_same_name_or_address_are_told_apart(hosts):
+    first, old, new = hosts[:3]
+    token = first.start().token()
+    start_gateway(old, "gw1", token)
+    old.wipe()
+    start_gateway(new, "gw1", token)
+    start_gateway(old, "gw2", token)
+    dead, key = f"gw1 at {old.ip}:9002", first.file("cluster.json")
+    rotate = lambda word: first.run(f"{ROTATE} --without '{word}'")
+
+    assert f"{dead}: gw2 answers" in first.run(ROTATE).stderr
+    assert f"{dead}: gw2 answers" in rotate("gw2").stderr
+    for word in ("gw1", f"{old.ip}:9002"):
+        assert f"--without '{dead}'" in rotate(word).stderr
+    assert first.file("cluster.json") == key
+
+    assert f"Locked out: {dead}." in rotate(dead).stdout
+    assert have_one_key([first, old, new], key)
+
+    # The killed gateway still has a session at OM, but no longer a record.
+    assert dead not in first.sees(ROTATE, "gw1 at", "gw2 at")
+
+
+@pytest.mark.slow
+def test_a_cloned_gateway_does_not_take_the_record_of_its_original(hosts):
+    first, gateway, clone = hosts[:3]
+    start_gateway(gateway, "gw", first.start().token())
+    shutil.copytree(gateway.home / "data", clone.home / "data")
+    clone.line = gateway.line.replace(gateway.ip, clone.ip)
+    clone.start()
+    first.sees(ROTATE, f"gw at {gateway.ip}:", f"gw at {clone.ip}:")
+
+    # Each change of the record is an entry in SCM's log.
+    applied = lambda: json.loads(first("ferrozone admin get /api/v1/groups/scm"))["applied_index"]
+
+    def is_log_idle():
+        before = applied()
+        time.sleep(3)
+        return applied() == before
+
+    wait_until("an idle log", is_log_idle, 60)
 
 
 @pytest.mark.slow

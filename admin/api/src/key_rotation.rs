@@ -11,7 +11,8 @@ use crate::Endpoint;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RotateClusterKey {
-    /// The names or addresses of the nodes that do not get the new key. They need a new join token.
+    /// The nodes that do not get the new key, each as `NAME`, `ADDRESS` or `NAME at ADDRESS`. They need a
+    /// new join token.
     #[serde(default)]
     pub without: Vec<String>,
 }
@@ -27,7 +28,7 @@ impl Endpoint for RotateClusterKey {
 pub struct RotatedClusterKey {
     /// The names and addresses of the nodes that have the new key. A single server lists none.
     pub nodes: Vec<String>,
-    /// The nodes that were left out.
+    /// The names and addresses of the nodes that were left out.
     pub without: Vec<String>,
     /// The cluster's new fingerprint in hexadecimal. A single server has none.
     pub fingerprint: Option<String>,

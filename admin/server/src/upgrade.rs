@@ -29,7 +29,10 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> {
     let groups = context.om_groups().await?;
-    let expected = expected_nodes(context, &groups).await?;
+    let mut expected = nodes_with_state(context, &groups).await?;
+    for address in context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways {
+        expected.entry(address.clone()).or_insert_with(|| address.to_string());
+    }
     let (om_level, scm_level, silent) = levels(context).await?;
     let processes = context.scm(ListProcesses {}).await?;
 
@@ -108,17 +111,13 @@ async fn levels(context: &AdminContext) -> ApiResult<(FeatureLevel, FeatureLevel
     Ok((om_level, context.scm(GetFeatureLevel {}).await?, silent))
 }
 
-/// Returns the names of the nodes with a replica, a datanode or a gateway, by their addresses. What
-/// has no address is in the only process.
-pub(crate) async fn expected_nodes(
+/// Returns the names of the nodes with a replica or a datanode in service, by their addresses. A single
+/// server has none.
+pub(crate) async fn nodes_with_state(
     context: &AdminContext,
     groups: &[OmGroupInfo],
 ) -> ApiResult<BTreeMap<HostPort, String>> {
     let mut nodes = BTreeMap::new();
-    for address in context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways {
-        nodes.insert(address.clone(), address.to_string());
-    }
-
     for info in context.scm(ListDatanodes {}).await? {
         if let Some(address) = info.datanode.address
             && info.operational != OperationalInfo::Decommissioned

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::host::HostPort;
-use crate::ids::{DatanodeId, NodeId};
+use crate::ids::NodeId;
 
 /// Creates or updates the record of a node. It replaces any record with the same name and address,
 /// which is of an earlier installation on that machine.
@@ -41,6 +41,4 @@ pub struct NodeInfo {
     pub name: String,
     /// The address of its internal port.
     pub address: HostPort,
-    /// The datanodes at that address, in any state.
-    pub datanodes: Vec<DatanodeId>,
 }

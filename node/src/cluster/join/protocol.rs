@@ -73,6 +73,8 @@ pub(super) struct Application {
     pub(super) settings: BTreeMap<String, String>,
     /// The cluster of its disks, if it is a node that has missed a rotation of the key.
     pub(super) cluster: Option<ClusterId>,
+    /// Absent from versions that are too old to join, so that they can be told so.
+    #[serde(default)]
     pub(super) id: NodeId,
 }
 

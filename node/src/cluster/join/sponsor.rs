@@ -12,7 +12,7 @@ use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::join::TokenClaim;
-use wire::node::RegisterNode;
+use wire::node::{ListNodes, RegisterNode, RemoveNode};
 use wire::om::{ListJoinTokens, RootKey};
 use wire::operator::{GetGroup, ListDatanodes};
 use wire::upgrade::GetFeatureLevel;
@@ -81,7 +81,7 @@ impl Sponsor {
         application: &Application,
         cluster: ClusterIdentity,
     ) -> anyhow::Result<Decision> {
-        let Application { claim, name, address, nonce, program, .. } = application;
+        let Application { claim, id, name, address, nonce, program, .. } = application;
         let (now_ms, refuse) = (wire::clock::now_ms(), |why: String| Ok(Decision::Refused(why)));
         if let Some(claim) = claim {
             let advice = "make another with `ferrozone cluster token`";
@@ -113,8 +113,12 @@ impl Sponsor {
                 "{key} is {own} in the cluster: give all nodes the same settings"
             ));
         }
+
+        // A node that has missed a rotation may have moved, and could not tell SCM.
+        let records = call_scm(&*self.scm, ListNodes {}).await?;
+        let owns_name = records.iter().any(|it| it.id == *id && it.name == *name);
         let mut datanodes = call_scm(&*self.scm, ListDatanodes {}).await?;
-        datanodes.retain(|it| node_of(&it.node) == name);
+        datanodes.retain(|it| node_of(&it.node) == name && !owns_name);
         let mut addresses = datanodes.iter().filter_map(|it| it.datanode.address.as_ref());
         if let Some(other) = addresses.find(|other| *other != address) {
             return refuse(format!(
@@ -137,12 +141,16 @@ impl Sponsor {
         // A rotation that begins after the next check must find the record of this node.
         if !self.keys.identity().is_rotating() {
             let (name, address) = (name.clone(), address.clone());
-            call_scm(&*self.scm, RegisterNode { id: application.id, name, address }).await?;
+            call_scm(&*self.scm, RegisterNode { id: *id, name, address }).await?;
         }
 
         // The authority and root's secret may be newer than the key that has admitted the guest.
         let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
         if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {
+            // A new node has no key, so the rotation must not wait for it.
+            if application.cluster.is_none() {
+                call_scm(&*self.scm, RemoveNode { id: *id }).await?;
+            }
             let why = "the cluster key is being rotated. If that has stopped, run `ferrozone \
                        cluster rotate-key` again, and make another token";
             return Ok(Decision::Deferred(why.to_owned()));

@@ -446,7 +446,7 @@ impl Scm {
 
         // The next report tries again.
         if let Some(node) = node
-            && let Err(failure) = self.register_node(node).await
+            && let Err(failure) = self.refresh_node(leader, node).await
         {
             tracing::debug!(%failure, "the record of a node was not updated");
         }
@@ -608,10 +608,7 @@ impl Scm {
             Q::ListProcesses(_) => {
                 Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))
             }
-            Q::RegisterNode(request) => {
-                self.read().await?;
-                self.register_node(request).await.map(A::RegisterNode)
-            }
+            Q::RegisterNode(request) => self.register_node(request).await.map(A::RegisterNode),
             Q::RemoveNode(request) => self.remove_node(request).await.map(A::RemoveNode),
             Q::ListNodes(_) => self.list_nodes().await.map(A::ListNodes),
             Q::GetFeatureLevel(_) => {

@@ -1,29 +1,61 @@
 //! Handles the calls about the records of nodes ([`wire::node`]).
 
 use consensus::Priority;
+use wire::ids::NodeId;
 use wire::node::{NodeInfo, RegisterNode, RemoveNode};
 use wire::status::Failure;
 use wire::upgrade::FeatureLevel;
 
 use super::Scm;
+use super::leader::ScmLeader;
 use crate::command::Command;
 use crate::error::store_failure;
-use crate::schema::{NODE, NodeRow, datanodes, load, nodes};
+use crate::schema::{NODE, NodeRow, load, nodes};
 
 impl Scm {
-    /// Logs the record of a node, unless it is unchanged. The caller must have confirmed that this
-    /// replica leads.
+    /// Creates or updates the record of a node that is being admitted.
     pub(crate) async fn register_node(&self, request: RegisterNode) -> Result<(), Failure> {
-        let known: Option<NodeRow> =
-            load(&self.view()?, NODE, request.id.0.as_bytes()).map_err(store_failure)?;
-        if known.is_some_and(|row| row.name == request.name && row.address == request.address) {
+        self.read().await?;
+        if self.node_row(request.id)?.is_some_and(|row| describes(&row, &request)) {
             return Ok(());
         }
         self.change_node(Command::RegisterNode(request)).await
     }
 
-    pub(crate) async fn remove_node(&self, request: RemoveNode) -> Result<(), Failure> {
-        self.change_node(Command::RemoveNode(request.id)).await
+    /// Keeps the record of a node that has reported up to date. The caller must have confirmed that
+    /// this replica leads.
+    pub(crate) async fn refresh_node(
+        &self,
+        leader: &ScmLeader,
+        node: RegisterNode,
+    ) -> Result<(), Failure> {
+        // The record stays with a process that still reports. Otherwise a clone at another address
+        // and its original would rewrite it with each report.
+        let is_reporting = |row: &NodeRow| {
+            leader.worker_reports.lock().is_current(&row.name, &row.address, self.clock.steady_ns())
+        };
+        if self.node_row(node.id)?.is_some_and(|row| describes(&row, &node) || is_reporting(&row)) {
+            return Ok(());
+        }
+        self.change_node(Command::RegisterNode(node)).await
+    }
+
+    pub(crate) async fn remove_node(&self, RemoveNode { id }: RemoveNode) -> Result<(), Failure> {
+        self.read().await?;
+        if self.node_row(id)?.is_none() {
+            return Ok(());
+        }
+        self.change_node(Command::RemoveNode(id)).await
+    }
+
+    pub(crate) async fn list_nodes(&self) -> Result<Vec<NodeInfo>, Failure> {
+        let rows = nodes(&*self.read().await?).map_err(store_failure)?;
+        let describe = |(id, NodeRow { name, address })| NodeInfo { id, name, address };
+        Ok(rows.into_iter().map(describe).collect())
+    }
+
+    fn node_row(&self, id: NodeId) -> Result<Option<NodeRow>, Failure> {
+        load(&self.view()?, NODE, id.0.as_bytes()).map_err(store_failure)
     }
 
     async fn change_node(&self, command: Command) -> Result<(), Failure> {
@@ -33,16 +65,8 @@ impl Scm {
         }
         self.propose(command, Priority::Freeing).await.map(drop)
     }
+}
 
-    pub(crate) async fn list_nodes(&self) -> Result<Vec<NodeInfo>, Failure> {
-        let view = self.read().await?;
-        let all_datanodes = datanodes(&*view).map_err(store_failure)?;
-        let describe = |(id, NodeRow { name, address })| {
-            let own =
-                all_datanodes.iter().filter(|(_, row)| row.address.as_ref() == Some(&address));
-            let datanodes = own.map(|(id, _)| *id).collect();
-            NodeInfo { id, name, address, datanodes }
-        };
-        Ok(nodes(&*view).map_err(store_failure)?.into_iter().map(describe).collect())
-    }
+fn describes(row: &NodeRow, node: &RegisterNode) -> bool {
+    row.name == node.name && row.address == node.address
 }

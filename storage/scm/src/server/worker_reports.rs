@@ -37,6 +37,12 @@ struct ProcessReport {
     is_rotating_key: bool,
 }
 
+impl ProcessReport {
+    fn is_current(&self, now_ns: u64) -> bool {
+        age_ms(self.received_ns, now_ns) < REPORT_STALE_MS
+    }
+}
+
 impl WorkerReports {
     pub(crate) fn new(now_ns: u64) -> Self {
         Self { term_start_ns: now_ns, latest: BTreeMap::new() }
@@ -74,11 +80,15 @@ impl WorkerReports {
         reports.collect()
     }
 
+    /// Returns whether the process with this name and address has a current report.
+    pub(crate) fn is_current(&self, node: &str, address: &HostPort, now_ns: u64) -> bool {
+        let process = (node.to_owned(), Some(address.clone()));
+        self.latest.get(&process).is_some_and(|report| report.is_current(now_ns))
+    }
+
     /// Returns the processes whose reports are current.
     pub(crate) fn processes(&self, now_ns: u64) -> Vec<ProcessInfo> {
-        let is_current =
-            |report: &ProcessReport| age_ms(report.received_ns, now_ns) < REPORT_STALE_MS;
-        let current = self.latest.iter().filter(|(_, report)| is_current(report));
+        let current = self.latest.iter().filter(|(_, report)| report.is_current(now_ns));
         let processes = current.map(|((node, address), report)| ProcessInfo {
             node: node.clone(),
             address: address.clone(),

@@ -1,0 +1,208 @@
+//! Decides which nodes get the new key, and which are locked out.
+//!
+//! A node that misses a rotation cannot connect again, so the rotation must know every node, including
+//! those that are down. SCM's records list them. Neither a name nor an address identifies a node: a
+//! reinstalled gateway can have its predecessor's name, and a running node can have received the
+//! address of one that is down. So a node is the pair of both.
+//!
+//! Invariants:
+//! * A known node is locked out only if the operator has specified exactly that node.
+//! * A node that is reported as locked out does not get the key through another node's address.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use admin_api::{Reason, Service};
+use wire::group::MemberRole;
+use wire::host::HostPort;
+use wire::node::{ListNodes, NodeInfo, RemoveNode};
+use wire::om::OmGroupInfo;
+use wire::recovery::SurveyNode;
+use wire::upgrade::ListProcesses;
+
+use super::{call_all, stopped};
+use crate::api::AdminContext;
+use crate::error::{ApiError, ApiResult};
+use crate::{group, upgrade};
+
+/// A node that has the cluster key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Node {
+    /// `None` for a single server.
+    pub(super) address: Option<HostPort>,
+    name: String,
+}
+
+pub(super) type Nodes = BTreeSet<Node>;
+
+impl Node {
+    /// `name` may be that of a datanode or a voter, which ends with its disk.
+    fn new(name: &str, address: HostPort) -> Self {
+        let name = name.split_once(":/").map_or(name, |(node, _)| node);
+        Self { address: Some(address), name: name.to_owned() }
+    }
+
+    fn matches(&self, word: &str) -> bool {
+        word == self.name
+            || self.address.as_ref().is_some_and(|address| word == address.as_str())
+            || word == self.to_string()
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.address {
+            Some(address) => write!(f, "{} at {address}", self.name),
+            None => f.write_str(&self.name),
+        }
+    }
+}
+
+/// The nodes of one rotation.
+pub(super) struct Selection {
+    pub(super) included: Nodes,
+    pub(super) left_out: Nodes,
+    /// The records of the left-out nodes that hold neither data nor a voter.
+    obsolete: Vec<NodeInfo>,
+}
+
+impl Selection {
+    /// Lists the cluster's nodes, and leaves out those that `without` specifies.
+    pub(super) async fn fetch(context: &AdminContext, without: &[String]) -> ApiResult<Self> {
+        let Some(own) = context.token_issuer.get().map(|issuer| &issuer.address) else {
+            let included = Nodes::from([Node { address: None, name: "the server".to_owned() }]);
+            let left_out = resolve(&Nodes::new(), without)?;
+            return Ok(Self { included, left_out, obsolete: Vec::new() });
+        };
+
+        let (groups, mut records) = (context.om_groups().await?, context.scm(ListNodes {}).await?);
+        let with_state = upgrade::nodes_with_state(context, &groups).await?;
+        let with_state = Nodes::from_iter(with_state.into_iter().map(|it| Node::new(&it.1, it.0)));
+        let processes = context.scm(ListProcesses {}).await?.into_iter();
+        let running = processes.filter_map(|it| Some(Node::new(&it.node, it.address?)));
+
+        // A node that has been down since before the upgrade has no record yet.
+        let mut known = Nodes::from_iter(records.iter().map(node_of).chain(running));
+        for node in with_state.iter().cloned().chain([Node::new(own.as_str(), own.clone())]) {
+            if !known.iter().any(|it| it.name == node.name || it.address == node.address) {
+                known.insert(node);
+            }
+        }
+
+        let left_out = resolve(&known, without)?;
+        let included = &known - &left_out;
+        if !included.iter().any(|node| node.address.as_ref() == Some(own)) {
+            let message = "a node cannot leave itself out: run this on another one";
+            return Err(ApiError::BadRequest(message.to_owned()));
+        }
+        check_shared_addresses(context, &known, &included).await?;
+        if !left_out.is_empty() {
+            check_majorities(context, &groups, &included).await?;
+        }
+
+        let has_state = |record: &NodeInfo| with_state.iter().any(|it| it.name == record.name);
+        records.retain(|record| left_out.contains(&node_of(record)) && !has_state(record));
+        Ok(Self { included, left_out, obsolete: records })
+    }
+
+    /// Deletes the records of the locked-out nodes that hold nothing, so that later rotations do not
+    /// wait for them.
+    pub(super) async fn forget_obsolete(&self, context: &AdminContext) -> ApiResult<()> {
+        for record in &self.obsolete {
+            context.scm(RemoveNode { id: record.id }).await?;
+        }
+        Ok(())
+    }
+}
+
+fn node_of(record: &NodeInfo) -> Node {
+    Node::new(&record.name, record.address.clone())
+}
+
+/// Returns the nodes that the words of `--without` specify. Each must match exactly one.
+fn resolve(known: &Nodes, words: &[String]) -> ApiResult<Nodes> {
+    let find = |word: &String| match Vec::from_iter(known.iter().filter(|it| it.matches(word)))[..]
+    {
+        [] => Err(ApiError::NotFound(Reason::NoSuchNode, format!("node {word}"))),
+        [node] => Ok(node.clone()),
+        ref several => {
+            let options = several.iter().map(|node| format!("--without '{node}'"));
+            Err(ApiError::BadRequest(format!(
+                "{word} matches {} nodes, and nothing was changed. Specify {}",
+                several.len(),
+                Vec::from_iter(options).join(" or ")
+            )))
+        }
+    };
+    words.iter().map(find).collect()
+}
+
+/// Fails if several nodes are known at one address, and an included one is not the one that runs there.
+async fn check_shared_addresses(
+    context: &AdminContext,
+    known: &Nodes,
+    included: &Nodes,
+) -> ApiResult<()> {
+    let is_shared = |node: &&Node| known.iter().any(|it| it.address == node.address && it != *node);
+    let shared = Nodes::from_iter(included.iter().filter(is_shared).cloned());
+    let surveys = call_all(context, &shared, SurveyNode { caller: None }).await?;
+
+    match shared.iter().zip(surveys).find(|(node, survey)| node.name != survey.node) {
+        Some((node, survey)) => {
+            Err(stopped(&format!("{node}: {} answers at that address", survey.node)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Fails unless the included nodes have a majority of each group. Without a leader, the others could
+/// never be admitted again.
+async fn check_majorities(
+    context: &AdminContext,
+    groups: &[OmGroupInfo],
+    included: &Nodes,
+) -> ApiResult<()> {
+    let mut voters = Vec::new();
+    for (name, service) in [("om", Service::OM), ("scm", Service::Scm)] {
+        let members = group::info(context, service).await?.members.into_iter();
+        let members = members.filter(|info| info.role == MemberRole::Voter);
+        voters.push((name, Vec::from_iter(members.map(|info| info.member.address))));
+    }
+    let reported = groups.iter().filter(|group| !group.record.members.is_empty());
+    voters.extend(reported.map(|it| (it.id.name(), it.record.members.values().cloned().collect())));
+
+    let is_included =
+        |it: &&HostPort| included.iter().any(|node| node.address.as_ref() == Some(it));
+    for (group, addresses) in voters {
+        if 2 * addresses.iter().filter(is_included).count() <= addresses.len() {
+            let message = format!(
+                "{group} would lose its majority without these nodes, and nothing was changed. \
+                 Start them, or replace them first"
+            );
+            return Err(ApiError::Conflict(Reason::ToleranceLost, message));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_must_match_exactly_one_node() {
+        let nodes = [("a", "x:1"), ("a", "y:1"), ("b:/mnt/disk1", "y:1"), ("c", "z:1")];
+        let known = Nodes::from(nodes.map(|(name, at)| Node::new(name, at.parse().unwrap())));
+        let resolved = |word: &str| match resolve(&known, &[word.to_owned()]) {
+            Ok(nodes) => String::from_iter(nodes.iter().map(Node::to_string)),
+            Err(error) => error.to_string(),
+        };
+
+        assert_eq!(resolved("b"), "b at y:1");
+        assert_eq!(resolved("x:1"), "a at x:1");
+        assert_eq!(resolved("a at y:1"), "a at y:1");
+        assert!(resolved("a").contains("--without 'a at x:1' or --without 'a at y:1'"));
+        assert!(resolved("y:1").contains("--without 'a at y:1' or --without 'b at y:1'"));
+        assert!(resolved("d").contains("no node d"));
+    }
+}

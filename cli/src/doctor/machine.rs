@@ -86,11 +86,8 @@ pub(super) fn open_files(config: &Config) -> Finding {
 /// Checks that the data directories can be written, are on real disks with room, and how long a
 /// sync takes.
 pub(super) fn disks(config: &Config) -> Vec<Finding> {
-    let key_of = |dir| match config.metadata_dirs.contains(dir) {
-        true => "metadata_dirs",
-        false if config.has_one_directory() => "data_dir",
-        false => "disks",
-    };
+    let lists = [("metadata_dirs", &config.metadata_dirs), ("disks", &config.disks)];
+    let key_of = |dir| lists.iter().find(|it| it.1.contains(dir)).map_or("data_dir", |it| it.0);
     let stores_data = config.data_disk_count() > 0 || config.groups().next().is_some();
     let dirs = config.all_disks().filter(|_| stores_data).map(|dir| (key_of(dir), dir));
 
@@ -263,9 +260,7 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
     let check = |(about, certificate, key): (&str, &Option<PathBuf>, &Option<PathBuf>)| {
         let (certificate, key) = (certificate.clone()?, key.clone()?);
         let shown = certificate.display().to_string();
-        if let Err(error) =
-            Tls::open(TlsFiles { certificate: certificate.clone(), key, authority: None })
-        {
+        if let Err(error) = Tls::open(TlsFiles { certificate: certificate.clone(), key }) {
             let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
             return Some(Finding::problem(
                 about,

@@ -82,6 +82,6 @@ fn open_tls(
     let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else {
         return Ok(None);
     };
-    let tls = Tls::open(TlsFiles { certificate, key, authority: None }).context(SetupError)?;
+    let tls = Tls::open(TlsFiles { certificate, key }).context(SetupError)?;
     Ok(Some(tls))
 }

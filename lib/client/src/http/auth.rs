@@ -88,9 +88,7 @@ pub(crate) enum RpcAuthError {
     #[error("the call carries no valid proof of the cluster key")]
     Missing,
     /// It names another cluster.
-    #[error(
-        "the call belongs to another cluster: does the configuration name nodes of two clusters?"
-    )]
+    #[error("the caller belongs to another cluster")]
     OtherCluster,
     /// The caller's protocol is not supported here.
     #[error(

@@ -54,16 +54,13 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The only protocol offered. A client that also offers HTTP/2 then uses HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
 
-/// The paths of the certificates and the key, in PEM format.
+/// The paths of the certificate and the key of a public port, in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     /// This node's certificate, followed by the intermediate ones up to its authority.
     pub certificate: PathBuf,
     /// The private key of that certificate.
     pub key: PathBuf,
-    /// The authority that must have signed the certificates of peers. If None, clients need no
-    /// certificate, and this node cannot call others.
-    pub authority: Option<PathBuf>,
 }
 
 /// The certificates that a cluster has made for one of its nodes, all in PEM.
@@ -89,7 +86,7 @@ impl ClusterCertificates {
 
         let trusted = std::iter::once(&self.authority).chain(&self.other_authority);
         let authorities = (&path, trusted.map(read).collect::<Result<_, _>>()?);
-        configure((&path, chain), key, is_internal.then_some(authorities), true)
+        configure((&path, chain), key, is_internal.then_some(authorities))
     }
 }
 
@@ -329,20 +326,18 @@ fn late() -> io::Error {
     reason = "rustls reads the certificates from the real machine"
 )]
 fn stamps(files: &TlsFiles) -> FileStamps {
-    let paths = [Some(&files.certificate), Some(&files.key), files.authority.as_ref()];
     let stamp = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
         Some((metadata.ino(), metadata.modified().ok()?, metadata.len()))
     };
-    paths.into_iter().flatten().map(stamp).collect()
+    [&files.certificate, &files.key].map(stamp).into()
 }
 
 fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
     let certificates = certificates(&files.certificate)?;
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|source| TlsError::Unreadable { path: files.key.clone(), source })?;
-    let authorities = files.authority.as_ref().map(|path| Ok((path, self::certificates(path)?)));
-    configure((&files.certificate, certificates), key, authorities.transpose()?, false)
+    configure((&files.certificate, certificates), key, None)
 }
 
 /// Certificates, and where they are from.
@@ -352,7 +347,6 @@ fn configure(
     (path, certificates): NamedCertificates<'_>,
     key: PrivateKeyDer<'static>,
     authorities: Option<NamedCertificates<'_>>,
-    has_guests: bool,
 ) -> Result<TlsConfigs, TlsError> {
     let unusable = |source| TlsError::Unusable { path: path.clone(), source };
     let provider = Arc::new(crypto::ring::default_provider());
@@ -375,7 +369,7 @@ fn configure(
     let roots = Arc::new(roots);
 
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let verifier = if has_guests { verifier.allow_unauthenticated() } else { verifier }.build();
+    let verifier = verifier.allow_unauthenticated().build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
     let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13]);

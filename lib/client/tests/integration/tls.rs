@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
-use client::http::tls::{Tls, TlsFiles};
+use client::http::tls::{ClusterCertificates, Tls, TlsFiles};
 use client::http::{OmStub, Transport, TransportConfig, Verifier, om_router, serve};
 use client::service::{CallError, OmService, call_om};
 use rcgen::{
@@ -64,17 +64,26 @@ impl TestCa {
         }
     }
 
-    /// Returns the TLS settings of a node named `host`.
+    /// Returns the internal TLS settings of a node named `host`.
     fn node(&self, host: &str) -> (TempDir, Arc<Tls>) {
         let dir = TempDir::new().unwrap();
         self.sign(dir.path(), host, false);
-        let tls = Tls::open(files(dir.path(), Some(self.path()))).unwrap();
+        let tls = self.trusted_by(dir.path());
         (dir, tls)
+    }
+
+    /// Returns the internal TLS settings of a node that trusts this CA and has the certificate in `dir`.
+    fn trusted_by(&self, dir: &Path) -> Arc<Tls> {
+        let TlsFiles { certificate, key } = files(dir);
+        let [certificate, key, authority] =
+            [certificate, key, self.path()].map(|path| std::fs::read_to_string(path).unwrap());
+        let own = ClusterCertificates { certificate, key, authority, other_authority: None };
+        Tls::of_cluster(&own, true).unwrap()
     }
 }
 
-fn files(dir: &Path, authority: Option<PathBuf>) -> TlsFiles {
-    TlsFiles { certificate: dir.join("node.crt"), key: dir.join("node.key"), authority }
+fn files(dir: &Path) -> TlsFiles {
+    TlsFiles { certificate: dir.join("node.crt"), key: dir.join("node.key") }
 }
 
 #[derive(Default)]
@@ -135,13 +144,13 @@ async fn strangers_are_turned_away_on_both_sides() {
     let (_half, half) = (other.dir.path(), other.node("gw1").1);
     let expired = TempDir::new().unwrap();
     authority.sign(expired.path(), "localhost", true);
-    let expired = Tls::open(files(expired.path(), Some(authority.path()))).unwrap();
+    let expired = authority.trusted_by(expired.path());
 
     let (peer, om) = start(Some(server)).await;
     // This caller trusts the server, but the server does not trust it.
     let mixed = TempDir::new().unwrap();
     other.sign(mixed.path(), "gw1", false);
-    let mixed = Tls::open(files(mixed.path(), Some(authority.path()))).unwrap();
+    let mixed = authority.trusted_by(mixed.path());
     for (what, caller) in [
         ("another authority", half),
         ("an untrusted certificate", mixed),
@@ -207,7 +216,7 @@ async fn clients_need_a_certificate_between_hosts_only() {
     let (peer, _) = start(Some(mutual)).await;
     assert!(ask(&authority, &peer).await.is_err());
 
-    let public = Tls::open(files(dir.path(), None)).unwrap();
+    let public = Tls::open(files(dir.path())).unwrap();
     let (peer, _) = start(Some(public.clone())).await;
     // TLS lets the caller in, but the service then asks for the cluster key.
     assert_eq!(ask(&authority, &peer).await.unwrap(), "HTTP/1.1 401");
@@ -219,7 +228,7 @@ async fn replaced_files_count_and_broken_ones_do_not() {
     let (first, second) = (TestCa::new(), TestCa::new());
     let dir = TempDir::new().unwrap();
     first.sign(dir.path(), "localhost", false);
-    let tls = Tls::open(files(dir.path(), None)).unwrap();
+    let tls = Tls::open(files(dir.path())).unwrap();
     let (peer, _) = start(Some(tls.clone())).await;
     assert!(ask(&first, &peer).await.is_ok() && ask(&second, &peer).await.is_err());
     assert!(!tls.reload().unwrap(), "nothing has changed");
@@ -247,12 +256,10 @@ async fn replaced_files_count_and_broken_ones_do_not() {
 async fn files_that_make_no_sense_are_refused_by_name() {
     let authority = TestCa::new();
     let (dir, _) = authority.node("localhost");
-    let absent = files(&dir.path().join("absent"), None);
+    let absent = files(&dir.path().join("absent"));
     assert!(Tls::open(absent).unwrap_err().to_string().contains("node.crt"));
-    let swapped = TlsFiles { certificate: dir.path().join("node.key"), ..files(dir.path(), None) };
+    let swapped = TlsFiles { certificate: dir.path().join("node.key"), ..files(dir.path()) };
     assert!(Tls::open(swapped).unwrap_err().to_string().contains("no certificate"));
-    let no_authority = files(dir.path(), Some(dir.path().join("node.key")));
-    assert!(Tls::open(no_authority).is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -299,7 +299,12 @@ pub(crate) async fn recovery_crashes(run: &Rc<Run>) {
 }
 
 /// Destroys the disks of some of the three nodes of a group under load. They come back empty.
-pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, group: OmGroupId, count: usize) {
+/// Returns the lost disks.
+pub(crate) async fn lose_meta_nodes(
+    run: &Rc<Run>,
+    group: OmGroupId,
+    count: usize,
+) -> Vec<DiskSlot> {
     let (cluster, keys, nodes) = (&run.cluster, Keys::of(group), run.cluster.shape.om_nodes(group));
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
     // The backups on the datanodes begin some seconds after the cluster.
@@ -335,6 +340,7 @@ pub(crate) async fn lose_meta_nodes(run: &Rc<Run>, group: OmGroupId, count: usiz
     forget_lost_datanodes(run).await;
     confirm(run).await;
     keys.check(run, before, &lost).await;
+    lost
 }
 
 /// Deletes the replicas on the founder of a cluster. It must not found their groups again.
@@ -385,8 +391,12 @@ pub(crate) async fn voters_return(run: &Rc<Run>, group: OmGroupId) {
 }
 
 /// Sets all machines of an OM group back in time. Unless it `has_backups`, the recovery lacks the
-/// newest containers, buckets and keys.
-pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups: bool) {
+/// newest containers, buckets and keys. Returns the disks that went back.
+pub(crate) async fn roll_back_group(
+    run: &Rc<Run>,
+    group: OmGroupId,
+    has_backups: bool,
+) -> Vec<DiskSlot> {
     let (cluster, keys, nodes) = (&run.cluster, Keys::of(group), run.cluster.shape.om_nodes(group));
     let disks = nodes.iter().flat_map(|&node| [0, 1].map(|number| DiskSlot { node, number }));
     let (disks, mut old) = (Vec::from_iter(disks), Vec::new());
@@ -413,7 +423,8 @@ pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups
     sleep(Duration::from_secs(20)).await;
     run.reconnect();
     if keys.put(run).await {
-        return run.violation(format!("OM group {group} went back in time, and still serves"));
+        run.violation(format!("OM group {group} went back in time, and still serves"));
+        return disks;
     }
 
     join_all(nodes.iter().map(|node| cluster.stop(*node))).await;
@@ -422,20 +433,22 @@ pub(crate) async fn roll_back_group(run: &Rc<Run>, group: OmGroupId, has_backups
     keys.wait_for_write(run).await;
     confirm(run).await;
     keys.check(run, before, &disks).await;
+    disks
 }
 
-/// Lets clients write to one of two OM groups while the other has an accident. It must lose nothing.
-pub(crate) async fn beside(run: &Rc<Run>, struck: OmGroupId, accident: impl Future<Output = ()>) {
+/// Lets clients write to one of two OM groups while the other has an accident. It must lose nothing,
+/// except blocks that had all their replicas on the disks that the accident returns as lost.
+pub(crate) async fn beside(
+    run: &Rc<Run>,
+    struck: OmGroupId,
+    accident: impl Future<Output = Vec<DiskSlot>>,
+) {
     if !run.cluster.shape.has_om_groups() {
-        return accident.await;
+        return drop(accident.await);
     }
     let keys = Keys::of(OmGroupId(1 - struck.0));
-    tokio::join!(accident, keys.write(run, Duration::from_secs(30)));
+    let (lost, _) = tokio::join!(accident, keys.write(run, Duration::from_secs(30)));
     keys.wait_for_write(run).await;
-
-    // The nodes of group 0 are datanodes too, so their accident can cost all replicas of a block.
-    let shape = &run.cluster.shape;
-    let lost = Vec::from_iter(shape.om_nodes(struck).into_iter().flat_map(|it| shape.disks_of(it)));
     keys.check(run, Instant::now(), &lost).await;
 }
 

@@ -227,7 +227,7 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         FaultKind::AddNode => nodes::add_late_nodes(run),
         FaultKind::DrainNode => nodes::begin(run, datanode, nodes::drain, rng),
         FaultKind::LoseNode => nodes::begin(run, node, nodes::lose, rng),
-        FaultKind::RotateKey => nodes::begin(run, datanode, nodes::rotate_key, rng),
+        FaultKind::RotateKey => nodes::begin(run, node, nodes::rotate_key, rng),
         FaultKind::RevokedToken => nodes::try_revoked_token(run).await,
     }
 }

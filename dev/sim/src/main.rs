@@ -70,11 +70,16 @@ use clap::{ArgGroup, Parser, ValueEnum};
 
 use crate::batch::{in_parallel, run_seed, tally};
 use crate::coding_log::CodingCounts;
+use crate::faults::nodes::ProcedureCounts;
 use crate::plan::{Choices, Plan, name_of};
 use crate::scenarios::Scenario;
 
 /// What the summary of a run counts of erasure coding.
 const CODING_COUNTS: [&str; 3] = ["conversions", "rebuilds", "coded writes"];
+/// What it counts of the operator's procedures.
+const PROCEDURE_COUNTS: [&str; 3] = ["drains", "wipes", "key rotations"];
+/// So many ordinary seeds must complete each procedure at least once.
+const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
 
 /// Breaks simulated stores and checks what they answered.
 #[derive(Parser)]
@@ -178,18 +183,20 @@ fn run_one(seed: u64, args: &Args) -> Result<bool> {
         verdict.violations.iter().for_each(|violation| println!("violation: {violation}"));
     }
     let CodingCounts { conversions, rebuilds, coded_writes } = verdict.coding;
+    let ProcedureCounts { drains, wipes, rotations } = verdict.procedures;
     println!(
-        "seed {seed}: {}, {}, trace {:016x}, {}",
+        "seed {seed}: {}, {}, {}, trace {:016x}, {}",
         verdict.summary,
-        describe([conversions, rebuilds, coded_writes]),
+        describe(CODING_COUNTS, [conversions, rebuilds, coded_writes]),
+        describe(PROCEDURE_COUNTS, [drains, wipes, rotations]),
         verdict.digest,
         if has_passed { "passed" } else { "FAILED" },
     );
     Ok(has_passed)
 }
 
-fn describe(counts: [u64; 3]) -> String {
-    let parts = counts.iter().zip(CODING_COUNTS).map(|(count, name)| format!("{count} {name}"));
+fn describe(names: [&str; 3], counts: [u64; 3]) -> String {
+    let parts = counts.iter().zip(names).map(|(count, name)| format!("{count} {name}"));
     parts.collect::<Vec<_>>().join(", ")
 }
 
@@ -211,17 +218,21 @@ fn run_many(seeds: Range<u64>, args: &Args) -> Result<bool> {
         Ok(outcome)
     })?;
 
-    // Add up what the summaries say of erasure coding.
+    // Add up what the summaries have counted.
     let parts = || outcomes.iter().flat_map(|outcome| outcome.summary().split(", "));
     let count = |part: &str, name| part.strip_suffix(name)?.trim().parse::<u64>().ok();
-    let totals = CODING_COUNTS.map(|name| parts().filter_map(|part| count(part, name)).sum());
+    let total = |name| parts().filter_map(|part| count(part, name)).sum();
+    let (coding, procedures) = (CODING_COUNTS.map(total), PROCEDURE_COUNTS.map(total));
     let runs = seeds.len() as u64 * (1 + u64::from(args.twice));
     let per_minute = runs * 60_000_000_000 / (wire::clock::steady_ns() - begun_ns).max(1);
-    println!("in all: {}; {per_minute} runs a minute", describe(totals));
+    let totals = [describe(CODING_COUNTS, coding), describe(PROCEDURE_COUNTS, procedures)];
+    println!("in all: {}; {per_minute} runs a minute", totals.join(", "));
 
-    let has_gap = args.choices.coding && totals.contains(&0);
+    let is_ordinary = arguments.iter().all(|word| word.starts_with("--seconds"));
+    let has_gap = (args.choices.coding && coding.contains(&0))
+        || (is_ordinary && seeds.len() >= SEEDS_FOR_ALL_PROCEDURES && procedures.contains(&0));
     if has_gap {
-        println!("FAILED, because a part of erasure coding did not run in any seed");
+        println!("FAILED, because no seed has completed something that is counted above");
     }
     let failed = seeds.iter().zip(&outcomes).filter(|(_, outcome)| !outcome.has_passed);
     let failed: Vec<u64> = failed.map(|(seed, _)| *seed).collect();

@@ -21,6 +21,7 @@ use wire::ids::{BlockId, ContainerId};
 use crate::audit;
 use crate::cluster::Cluster;
 use crate::coding_log::CodingCounts;
+use crate::faults::nodes::ProcedureCounts;
 use crate::faults::{self, FaultSwarm};
 use crate::network::NetworkConditions;
 use crate::plan::Plan;
@@ -73,6 +74,7 @@ pub(crate) struct Run {
     pub(crate) has_long_bodies: Cell<bool>,
     /// Whether the operator is replacing a node or rotating the cluster key.
     pub(crate) has_procedure: Cell<bool>,
+    pub(crate) procedures: RefCell<ProcedureCounts>,
     pub(crate) has_added_late_nodes: Cell<bool>,
     /// How many of the keys that are written only once have been used.
     pub(crate) cold: Cell<usize>,
@@ -88,6 +90,7 @@ pub(crate) struct RunResult {
     /// What happened in it, in words and numbers.
     pub(crate) summary: String,
     pub(crate) coding: CodingCounts,
+    pub(crate) procedures: ProcedureCounts,
     pub(crate) digest: u64,
 }
 
@@ -224,6 +227,7 @@ fn begin(seed: u64, plan: Plan, is_verbose: bool) -> Rc<Run> {
         is_read_heavy: Cell::default(),
         has_long_bodies: Cell::default(),
         has_procedure: Cell::default(),
+        procedures: RefCell::default(),
         has_added_late_nodes: Cell::default(),
         cold: Cell::default(),
         unanswered: Cell::default(),
@@ -292,6 +296,7 @@ fn conclude(run: &Run) -> RunResult {
         tail: run.trace.tail(),
         summary,
         coding: run.cluster.log.coding.counts(),
+        procedures: run.procedures.take(),
         digest: run.trace.digest() ^ network_digest,
     }
 }

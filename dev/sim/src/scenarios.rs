@@ -9,6 +9,7 @@ use std::time::Duration;
 use admin_api::DecommissionDatanode;
 use checker::BUCKETS;
 use checker::{Condition, OpRequest, RequestOptions};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use node::config::Role;
 use platform::disk_time::DiskSpeed;
@@ -270,7 +271,8 @@ impl Scenario {
                 }
                 Self::FounderMetadataLost => accidents::lose_founder_metadata(run).await,
                 Self::VotersReturn | Self::GroupVotersReturn => {
-                    accidents::beside(run, group, accidents::voters_return(run, group)).await;
+                    let accident = accidents::voters_return(run, group).map(|()| Vec::new());
+                    accidents::beside(run, group, accident).await;
                 }
                 Self::GroupRolledBack => {
                     let accident = accidents::roll_back_group(run, group, variant == 0);

@@ -40,6 +40,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the operator waits for a node before restarting it.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The procedures that were completed in a run. Others are cancelled, or not begun because they would
+/// lose data.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ProcedureCounts {
+    pub(crate) drains: u64,
+    pub(crate) wipes: u64,
+    pub(crate) rotations: u64,
+}
+
 /// Lets the late nodes join, unless they have.
 pub(crate) fn add_late_nodes(run: &Run) {
     if !run.has_added_late_nodes.replace(true) {
@@ -81,6 +90,7 @@ pub(super) async fn drain(run: &Run, node: NodeIndex, _: &mut ChaCha8Rng) {
         if is_drained(run, node).await && survives(run, &cluster.shape.disks_of(node)).await {
             cluster.wipe(node);
             forget_lost_datanodes(run).await;
+            run.procedures.borrow_mut().drains += 1;
             return join_again(run, node).await;
         }
     }
@@ -117,6 +127,7 @@ pub(super) async fn lose(run: &Run, node: NodeIndex, rng: &mut ChaCha8Rng) {
     }
     join_again(run, node).await;
     forget_lost_datanodes(run).await;
+    run.procedures.borrow_mut().wipes += 1;
 }
 
 /// Has SCM forget the datanodes whose disks were replaced.
@@ -160,11 +171,17 @@ pub(super) async fn rotate_key(run: &Run, node: NodeIndex, rng: &mut ChaCha8Rng)
         cluster.discard_token(node);
     }
 
-    let without = Vec::from_iter(is_left_out.then(|| name_of_node(node)));
+    let mut without = Vec::from_iter(is_left_out.then(|| name_of_node(node)));
+    let mut is_repeated = false;
     while let Err(why) = cluster.admin(RotateClusterKey { without: without.clone() }).await {
         run.trace.line(format!("the key is not rotated yet: {why}"));
+        // If only the answer was lost, a node without data is forgotten already.
+        if std::mem::replace(&mut is_repeated, true) && why.to_string().contains("no node") {
+            without.clear();
+        }
         sleep(RETRY_INTERVAL).await;
     }
+    run.procedures.borrow_mut().rotations += 1;
     if is_left_out {
         join_again(run, node).await;
     }

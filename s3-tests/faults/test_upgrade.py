@@ -141,6 +141,23 @@ def test_a_node_of_a_cluster_from_files_is_rejected(tmp_path, words):
     assert files() == before
 
 
+@pytest.mark.parametrize("contacts", ["contacts.json", "data/contacts.json"])
+def test_a_datanode_of_a_cluster_from_files_is_rejected(tmp_path, contacts):
+    with tarfile.open(DIRECTORIES / "cluster-from-files.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    for name in ("om", "scm"):
+        shutil.rmtree(tmp_path / "data" / name)
+    endpoints = tmp_path / "data/endpoints.json"
+    moved = {"credentials_file": str(tmp_path / "credentials.json")}
+    endpoints.write_text(json.dumps(json.loads(endpoints.read_text()) | moved))
+    for name in ("node.key", contacts):
+        (tmp_path / name).touch()
+
+    command = [binary(), "server", "data"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 78 and "`ferrozone mirror`" in done.stderr, done.stderr
+
+
 @pytest.mark.parametrize("is_variable", [False, True])
 def test_a_removed_setting_is_rejected(tmp_path, is_variable):
     (tmp_path / "node.toml").write_text("" if is_variable else '[om]\nreplication = "three"\n')

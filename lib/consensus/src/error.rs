@@ -296,8 +296,8 @@ pub enum OpenError {
 }
 
 /// What to do about a store from before the baseline.
-const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) on the store once, wait until \
-    it is ready, and then start this version";
+const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) once on all nodes of the store, \
+    wait until it is ready, and then start this version";
 
 /// What to do about damaged rows in a state that is in use.
 pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone admin \

@@ -176,10 +176,12 @@ fn reject_cluster_from_files(path: &Path) -> anyhow::Result<()> {
     let mut incarnations =
         first.iter().filter_map(|dir| consensus::summary_of(&**dir)?.incarnation);
 
-    // All nodes of such a cluster kept these two files beside their credentials.
+    // Its nodes had `node.key` beside their credentials. They kept `contacts.json` there too, or with
+    // their data if that directory was read-only.
     let endpoints: Option<Endpoints> = read_json(&Endpoints::file(path)).unwrap_or_default();
     let has_files = endpoints.and_then(|it| it.credentials_file).is_some_and(|file| {
-        ["node.key", "contacts.json"].iter().all(|name| fs::exists(&file.with_file_name(name)))
+        let contacts = [file.with_file_name("contacts.json"), path.join("contacts.json")];
+        fs::exists(&file.with_file_name("node.key")) && contacts.iter().any(|it| fs::exists(it))
     });
     ensure!(
         incarnations.all(|it| it.is_nil()) && (!has_files || fs::exists(&path.join(NODE_NAME))),

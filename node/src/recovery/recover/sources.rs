@@ -155,7 +155,8 @@ pub(super) fn choose_group(
     }
     if group == Group::OM && config.groups().count() < 2 {
         bail!(
-            "a recovery needs a node with the roles om and scm. If all such nodes are lost, add these roles to node.roles on a datanode"
+            "a recovery needs a node with the roles om and scm. If all such nodes are lost, add \
+             both roles to node.roles on a datanode"
         );
     }
     match remote {

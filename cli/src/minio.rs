@@ -98,8 +98,7 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
 
     // In a container, the default directory would be lost with the container.
     let has_directory = has_directory || config.is_temporary;
-    if !has_directory && config.has_one_directory() && config.data_dir == Config::default().data_dir
-    {
+    if !has_directory && config.all_disks().eq(Config::default().all_disks()) {
         bail!("name the directory for the data, as in `minio server /data`");
     }
     Ok(())

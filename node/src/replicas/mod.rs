@@ -71,8 +71,7 @@ impl Replicas {
     pub(crate) async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
         let (voters, links) = (self.of(group), &self.node.links);
         let own = voters.info().await.ok();
-        if voters.peers.is_none() || own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id))
-        {
+        if own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id)) {
             return own;
         }
         timeout(CALL_TIMEOUT, leader_info(&links.om, &*links.scm, group)).await.ok()?

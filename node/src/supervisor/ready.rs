@@ -95,9 +95,7 @@ impl Supervisor {
     /// Waits until all working disks serve, and each group that counts on this node has a voter here
     /// with all that was committed when this was called.
     pub(crate) async fn wait_until_caught_up(&self) {
-        let Some(own) = &self.node.config.advertise else {
-            return;
-        };
+        let own = self.node.config.advertise.as_ref();
         let is_recovering = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
         while self.node.disks.working().iter().any(is_recovering)
             || self.node.links.om.refresh().await.is_err()
@@ -108,7 +106,7 @@ impl Supervisor {
         let is_listed = |group: &Group| {
             let known = self.node.links.om.known();
             let mut records = known.iter().filter(|it| Some(it.id) == group.added());
-            records.any(|it| it.record.members.values().any(|address| address == own))
+            records.any(|it| it.record.members.values().any(|address| Some(address) == own))
         };
         let added = Group::possible().filter(is_listed);
 
@@ -212,8 +210,8 @@ impl Supervisor {
 
 /// Returns whether a leader has no member at an address, or a voter there that has the entry `index`.
 /// A node that lost its disk has a silent member until a new one has taken its place.
-fn has_caught_up(leader: &GroupInfo, address: &HostPort, index: u64) -> bool {
-    let mut own = leader.members.iter().filter(|it| it.member.address == *address).peekable();
+fn has_caught_up(leader: &GroupInfo, address: Option<&HostPort>, index: u64) -> bool {
+    let mut own = leader.members.iter().filter(|it| Some(&it.member.address) == address).peekable();
     own.peek().is_none()
         || own.any(|it| {
             it.role == MemberRole::Voter

@@ -230,6 +230,28 @@ def test_alerts_outlive_the_leader_and_the_last_node_recovers(hosts):
 
 
 @pytest.mark.slow
+def test_the_metadata_outlives_all_nodes_with_a_voter(hosts):
+    *lost, spare = hosts[:4]
+    spare.start(f"--join {joined(*lost)}")
+    store_hello(spare)
+
+    def has_backup(group):
+        shown = json.loads(spare(f"ferrozone admin get /api/v1/groups/{group}"))
+        backups = shown["recovery"]["backups"]
+        return any(it["disk"] == spare.ip and it["is_current"] for it in backups)
+
+    wait_until("the backups", lambda: has_backup("om") and has_backup("scm"), 120, 0.5)
+    # A clean stop gives the backup the last entries.
+    spare.processes[-1].terminate()
+    spare.processes[-1].wait(120)
+    for node in lost:
+        node.wipe()
+
+    spare("ferrozone recover data --yes --open " + " ".join(f"--lost {it.ip}" for it in lost))
+    spare.start().sees("ferrozone ls s3://box/", " a")
+
+
+@pytest.mark.slow
 def test_an_old_root_password_does_not_come_back(hosts):
     first, second, third, fourth, laptop = hosts
     old, new = (

@@ -1,5 +1,6 @@
 """With `cluster.key_file` and `cluster.credentials_file`, no data disk of a node has a secret."""
 
+import os
 import shutil
 
 import pytest
@@ -94,6 +95,31 @@ def test_an_existing_node_moves_its_secrets(hosts):
     assert body_of(second.root("keys").s3, bucket, "k") == b"secret"
     second.kill()
     assert_no_disk_has(secrets_of(second), [second])
+
+
+def test_a_lost_credentials_file_does_not_replace_the_root_password(hosts):
+    node = hosts[0]
+    use_key_files(node)
+    bucket = put_encrypted(node.start())
+    node.kill()
+
+    file = node.home / "keys/credentials.json"
+    file.rename(node.home / "away.json")
+    assert "cluster.credentials_file is" in node(node.line, 78)
+    assert not file.exists()
+
+    (node.home / "away.json").rename(file)
+    assert body_of(node.start().root("keys").s3, bucket, "k") == b"secret"
+
+
+def test_a_read_only_key_directory_is_rejected(hosts):
+    if os.geteuid() != 0:
+        pytest.skip("mounting needs root")
+    node = hosts[0]
+    use_key_files(node)
+    line = f"unshare --mount sh -ec 'mount -t tmpfs -o ro none keys; {node.line}'"
+    assert "must be able to write to that directory" in node(line, 78)
+    assert not (node.home / "data").exists()
 
 
 @pytest.mark.slow

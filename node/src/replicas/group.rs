@@ -321,9 +321,9 @@ impl Voters {
         // In a cluster, a follower tells the caller which node leads.
         self.choose(kind == CallKind::AnyReplica || self.peers.is_some()).ok_or_else(|| {
             let name = self.group.name();
-            let message = match self.peers {
-                Some(_) => format!("no replica of {name} runs on this node"),
-                None => format!("{name} has no leader: most of its disks must work"),
+            let message = match self.is_empty() {
+                true => format!("this node has no replica of {name}"),
+                false => format!("{name} is starting on this node, or too few of its disks work"),
             };
             let leader = self.leader_hint.lock().clone();
             let status = if leader.is_some() { Status::NotLeader } else { Status::Retry };

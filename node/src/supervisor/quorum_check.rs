@@ -48,7 +48,7 @@ impl Worker for QuorumCheck {
             call_om(om, GetGroup {}).await.is_ok_and(|group| group.leader == Some(group.raft_id))
                 || call_om(om, GetFeatureLevel {}).await.is_ok()
         };
-        // In a cluster, the list of groups takes the place of these calls, unless it is late.
+        // The list of groups takes the place of these calls, unless it is late.
         if supervisor.voters.learn_om_groups().await
             || timeout(CHECK_TIMEOUT, check).await == Ok(true)
         {

@@ -40,11 +40,8 @@ impl VoterManager {
     }
 
     /// Asks group 0 for the groups, and starts a keeper for each one that concerns this node.
-    /// Returns whether its leader has answered. A single server does not ask.
+    /// Returns whether its leader has answered.
     pub(crate) async fn learn_om_groups(self: &Arc<Self>) -> bool {
-        if self.node.links.nodes.is_none() {
-            return false;
-        }
         let Some(groups) = self.refresh_om_groups().await else { return false };
 
         let name = &self.node.config.node.name;

@@ -197,6 +197,8 @@ pub struct DiskOffer {
     pub is_for_rebuild: bool,
     /// Its backup, if it keeps one.
     pub backup: Option<BackupStatus>,
+    /// The number of other OM groups with a replica or a backup on its node. It is 0 for SCM.
+    pub other_om_groups: u32,
 }
 
 /// The state of an automatic backup.

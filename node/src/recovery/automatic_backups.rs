@@ -55,7 +55,14 @@ impl AutomaticBackups {
             .into_iter()
             .filter(|_| self.node.has_started.load(Ordering::Relaxed));
         let replicas = self.replicas.of(group).all();
+        let others =
+            Group::possible().filter(|it| ![group, *it].contains(&Group::Scm) && *it != group);
+        let backed_up = Vec::from_iter(self.all().iter().map(|backup| backup.group));
+        let held = others.filter(|it| backed_up.contains(it) || !self.replicas.of(*it).is_empty());
+        let other_om_groups = held.count() as u32;
+
         let offer = |disk: Arc<Disk>| DiskOffer {
+            other_om_groups,
             name: disk.name(),
             has_data: !disk.is_for_metadata,
             has_replica: replicas.values().any(|it| it.disk.id == disk.id && it.is_running()),

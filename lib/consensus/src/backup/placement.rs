@@ -5,9 +5,8 @@
 //!
 //! * Voters and backups together occupy one more disk than the data may lose.
 //! * At least one of them is on a data disk.
-//! * If the cluster has more nodes than voters, one backup is on a node without a voter. Otherwise
-//!   losing the three voter nodes of a large cluster would lose every object, although most of the
-//!   data is intact.
+//! * If a node with data disks has no voter, one backup is on such a node. Otherwise losing the three
+//!   voter nodes of a large cluster would lose every object, although most of the data is intact.
 //! * A replica without peers has one on its own node, from which it rebuilds a corrupt state.
 //!
 //! Nothing here is stored, because nodes repeat their offers every few seconds.
@@ -99,8 +98,11 @@ impl BackupRegistry {
             .flat_map(|(node, (disks, _))| disks.iter().map(|disk| (node.as_str(), disk)))
             .collect();
         let voters = members.iter().filter(|info| info.role == MemberRole::Voter).count();
+        // A node whose replica is still opening does not report it.
+        let is_member = |node: &str| members.iter().any(|info| info.member.is_on(node));
+        let copies = LOSSES_MIN.max(parity as usize) + 1;
         let mut chosen = match caller.is_empty() || self.has_collected() {
-            true => choose(&all, LOSSES_MIN.max(parity as usize) + 1, voters, is_alone),
+            true => choose(&all, copies, voters, is_alone, is_member),
             false => {
                 let is_certain =
                     |it: &DiskOffer| it.backup.is_some() || (is_alone && it.is_for_rebuild);
@@ -188,12 +190,13 @@ fn choose<'a>(
     copies: usize,
     voters: usize,
     is_alone: bool,
+    is_member: impl Fn(&str) -> bool,
 ) -> Vec<(&'a str, &'a DiskOffer)> {
     let mut chosen: Vec<_> =
         all.iter().copied().filter(|(_, disk)| is_alone && disk.is_for_rebuild).collect();
-    let has_voter = |node: &str| all.iter().any(|(other, disk)| *other == node && disk.has_replica);
-    // Nodes are counted because one whose voter is still opening reports no replica.
-    let has_spare_node = BTreeSet::from_iter(all.iter().map(|(node, _)| node)).len() > voters;
+    let has_voter = |node: &str| {
+        is_member(node) || all.iter().any(|(other, disk)| *other == node && disk.has_replica)
+    };
 
     loop {
         let is_chosen = |disk: &DiskOffer| chosen.iter().any(|(_, it)| std::ptr::eq(*it, disk));
@@ -201,17 +204,19 @@ fn choose<'a>(
         let count = voters + chosen.iter().filter(|(_, disk)| !disk.has_replica).count();
         let has_enough =
             count >= copies && all.iter().any(|(_, disk)| disk.has_data && has_copy(disk));
-        if has_enough && (!has_spare_node || chosen.iter().any(|(node, _)| !has_voter(node))) {
+        if has_enough && chosen.iter().any(|(node, _)| !has_voter(node)) {
             return chosen;
         }
 
-        // A disk keeps the backup that it has. A new one goes to a node without a copy.
+        // A disk keeps the backup that it has. A new one goes to a node without a copy, and
+        // away from the other OM groups.
         let rank = |(node, disk): &(&str, &DiskOffer)| {
             let state = disk.backup.as_ref().map(|backup| backup.state);
             let is_working =
                 |state| matches!(state, ProtectionState::On | ProtectionState::Copying);
             let on_node = all.iter().filter(|(other, disk)| other == node && has_copy(disk));
-            (state.is_some_and(|state| !is_working(state)), state.is_none(), on_node.count())
+            let has_failed = state.is_some_and(|state| !is_working(state));
+            (has_failed, state.is_none(), on_node.count(), disk.other_om_groups)
         };
         let free = all.iter().copied().filter(|(_, disk)| disk.has_data && !has_copy(disk));
         let useful = free.filter(|(node, _)| !has_enough || !has_voter(node));
@@ -227,9 +232,10 @@ mod tests {
     use super::*;
 
     /// Returns the chosen disks. Each word is a node, and each letter a disk: `d` has data, `v` a
-    /// voter, `b` both, `k` keeps a backup already, and `f` is too full for one.
+    /// voter, `b` both, `k` keeps a backup already, `f` is too full for one, `o` has a backup of
+    /// another OM group, and `s` has a voter that is still starting.
     fn chosen(nodes: &str, copies: usize) -> Vec<String> {
-        let voters = nodes.matches(['v', 'b']).count();
+        let voters = nodes.matches(['v', 'b', 's']).count();
         let mut disks = Vec::new();
         for (number, node) in nodes.split(' ').enumerate() {
             for (at, kind) in node.chars().enumerate() {
@@ -243,13 +249,16 @@ mod tests {
                     has_data: kind != 'v',
                     has_replica: "vb".contains(kind),
                     is_for_rebuild: number == 0 && at + 1 == node.len(),
+                    other_om_groups: u32::from(kind == 'o'),
                     backup: state.map(|state| BackupStatus { state, ..BackupStatus::default() }),
                 };
                 disks.push((number.to_string(), offer));
             }
         }
         let all: Vec<_> = disks.iter().map(|(node, disk)| (node.as_str(), disk)).collect();
-        choose(&all, copies, voters, voters == 1).iter().map(|(_, it)| it.name.clone()).collect()
+        let is_starting = |node: &str| nodes.split(' ').nth(node.parse().unwrap()) == Some("s");
+        let chosen = choose(&all, copies, voters, voters == 1, is_starting);
+        chosen.iter().map(|(_, it)| it.name.clone()).collect()
     }
 
     #[test]
@@ -315,6 +324,9 @@ mod tests {
             ("v v v d d d", 3, &["3.0"]),
             ("bd bd bd", 3, &[]),
             ("bd bd bd dd d", 3, &["3.0"]),
+            ("bbb d d", 3, &["1.0"]),
+            ("b b s", 3, &[]),
+            ("b b b o d", 3, &["4.0"]),
             ("b b b d k", 3, &["4.0"]),
             ("vk vd vd d", 3, &["0.1", "3.0"]),
             ("bd b b dd", 5, &["3.0", "0.1"]),

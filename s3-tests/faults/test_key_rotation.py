@@ -411,7 +411,6 @@ def test_a_cloned_gateway_does_not_take_the_record_of_its_original(hosts):
     shutil.copytree(gateway.home / "data", clone.home / "data")
     clone.line = gateway.line.replace(gateway.ip, clone.ip)
     clone.start()
-    first.sees(ROTATE, f"gw at {gateway.ip}:", f"gw at {clone.ip}:")
 
     # Each change of the record is an entry in SCM's log.
     applied = lambda: json.loads(first("ferrozone admin get /api/v1/groups/scm"))["applied_index"]
@@ -422,6 +421,8 @@ def test_a_cloned_gateway_does_not_take_the_record_of_its_original(hosts):
         return applied() == before
 
     wait_until("an idle log", is_log_idle, 60)
+    rotated = first(ROTATE)
+    assert f"gw at {gateway.ip}:" in rotated and f"gw at {clone.ip}:" in rotated
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ use wire::host::HostPort;
 use wire::node::{ListNodes, NodeInfo, RemoveNode};
 use wire::om::OmGroupInfo;
 use wire::recovery::SurveyNode;
-use wire::upgrade::ListProcesses;
+use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses};
 
 use super::{call_all, stopped};
 use crate::api::AdminContext;
@@ -40,6 +40,12 @@ impl Node {
     fn new(name: &str, address: HostPort) -> Self {
         let name = name.split_once(":/").map_or(name, |(node, _)| node);
         Self { address: Some(address), name: name.to_owned() }
+    }
+
+    /// Returns whether a datanode or a voter is on this node. If the node has moved, that part can
+    /// still be listed under its old address.
+    fn owns(&self, part: &Self, known: &Nodes) -> bool {
+        part == self || (part.name == self.name && !known.contains(part))
     }
 
     fn matches(&self, word: &str) -> bool {
@@ -75,6 +81,9 @@ impl Selection {
             return Ok(Self { included, left_out, obsolete: Vec::new() });
         };
 
+        if context.scm(GetFeatureLevel {}).await? < FeatureLevel::V0_5 {
+            return Err(stopped("the nodes have no records until the metadata is upgraded"));
+        }
         let (groups, mut records) = (context.om_groups().await?, context.scm(ListNodes {}).await?);
         let with_state = upgrade::nodes_with_state(context, &groups).await?;
         let with_state = Nodes::from_iter(with_state.into_iter().map(|it| Node::new(&it.1, it.0)));
@@ -83,10 +92,10 @@ impl Selection {
 
         // A node that has been down since before the upgrade has no record yet.
         let mut known = Nodes::from_iter(records.iter().map(node_of).chain(running));
-        for node in with_state.iter().cloned().chain([Node::new(own.as_str(), own.clone())]) {
-            if !known.iter().any(|it| it.name == node.name || it.address == node.address) {
-                known.insert(node);
-            }
+        let unrecorded = with_state.iter().filter(|it| known.iter().all(|own| own.name != it.name));
+        known.extend(Vec::from_iter(unrecorded.cloned()));
+        if known.iter().all(|node| node.address.as_ref() != Some(own)) {
+            known.insert(Node::new(own.as_str(), own.clone()));
         }
 
         let left_out = resolve(&known, without)?;
@@ -97,11 +106,11 @@ impl Selection {
         }
         check_shared_addresses(context, &known, &included).await?;
         if !left_out.is_empty() {
-            check_majorities(context, &groups, &included).await?;
+            check_majorities(context, &groups, &known, &left_out).await?;
         }
 
-        let has_state = |record: &NodeInfo| with_state.iter().any(|it| it.name == record.name);
-        records.retain(|record| left_out.contains(&node_of(record)) && !has_state(record));
+        let has_state = |node: &Node| with_state.iter().any(|part| node.owns(part, &known));
+        records.retain(|it| left_out.contains(&node_of(it)) && !has_state(&node_of(it)));
         Ok(Self { included, left_out, obsolete: records })
     }
 
@@ -155,26 +164,28 @@ async fn check_shared_addresses(
     }
 }
 
-/// Fails unless the included nodes have a majority of each group. Without a leader, the others could
-/// never be admitted again.
+/// Fails if a group would have no majority without these nodes. Without a leader, they could never be
+/// admitted again.
 async fn check_majorities(
     context: &AdminContext,
     groups: &[OmGroupInfo],
-    included: &Nodes,
+    known: &Nodes,
+    left_out: &Nodes,
 ) -> ApiResult<()> {
-    let mut voters = Vec::new();
+    let mut voters: Vec<(&str, Vec<Node>)> = Vec::new();
     for (name, service) in [("om", Service::OM), ("scm", Service::Scm)] {
         let members = group::info(context, service).await?.members.into_iter();
-        let members = members.filter(|info| info.role == MemberRole::Voter);
-        voters.push((name, Vec::from_iter(members.map(|info| info.member.address))));
+        let members = members.filter(|info| info.role == MemberRole::Voter).map(|it| it.member);
+        voters.push((name, members.map(|it| Node::new(&it.node, it.address)).collect()));
     }
-    let reported = groups.iter().filter(|group| !group.record.members.is_empty());
-    voters.extend(reported.map(|it| (it.id.name(), it.record.members.values().cloned().collect())));
+    for group in groups.iter().filter(|group| !group.record.members.is_empty()) {
+        let members = group.record.members.iter().map(|(name, at)| Node::new(name, at.clone()));
+        voters.push((group.id.name(), members.collect()));
+    }
 
-    let is_included =
-        |it: &&HostPort| included.iter().any(|node| node.address.as_ref() == Some(it));
-    for (group, addresses) in voters {
-        if 2 * addresses.iter().filter(is_included).count() <= addresses.len() {
+    for (group, nodes) in voters {
+        let is_lost = |voter: &&Node| left_out.iter().any(|node| node.owns(voter, known));
+        if 2 * nodes.iter().filter(is_lost).count() >= nodes.len() {
             let message = format!(
                 "{group} would lose its majority without these nodes, and nothing was changed. \
                  Start them, or replace them first"

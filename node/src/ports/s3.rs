@@ -37,8 +37,33 @@ pub(crate) async fn open_gateway(
     readiness: &Readiness,
     shared: GatewayConfig,
 ) -> anyhow::Result<Arc<Gateway>> {
-    readiness.wait_for("a leader of the ozone manager");
-    let session = open_session(roles).await?;
+    // OM can lose its leader at any step. All steps can be repeated.
+    loop {
+        readiness.wait_for("a leader of the ozone manager");
+        match try_open(config, cluster, root, roles, readiness, shared.clone()).await {
+            Err(error) if is_transient(&error) => {
+                tracing::warn!(failure = format!("{error:#}"), "waiting for the ozone manager");
+                tokio::time::sleep(OM_RETRY_INTERVAL).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+fn is_transient(error: &anyhow::Error) -> bool {
+    let Some(CallError::Failed(failure)) = error.downcast_ref() else { return false };
+    matches!(failure.status, Status::Retry | Status::NotLeader | Status::Unknown)
+}
+
+async fn try_open(
+    config: &Config,
+    cluster: &ClusterKey,
+    root: &RootKeyKeeper,
+    roles: &Roles,
+    readiness: &Readiness,
+    shared: GatewayConfig,
+) -> anyhow::Result<Arc<Gateway>> {
+    let session = Session::open(roles.om.clone()).await.context("reach the ozone manager")?;
 
     readiness.wait_for("the upgrade of the metadata");
     Upgrade::new(config, roles.backups()).run().await;
@@ -101,25 +126,6 @@ fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
         region: if has_region { config.s3.region.clone() } else { String::new() },
         endpoint: config.console.s3_url.clone().unwrap_or_default(),
         deployment_id: cluster.id.0.to_string(),
-    }
-}
-
-/// Opens a session with OM. Retries until enough nodes for a majority are up.
-async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
-    loop {
-        match Session::open(roles.om.clone()).await {
-            Ok(session) => return Ok(session),
-            Err(CallError::Failed(failure))
-                if matches!(
-                    failure.status,
-                    Status::Retry | Status::NotLeader | Status::Unknown
-                ) =>
-            {
-                tracing::warn!(%failure, "waiting for the ozone manager");
-                tokio::time::sleep(OM_RETRY_INTERVAL).await;
-            }
-            Err(error) => return Err(error).context("reach the ozone manager"),
-        }
     }
 }
 

@@ -71,7 +71,8 @@ impl Replicas {
     pub(crate) async fn leader_info(&self, group: Group) -> Option<GroupInfo> {
         let (voters, links) = (self.of(group), &self.node.links);
         let own = voters.info().await.ok();
-        if own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id)) {
+        let leads = own.as_ref().is_some_and(|own| own.leader == Some(own.raft_id));
+        if leads || self.node.identity.is_alone() {
             return own;
         }
         timeout(CALL_TIMEOUT, leader_info(&links.om, &*links.scm, group)).await.ok()?

@@ -99,15 +99,19 @@ pub(crate) struct Cluster {
     held: RefCell<BTreeSet<NodeIndex>>,
     /// The machines on which the operator has added the roles OM and SCM.
     promoted: RefCell<BTreeSet<NodeIndex>>,
+    /// The nodes that have been ready on their present disks.
+    established: RefCell<BTreeSet<NodeIndex>>,
     joins: JoinState,
     /// The cluster's id and root's credentials, once a node has started.
     identity: OnceCell<(ClusterId, Credentials)>,
 }
 
-/// Returns whether a node says that a disk is full, gives errors, hangs or is missing.
-fn blames_disk(error: &anyhow::Error) -> bool {
+/// Returns whether a node says that a disk is full, gives errors, hangs or is missing. Only a new node
+/// may fail because it cannot write its first files.
+fn blames_disk(error: &anyhow::Error, is_new: bool) -> bool {
     let text = format!("{error:#}");
     DISK_TROUBLE.iter().any(|words| text.contains(words))
+        || (is_new && text.contains("no storage space"))
 }
 
 fn asks_for_recovery(error: &anyhow::Error) -> bool {
@@ -131,6 +135,7 @@ impl Cluster {
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
             promoted: RefCell::default(),
+            established: RefCell::default(),
             joins: JoinState::default(),
             identity: OnceCell::new(),
         })
@@ -259,6 +264,7 @@ impl Cluster {
     pub(crate) fn wipe(&self, node: NodeIndex) {
         self.hold(node);
         self.discard_token(node);
+        self.established.borrow_mut().remove(&node);
         self.trace.line(format!("node {node} has lost its disks"));
         for disk in self.shape.disks_of(node) {
             self.disks.replace(disk);
@@ -340,6 +346,7 @@ impl Cluster {
         }
 
         let mut kind = CrashKind::Killed;
+        let is_new = !self.established.borrow().contains(&node);
         match outcome {
             Ok(Ok(())) => return self.end(node, kind),
             Ok(Err(error)) if self.may_need_recovery.get() && asks_for_recovery(&error) => {
@@ -347,7 +354,7 @@ impl Cluster {
                 self.refusals.borrow_mut().insert(node);
                 return self.end(node, kind);
             }
-            Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error) => {
+            Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error, is_new) => {
                 self.trace.line(format!("node {node} has failed: {error:#}"));
             }
             Ok(Err(error)) if joining::may_be_repeated(&error) => {
@@ -390,6 +397,7 @@ impl Cluster {
             ready = node.ready() => {
                 ready?;
                 self.trace.line(format!("node {index} is ready"));
+                self.established.borrow_mut().insert(index);
                 process.key.replace(Some(key));
                 process.stop.notified().await;
             }

@@ -14,6 +14,8 @@ use wire::cluster_key::ClusterKey;
 use wire::domain::DiskSetStatus;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
+use wire::join::Fingerprint;
+use wire::key_rotation::NextKeys;
 use wire::om::{OmCall, OmGroupInfo, UserId};
 use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
@@ -22,7 +24,6 @@ use wire::upgrade::ProcessInfo;
 use crate::access::Gateways;
 use crate::backup::Backups;
 use crate::error::{ApiError, ApiResult};
-use crate::key_rotation::KeyIssuer;
 use crate::signature::{AdminVerifier, RootCredentials};
 
 /// Number of entries on a page if the call does not say.
@@ -33,6 +34,21 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a report waits for a further OM group. The rest of [`CALL_TIMEOUT`] is for its other
 /// calls.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The part of a key rotation that only a node can do.
+pub trait KeyIssuer: Send + Sync {
+    /// Returns the cluster's present fingerprint. A single server has none.
+    fn fingerprint(&self) -> Option<Fingerprint>;
+
+    /// Generates the keys of a rotation, or says why it cannot.
+    fn generate(&self, generation: u64) -> Result<NextKeys, String>;
+
+    /// Returns whether root has the same secret as at the last rotation.
+    fn is_root_exposed(&self) -> bool;
+
+    /// Returns whether the secret of `--peers` admits machines.
+    fn has_shared_secret(&self) -> bool;
+}
 
 /// The services that the admin API calls, and the check of its callers.
 pub struct AdminContext {

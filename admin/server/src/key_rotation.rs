@@ -16,8 +16,7 @@ use admin_api::{Problem, ProblemCode, RotateClusterKey, RotatedClusterKey};
 use client::service::call_node;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
-use wire::join::Fingerprint;
-use wire::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState, NextKeys};
+use wire::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState};
 use wire::recovery::NodeCall;
 use wire::status::{Failure, Status};
 use wire::upgrade::ProcessInfo;
@@ -48,21 +47,6 @@ const STILL_KNOWN: [&str; 4] = [
 ];
 const SHARED_SECRET: &str = "The secret of --peers, if the thief or a node that you distrust has it. \
      It admits machines, so change it on all other nodes, and then rotate again.";
-
-/// The part of a rotation that only a node can do.
-pub trait KeyIssuer: Send + Sync {
-    /// Returns the cluster's present fingerprint. A single server has none.
-    fn fingerprint(&self) -> Option<Fingerprint>;
-
-    /// Generates the keys of a rotation, or says why it cannot.
-    fn generate(&self, generation: u64) -> Result<NextKeys, String>;
-
-    /// Returns whether root has the same secret as at the last rotation.
-    fn is_root_exposed(&self) -> bool;
-
-    /// Returns whether the secret of `--peers` admits machines.
-    fn has_shared_secret(&self) -> bool;
-}
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(rotate)]

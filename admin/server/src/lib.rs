@@ -76,12 +76,11 @@ mod wording;
 mod workers;
 
 pub use access::{GatewayConnector, Gateways};
-pub use api::{AdminContext, TokenIssuer};
+pub use api::{AdminContext, KeyIssuer, TokenIssuer};
 pub use backup::{BackupStream, Backups};
 pub use dispatch::{SecureTransport, api_router};
 pub use error::ApiError;
 pub use health::{Readiness, router};
-pub use key_rotation::KeyIssuer;
 pub use metrics::{Metrics, MetricsError, MetricsSettings};
 pub use signature::RootCredentials;
 

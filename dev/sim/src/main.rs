@@ -70,8 +70,8 @@ use clap::{ArgGroup, Parser, ValueEnum};
 
 use crate::batch::{in_parallel, run_seed, tally};
 use crate::coding_log::CodingCounts;
-use crate::faults::nodes::ProcedureCounts;
 use crate::plan::{Choices, Plan, name_of};
+use crate::run::ProcedureCounts;
 use crate::scenarios::Scenario;
 
 /// What the summary of a run counts of erasure coding.

@@ -21,7 +21,6 @@ use wire::ids::{BlockId, ContainerId};
 use crate::audit;
 use crate::cluster::Cluster;
 use crate::coding_log::CodingCounts;
-use crate::faults::nodes::ProcedureCounts;
 use crate::faults::{self, FaultSwarm};
 use crate::network::NetworkConditions;
 use crate::plan::Plan;
@@ -80,6 +79,15 @@ pub(crate) struct Run {
     pub(crate) cold: Cell<usize>,
     pub(crate) unanswered: Cell<u64>,
     faults: Cell<u64>,
+}
+
+/// The operator's procedures that were completed in a run. Others are cancelled, or not begun because they would
+/// lose data.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ProcedureCounts {
+    pub(crate) drains: u64,
+    pub(crate) wipes: u64,
+    pub(crate) rotations: u64,
 }
 
 /// A run's verdict.

@@ -40,15 +40,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the operator waits for a node before restarting it.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The procedures that were completed in a run. Others are cancelled, or not begun because they would
-/// lose data.
-#[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct ProcedureCounts {
-    pub(crate) drains: u64,
-    pub(crate) wipes: u64,
-    pub(crate) rotations: u64,
-}
-
 /// Lets the late nodes join, unless they have.
 pub(crate) fn add_late_nodes(run: &Run) {
     if !run.has_added_late_nodes.replace(true) {

@@ -5,10 +5,12 @@ neither can `fill` and `fill_more`.
 """
 
 import datetime
+import fcntl
 import json
 import os
 import pathlib
 import subprocess
+import tempfile
 import types
 
 import pytest
@@ -98,11 +100,13 @@ def check(store):
 
 class JoinedNodes:
     """Nodes that have joined one another. Their records name their addresses, so each store has its
-    own port.
+    own port, and tests of the same store take turns.
     """
 
     def __init__(self, directory, port, count):
         self.directory, self.port = directory, port
+        self.lock = pathlib.Path(tempfile.gettempdir(), f"ferrozone-port-{port}.lock").open("w")
+        fcntl.flock(self.lock, fcntl.LOCK_EX)
         self.hosts = [f"127.0.49.{number + 1}" for number in range(count)]
         self.endpoint, self.admin = (f"http://{self.hosts[0]}:{port + at}" for at in (0, 1))
         self.address, self.processes = (self.hosts[0], port), []
@@ -171,7 +175,9 @@ class JoinedNodes:
         for process in self.processes:
             process.wait()
 
-    end = kill
+    def end(self):
+        self.kill()
+        self.lock.close()
 
 
 @pytest.fixture

@@ -3,14 +3,17 @@
 import datetime
 import glob
 import json
+import os
 import urllib.error
 import urllib.request
 
 import botocore.auth
 import pytest
 
+from faults.test_baseline_stores import JoinedNodes, unpack
 from harness.admin import admin, problems
 from harness.clients import WAYS_TO_PUT, body_of, client_of, keys_of, put, refusal, set_versioning
+from harness.cluster import ALL_ROLES, GATEWAY, Cluster
 from harness.iam import OK, UNKNOWN_KEY, Caller, allow, outcome, trust
 from harness.waiting import wait_until
 
@@ -307,3 +310,34 @@ def test_tokens_and_keys_expire(make_server, clock):
     assert [caller.reads(bucket) for caller in callers] == [expired, UNKNOWN_KEY, expired]
     assert outcome(app.session) == (403, "InvalidClientTokenId")
     assert root.reads(bucket) == OK
+
+
+def test_a_cluster_outlives_its_first_ten_years(tmp_path, clock):
+    with Cluster(tmp_path / "cluster", roles=[ALL_ROLES] * 3) as cluster:
+        s3 = client_of(cluster)
+        s3.create_bucket(Bucket="box")
+        put(s3, "box", "early", b"early")
+        cluster.stop()
+
+        clock.set(11 * YEAR)
+        s3 = client_of(cluster.start())
+        put(s3, "box", "late", b"late")
+        [new] = cluster.join(1, GATEWAY)
+        assert [body_of(client_of(new), "box", it) for it in ("early", "late")] == [
+            b"early",
+            b"late",
+        ]
+
+
+def test_the_certificates_of_version_0_4_stop_no_cluster(tmp_path, clock):
+    store = unpack(JoinedNodes(tmp_path, 7920, 3), "0.4.0-joined-stopped")
+    store.environment |= {key: value for key, value in os.environ.items() if "FAKETIME" in key}
+    store.environment["LD_PRELOAD"] = os.environ["LD_PRELOAD"]
+    clock.set(20 * YEAR)
+    try:
+        store.start()
+        s3 = Caller(store).s3
+        put(s3, "kept", "late", b"late")
+        assert [body_of(s3, "kept", it) for it in ("plain", "late")] == [b"plain", b"late"]
+    finally:
+        store.end()

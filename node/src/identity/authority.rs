@@ -1,24 +1,21 @@
 //! The cluster's own certificate authority, and the certificates of its nodes.
 //!
 //! Every node proves itself by the cluster key with each call. Certificates make the connection
-//! private and tie it to the host. They are valid for ten years, because an expired one would stop
-//! the cluster.
+//! private and tie it to the host.
+//!
+//! They are valid at any time. An expired certificate would stop the cluster, and so would one that
+//! was signed while a clock was ahead. Expiry would not protect anything either, because every node
+//! has the CA key and can sign another. Key rotation is what revokes them.
 //!
 //! Not here: using the certificates (TLS in the crate `client`).
 
 use anyhow::Context;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use platform::machine::Machine;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use wire::clock;
 use wire::join::Fingerprint;
-
-/// How many years certificates are valid.
-const VALIDITY_YEARS: i16 = 10;
 
 /// A certificate authority with its key.
 pub(crate) struct CertificateAuthority {
@@ -30,7 +27,7 @@ impl CertificateAuthority {
     /// Generates the authority of a cluster.
     pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = generate_key().context("generate the CA key")?;
-        let params = authority_params(cluster)?;
+        let params = authority_params(cluster);
         let certificate =
             params.self_signed(&key).context("sign the authority's certificate")?.pem();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
@@ -40,7 +37,7 @@ impl CertificateAuthority {
     pub(crate) fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::from_pem(key).context("the authority's key is damaged")?;
         // An issuer needs only its name and key, and the name follows from the cluster's id.
-        Ok(Self { certificate, issuer: Issuer::new(authority_params(cluster)?, key) })
+        Ok(Self { certificate, issuer: Issuer::new(authority_params(cluster), key) })
     }
 
     /// Returns the authority's key in PEM.
@@ -58,7 +55,7 @@ impl CertificateAuthority {
     pub(crate) fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
         let key = generate_key().context("generate the node's key")?;
         let mut params = CertificateParams::new(hosts).context("names of the certificate")?;
-        set_validity(&mut params)?;
+        set_unlimited_validity(&mut params);
         params.distinguished_name.push(DnType::CommonName, name);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -93,26 +90,17 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::try_from([ED25519_PREFIX, &wire::random::array::<32>()].concat())
 }
 
-fn authority_params(cluster: &str) -> anyhow::Result<CertificateParams> {
+fn authority_params(cluster: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    set_validity(&mut params)?;
+    set_unlimited_validity(&mut params);
     params.distinguished_name.push(DnType::CommonName, format!("ferrozone cluster {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    Ok(params)
+    params
 }
 
-/// Makes a certificate valid for [`VALIDITY_YEARS`], starting yesterday because clocks differ.
-fn set_validity(params: &mut CertificateParams) -> anyhow::Result<()> {
-    const DAY_MS: u64 = 86_400_000;
-    let yesterday =
-        i64::try_from(clock::now_ms().saturating_sub(DAY_MS)).context("the clock is far off")?;
-    let day = Timestamp::from_millisecond(yesterday).context("the clock is far off")?;
-    let day = day.to_zoned(TimeZone::UTC).date();
-
-    // Not every year has a 29th of February.
-    let (month, of_month) = (day.month().unsigned_abs(), day.day().min(28).unsigned_abs());
-    params.not_before = date_time_ymd(i32::from(day.year()), month, of_month);
-    params.not_after = date_time_ymd(i32::from(day.year() + VALIDITY_YEARS), month, of_month);
-    Ok(())
+/// Sets the widest validity that TLS libraries accept: from the Unix epoch to the year 9999.
+fn set_unlimited_validity(params: &mut CertificateParams) {
+    params.not_before = date_time_ymd(1970, 1, 1);
+    params.not_after = date_time_ymd(9999, 12, 31);
 }

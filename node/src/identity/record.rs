@@ -34,7 +34,7 @@ pub(crate) struct NodeRecord {
     /// Rises with each change. The highest one on any disk counts.
     pub(crate) revision: u64,
     pub(crate) cluster: ClusterId,
-    /// Nil in a legacy record, until [`Self::ensure_id`].
+    /// Nil in a legacy record, until [`Self::upgrade`].
     #[serde(default)]
     pub(crate) id: NodeId,
     pub(crate) name: String,
@@ -87,13 +87,17 @@ impl NodeRecord {
         Ok(Self { is_founder: true, ..Self::new(cluster, authority, name, address)? })
     }
 
-    /// Gives a legacy record its id. It is derived from the record, so that a start that is
-    /// interrupted cannot leave different ids on the node's disks.
-    pub(crate) fn ensure_id(&mut self) {
-        if self.id.0.is_nil() {
-            self.id = NodeId::derive(&format!("{} {} {}", self.cluster, self.name, self.address));
-            self.revision += 1;
+    /// Gives a legacy record its id, and replaces its certificate, which expires after ten years.
+    ///
+    /// The CA keeps its certificate, and thus the cluster its fingerprint. That one expires too, but
+    /// nodes use it as a trust anchor, whose validity is not checked (RFC 5280, section 6.1.1).
+    pub(crate) fn upgrade(&mut self) -> anyhow::Result<()> {
+        if !self.id.0.is_nil() {
+            return Ok(());
         }
+        // The id is derived, so that an interrupted start cannot leave different ids on the disks.
+        self.id = NodeId::derive(&format!("{} {} {}", self.cluster, self.name, self.address));
+        self.move_to(self.address.clone())
     }
 
     /// Sets the address, and makes a certificate for it. The name stays.

@@ -86,7 +86,10 @@ impl ClusterCertificates {
 
         let trusted = std::iter::once(&self.authority).chain(&self.other_authority);
         let authorities = (&path, trusted.map(read).collect::<Result<_, _>>()?);
-        configure((&path, chain), key, is_internal.then_some(authorities))
+        let mut configs = configure((&path, chain), key, is_internal.then_some(authorities))?;
+        // The CA is a trust anchor, whose expiry does not matter.
+        configs.certificates.truncate(1);
+        Ok(configs)
     }
 }
 
@@ -144,7 +147,7 @@ pub struct Tls {
 struct TlsConfigs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
-    /// The chain, followed by the authorities.
+    /// The chain from the operator's files, or the node's own certificate.
     certificates: Vec<CertificateDer<'static>>,
 }
 
@@ -228,8 +231,8 @@ impl Tls {
         }
     }
 
-    /// Returns the certificates that are in use, including those of the authority. They differ from
-    /// the files while these are unusable.
+    /// Returns the certificates that are in use and must not expire. They differ from the files while
+    /// these are unusable.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.current.read().certificates.clone()
     }
@@ -385,7 +388,6 @@ fn configure(
         .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
     let client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
-    let certificates = [certificates, authorities].concat();
     Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)), certificates })
 }
 

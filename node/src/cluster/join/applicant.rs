@@ -235,12 +235,7 @@ impl Applicant<'_> {
     }
 
     async fn ask(&mut self, node: &HostPort) -> anyhow::Result<Decision> {
-        let (mut stream, own_ip) = match connect(node, self.pin.clone()).await {
-            Err(error) if error.to_string().contains("verification time") => {
-                bail!("the clock of this machine seems to be far off: {error}")
-            }
-            connected => connected?,
-        };
+        let (mut stream, own_ip) = connect(node, self.pin.clone()).await?;
         let port = match &mut self.port {
             Some(port) => port,
             none => {

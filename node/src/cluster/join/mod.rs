@@ -155,7 +155,7 @@ async fn decide(
     let foreign = |dir: &PathBuf| format!("{} {FOREIGN_STORE}", dir.display());
 
     if let Some(mut record) = found.record {
-        record.ensure_id();
+        record.upgrade()?;
 
         // A corrupt copy of the keys must not stop the start. The survey chooses among the copies.
         let keys = found.cluster.filter(|keys| keys.id == record.cluster);

@@ -54,6 +54,7 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterKey, dir: PathBuf) ->
         repair_bandwidth: config.scm.repair_bandwidth.0,
         repair_copies_max: config.scm.copies_max,
         coding_delay_ms: config.scm.coding_delay.as_ms(),
+        initial_nodes: config.scm.initial_nodes,
         ..ScmConfig::new(dir, cluster.id)
     }
 }

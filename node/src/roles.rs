@@ -111,7 +111,9 @@ impl Roles {
         let supervisor = supervisor.await.context(SetupError)?;
 
         let (reported, rack) = (supervisor.clone(), config.node.rack.clone());
+        let data_disks = Some(config.data_disk_count());
         let hardware = move || NodeHardware {
+            data_disks,
             rack: rack.clone(),
             drives: reported.node.disks.drives(),
             disk_set: reported.disk_status(),

@@ -361,7 +361,7 @@ def test_choosing_a_code_waits_for_open_containers_but_not_for_ever(make_disk_se
 
 
 @pytest.mark.slow
-def test_the_code_follows_a_store_that_grows_and_shrinks(make_disk_server):
+def test_the_code_can_be_changed_as_a_store_grows_and_shrinks(make_disk_server):
     server = make_disk_server(4).start()
     bodies = put(server, SIZES)
     code_all(server, "rs-2-2")

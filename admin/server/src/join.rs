@@ -10,7 +10,7 @@ use wire::cluster_key::ClusterKey;
 use wire::erasure::{CodeChoice, GetCoding};
 use wire::join::{JoinToken, TokenClaim};
 use wire::om::{ListJoinTokens, PutJoinTokens, Secret};
-use wire::operator::{ListDatanodes, LivenessInfo};
+use wire::operator::{CodingInfo, ListDatanodes, LivenessInfo};
 
 use crate::api::{AdminContext, TokenIssuer};
 use crate::caller::{VERIFIED_UNDER, actor};
@@ -46,7 +46,7 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
     let live = datanodes.into_iter().filter(|info| info.liveness == LivenessInfo::Live);
     let mut others = BTreeSet::from_iter(live.filter_map(|info| info.datanode.address));
     others.remove(address);
-    let consequences = consequences(others.len() + 1, coding.choice);
+    let consequences = consequences(others.len() + 1, &coding);
 
     let id = format!("{:016x}", wire::random::u64());
     let claim = TokenClaim { id: id.clone(), expires_ms: now_ms() + 1000 * request.valid_s };
@@ -64,7 +64,7 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
 }
 
 /// Says what an operator should know before a cluster of this many nodes grows.
-fn consequences(nodes: usize, coding: CodeChoice) -> Vec<String> {
+fn consequences(nodes: usize, coding: &CodingInfo) -> Vec<String> {
     let all = [
         (nodes < 2, "From the second node on, objects with one replica get up to three."),
         (
@@ -72,10 +72,11 @@ fn consequences(nodes: usize, coding: CodeChoice) -> Vec<String> {
             "With two nodes the store can stop when either does. From three on, any one may fail.",
         ),
         (
-            coding == CodeChoice::Auto,
-            "From four nodes on, or three with three disks each, large objects are erasure-coded \
-             over the nodes. That cannot be undone, and the cluster cannot shrink below the width \
-             of its code. To keep replicas, first run `ferrozone admin coding set off`.",
+            coding.choice == CodeChoice::Auto && coding.is_forming,
+            "The first object determines the erasure code. With four nodes by then, or three with three \
+             disks each, large objects are erasure-coded over the nodes. That cannot be undone, and \
+             the cluster cannot shrink below the width of its code. To keep replicas, first run \
+             `ferrozone admin coding set off`.",
         ),
     ];
     all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()

@@ -23,7 +23,7 @@ pub(super) enum CodingCommand {
     /// Choose the code, and convert all containers to it without delay.
     Set {
         /// A code such as rs-4-2 (four data shards, two parity shards), `auto` for one that suits the
-        /// disks, or `off` to code nothing more.
+        /// current disks, or `off` to code nothing more.
         #[arg(value_name = "CODE")]
         choice: CodeChoice,
         /// Show the progress until all present containers are converted, or none can be.
@@ -66,12 +66,27 @@ async fn wait_until_converted(context: &CliContext) -> anyhow::Result<()> {
     }
 }
 
-/// Describes the code and what is left to convert in one line, if the cluster has a code.
+/// Describes the code and what is left to convert in one line, if the cluster has a code or should
+/// have one.
 pub(super) fn line(info: &CodingInfo) -> Option<String> {
-    let rest =
-        if info.waiting_containers > 0 { format!("; {}", progress(info)) } else { String::new() };
-    let hold = info.hold.as_ref().map(|hold| format!("; on hold: {hold}")).unwrap_or_default();
-    Some(format!("{}{rest}{hold}", info.code?))
+    let mut parts = Vec::from_iter(info.code.map(|code| code.to_string()));
+    parts.extend((info.code.is_some() && info.waiting_containers > 0).then(|| progress(info)));
+    parts.extend(info.hold.as_ref().map(|hold| format!("on hold: {hold}")));
+    parts.extend(recommendation(info));
+    (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+/// Recommends another code if the disks or nodes have changed since `auto` was resolved.
+fn recommendation(info: &CodingInfo) -> Option<String> {
+    if info.choice != CodeChoice::Auto || info.code == info.recommended_code {
+        return None;
+    }
+    let advice = match (info.code, info.recommended_code) {
+        (None, Some(code)) => format!("{code} would save space, but cannot be undone"),
+        (_, Some(code)) => format!("{code} is recommended"),
+        (_, None) => "replicas are recommended for new objects".to_owned(),
+    };
+    Some(format!("{advice}. If the store is to keep its size: ferrozone admin coding set auto"))
 }
 
 fn progress(info: &CodingInfo) -> String {
@@ -83,10 +98,16 @@ fn progress(info: &CodingInfo) -> String {
 fn text(info: &CodingInfo) -> String {
     let code = match (info.choice, info.code) {
         (CodeChoice::Auto, Some(code)) => format!("{code} (auto)"),
-        (CodeChoice::Auto, None) => "none (auto): the disks or the nodes are too few".to_owned(),
+        (CodeChoice::Auto, None) => "none (auto)".to_owned(),
         (choice, _) => choice.to_string(),
     };
     let mut lines = vec![("code", code)];
+    if info.choice == CodeChoice::Auto && info.is_forming {
+        let text =
+            "the code follows the disks until the store has objects and all its initial nodes";
+        lines.push(("forming", text.to_owned()));
+    }
+    lines.extend(recommendation(info).map(|advice| ("advice", advice)));
     lines.extend(info.hold.clone().map(|hold| ("on hold", hold)));
     if info.code.is_some() {
         let is_done = info.waiting_containers == 0;

@@ -52,7 +52,7 @@ cluster:
   # The node label whose values fail independently. Two pods never share a value. Empty for trials
   # on one machine.
   topologyKey: kubernetes.io/hostname
-  # At least 3. From 4 on, large objects are erasure-coded, which cannot be undone.
+  # At least 3. A store that is installed with 4 or more is erasure-coded, which cannot be undone.
   replicas: 3
   # To lower replicas, decommission the pods with the highest numbers, and list these numbers.
   decommissioned: []

@@ -115,6 +115,8 @@ pub struct NodeHardware {
     pub state_memory: Option<StateMemory>,
     /// The hardware of its disks, by their names. A failed one is shown as it last worked.
     pub drives: BTreeMap<String, Drive>,
+    /// The number of data disks that it was started with. `None` in the report of a single disk.
+    pub data_disks: Option<usize>,
 }
 
 /// The state files of a process that lie on hard disks, and the memory that can cache them.

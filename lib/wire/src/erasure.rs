@@ -82,7 +82,7 @@ impl FromStr for ErasureCode {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum CodeChoice {
-    /// The code follows the number of failure domains.
+    /// The code that suits the failure domains when the store forms, or when this is chosen later.
     #[default]
     Auto,
     /// Nothing more is coded. What is coded stays so.

@@ -415,6 +415,11 @@ pub struct CodingInfo {
     pub choice: CodeChoice,
     /// The code that data with three replicas is converted to. None if it keeps its replicas.
     pub code: Option<ErasureCode>,
+    /// The code that choosing `auto` again would set for the current disks and nodes. It equals `code`
+    /// while any of them is dead or out of service.
+    pub recommended_code: Option<ErasureCode>,
+    /// Whether the store is so new that the code of `auto` still follows the disks and nodes.
+    pub is_forming: bool,
     /// Why nothing is coded at present.
     pub hold: Option<String>,
     /// What is stored, for each replication type that has containers.

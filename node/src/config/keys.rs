@@ -78,6 +78,7 @@ pub(super) const KEYS: &[&str] = &[
     "scm.dead_after",
     "scm.repair_delay",
     "scm.coding_delay",
+    "scm.initial_nodes",
     "scm.repair_bandwidth",
     "scm.copies_max",
     "datanode.reserve",

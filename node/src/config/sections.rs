@@ -391,6 +391,7 @@ pub struct Scm {
     pub repair_bandwidth: Size,
     pub copies_max: usize,
     pub coding_delay: Span,
+    pub initial_nodes: usize,
 }
 
 impl Default for Scm {
@@ -405,6 +406,7 @@ impl Default for Scm {
             repair_bandwidth: Size(defaults.repair_bandwidth),
             copies_max: defaults.repair_copies_max,
             coding_delay: span(defaults.coding_delay_ms),
+            initial_nodes: defaults.initial_nodes,
         }
     }
 }

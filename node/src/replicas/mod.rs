@@ -296,6 +296,7 @@ impl Replicas {
             Group::Scm => {
                 let config = role_config::scm_config(config, cluster, at.dir.clone());
                 let mut config = ScmConfig { replica, workers, ..config };
+                config.initial_nodes = config.initial_nodes.max(self.node.identity.new_peers);
                 hooks.configure_scm(&mut config);
                 let scm = scm::Scm::open(config).await?;
                 hooks.opened_scm(&at.dir, scm.clone());

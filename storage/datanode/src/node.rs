@@ -278,7 +278,10 @@ impl DatanodeInner {
             return Err(BlockError::Refused(claim.container, "its replica here is being copied"));
         }
 
-        self.create(claim.container, claim.generation, claim.replication, shard)
+        let container = self.create(claim.container, claim.generation, claim.replication, shard)?;
+        // The first write to a new store determines its erasure code, before any further disk joins.
+        self.disk.changed(claim.container);
+        Ok(container)
     }
 
     /// Creates an empty replica of a container that was never here. The caller holds `creating`.

@@ -15,7 +15,7 @@ use wire::node::RegisterNode;
 use wire::recovery::OmEra;
 use wire::worker::PauseWorker;
 
-use crate::schema::{CodingPolicy, DiskRow, OperationalState};
+use crate::schema::{CodingPolicy, DiskRow, Formation, OperationalState};
 
 /// One logged command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +91,15 @@ pub(crate) enum Command {
     RegisterNode(RegisterNode),
     /// Deletes the record of a node.
     RemoveNode(NodeId),
+    /// Records the next phase of the store's formation.
+    AdvanceFormation(AdvanceFormation),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdvanceFormation {
+    /// The phase that the leader saw. In any other, the command is outdated and changes nothing.
+    pub(crate) from: Option<Formation>,
+    pub(crate) to: Formation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -56,6 +56,9 @@ pub struct ScmConfig {
     /// How long a closed container keeps its replicas before it is erasure-coded, unless space is
     /// short. 1 h, because much data is deleted soon after it was written.
     pub coding_delay_ms: u64,
+    /// Number of nodes with which a new store is started. Its erasure code is not recorded before
+    /// their disks have registered. Only the value at the first start counts. 1.
+    pub initial_nodes: usize,
     /// Maximum number of containers judged in one step. 512 take about 10 ms, and heartbeats wait
     /// meanwhile. The audit judges half as many in each heartbeat interval.
     pub scan_batch_size: usize,
@@ -89,6 +92,7 @@ impl ScmConfig {
             copy_silence_ms: 2 * 60 * 1000,
             maintenance_replicas: 2,
             coding_delay_ms: 60 * 60 * 1000,
+            initial_nodes: 1,
             scan_batch_size: 512,
             token_key_rotation_ms: 24 * 60 * 60 * 1000,
             log_segment_bytes: 16 << 20,

@@ -63,4 +63,5 @@ pub fn is_row_or_command(bytes: &[u8]) -> bool {
         || decode::<schema::TokenKeyRow>(bytes).is_ok()
         || decode::<schema::RestoreRow>(bytes).is_ok()
         || decode::<schema::CodingPolicy>(bytes).is_ok()
+        || decode::<schema::Formation>(bytes).is_ok()
 }

@@ -89,6 +89,8 @@ pub(crate) mod meta {
     pub(crate) const FAILURE_DOMAIN: &[u8] = b"failure_domain";
     /// What an operator has chosen about erasure coding. While the row is absent, that is `auto`.
     pub(crate) const CODING: &[u8] = b"coding";
+    /// How far the store has formed. The row is absent below feature level 6.
+    pub(crate) const FORMATION: &[u8] = b"formation";
 }
 
 /// Maximum number of a container's local ids. 2^32 blocks of one chunk are far beyond any container
@@ -172,6 +174,17 @@ pub(crate) struct CodingPolicy {
     pub(crate) code: Option<ErasureCode>,
     /// When it was chosen. Containers that existed then do not wait to be coded.
     pub(crate) set_ms: UnixMs,
+}
+
+/// How far a new store has formed. Until that has ended, the code of `auto` follows the disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Formation {
+    /// The store was started with this many nodes, and some of their disks have not registered.
+    AwaitsNodes(usize),
+    /// All of them have, but nothing has been written.
+    AwaitsData,
+    /// `auto` means this code, or replicas, until an operator chooses again.
+    Ended(Option<ErasureCode>),
 }
 
 /// The state that operators have set for a datanode.

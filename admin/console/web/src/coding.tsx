@@ -39,9 +39,12 @@ export function Conversion({ of: coding }: { of: CodingInfo }) {
   );
 }
 
-function choiceText({ choice, code: name }: CodingInfo): string {
+function choiceText({ choice, code: name, recommended_code }: CodingInfo): string {
   const code = codeOf(name);
   if (choice === "off") return "Erasure coding is off. What is already coded stays so.";
+  if (!code && recommended_code) {
+    return `New data keeps its replicas. The code ${recommended_code} would save space, but cannot be undone.`;
+  }
   if (!code) return "New data keeps its replicas, because there are too few disks or nodes.";
   const chosen = choice === "auto" ? ", chosen automatically" : "";
   return `The code is ${code.name}${chosen}: any ${code.data} of ${code.shards} shards are enough to read.`;

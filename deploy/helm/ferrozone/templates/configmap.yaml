@@ -1,3 +1,8 @@
+{{- $settings := include "ferrozone.settings" . | fromJson }}
+{{- if eq .Values.mode "cluster" }}
+{{- /* Only a new store reads it, so it is not in the checksum and scaling restarts no pod. */}}
+{{- $settings = merge $settings (dict "scm" (dict "initial_nodes" .Values.cluster.replicas)) }}
+{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,4 +12,4 @@ metadata:
     {{- include "ferrozone.labels" . | nindent 4 }}
 data:
   server.toml: |
-    {{- include "ferrozone.settings" . | fromJson | include "ferrozone.toml" | trim | nindent 4 }}
+    {{- include "ferrozone.toml" $settings | trim | nindent 4 }}

@@ -299,6 +299,13 @@ impl Fleet {
         self.nodes.get(&id).map_or(&[], |node| node.replicas.of(container))
     }
 
+    /// Whether any datanode has reported client data. It creates a replica for its first block, and
+    /// otherwise only to seal an empty container.
+    pub(crate) fn has_data(&self) -> bool {
+        let mut replicas = self.nodes.values().flat_map(|node| node.replicas.all());
+        replicas.any(|it| it.is_stored() && (it.block_count > 0 || !it.is_sealed))
+    }
+
     /// Forgets the datanode.
     pub(crate) fn remove(&mut self, id: DatanodeId) {
         self.nodes.remove(&id);

@@ -15,8 +15,10 @@ use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 
 use super::fleet::{Fleet, Liveness, RegisteredDatanode};
 use crate::config::ScmConfig;
-use crate::schema::{CodingPolicy, DatanodeRow, META, OperationalState, container, load, meta};
-use crate::state::{logged_domain, policy};
+use crate::schema::{
+    CodingPolicy, DatanodeRow, Formation, META, OperationalState, container, load, meta,
+};
+use crate::state::{formation, logged_domain, policy};
 use crate::topology::Topology;
 
 /// Containers are opened often if more than this number were opened within `OFTEN_MS`.
@@ -34,6 +36,8 @@ pub(crate) struct ClusterView<'a> {
     /// What operators have chosen about erasure coding. `None` if its row is damaged, which shows
     /// up elsewhere.
     pub(crate) coding: Option<CodingPolicy>,
+    /// How far the store has formed. A damaged row counts as a store that has no automatic code.
+    pub(crate) formation: Option<Formation>,
     /// Whether many containers were opened lately.
     pub(crate) opens_often: bool,
     pub(crate) now_ms: UnixMs,
@@ -68,6 +72,7 @@ impl<'a> ClusterView<'a> {
             nodes: fleet.rows(),
             domain: logged_domain(rows)?.unwrap_or_default(),
             coding: policy(rows).ok(),
+            formation: formation(rows).unwrap_or(Some(Formation::Ended(None))),
             opens_often: opens_often(rows, now_ms),
             now_ms,
             now_ns,

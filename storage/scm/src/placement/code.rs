@@ -1,6 +1,7 @@
 //! Chooses the cluster's erasure code from the operator's choice and the failure domains.
 //!
-//! Not here: which containers are converted to it (`containers::coding`).
+//! Not here: which containers are converted to it (`containers::coding`), when the automatic choice
+//! is recorded (`server::formation`).
 
 use wire::block::Replication;
 use wire::domain::FailureDomain;
@@ -8,12 +9,16 @@ use wire::erasure::{CodeChoice, ErasureCode};
 use wire::ids::DatanodeId;
 
 use crate::nodes::ClusterView;
+use crate::schema::Formation;
 
 /// Returns the cluster's code, if it has one.
 pub(crate) fn cluster_code(cluster: &ClusterView<'_>) -> Option<ErasureCode> {
     let (choice, known) = (cluster.coding?.choice, &cluster.fleet.auto_code);
     if choice != CodeChoice::Auto {
         return code_of(cluster, choice);
+    }
+    if let Some(Formation::Ended(recorded)) = cluster.formation {
+        return recorded;
     }
     if known.get().is_none_or(|(domain, _)| domain != cluster.domain) {
         known.set(Some((cluster.domain, code_of(cluster, choice))));
@@ -29,7 +34,7 @@ pub(crate) fn permanent_nodes(
     cluster.nodes.keys().copied().filter(|id| !cluster.is_leaving(*id))
 }
 
-/// Returns the code that a choice means in this cluster.
+/// Returns the code that a choice would mean if it were made now.
 pub(crate) fn code_of(cluster: &ClusterView<'_>, choice: CodeChoice) -> Option<ErasureCode> {
     let nodes = || cluster.topology().spread(permanent_nodes(cluster)).of(FailureDomain::Node);
     match choice {

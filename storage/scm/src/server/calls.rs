@@ -259,6 +259,9 @@ impl Scm {
         let known: Option<DatanodeRow> =
             load(&*view, DATANODE, id.0.as_bytes()).map_err(store_failure)?;
         drop(view);
+        if known.is_none() {
+            self.advance_formation(leader).await?;
+        }
         let is_logged = known.is_some_and(|row| {
             row.incarnation == request.incarnation
                 && row.address == request.datanode.address
@@ -398,6 +401,9 @@ impl Scm {
     /// Proposes what a datanode's reports call for, so that its answer has the orders that follow.
     /// A backlog and failures are left to the monitor, because the datanode must not fall silent.
     async fn follow_reports(&self, leader: &ScmLeader) {
+        if let Err(failure) = self.advance_formation(leader).await {
+            tracing::debug!(%failure, "the next phase of the formation was not logged");
+        }
         if !leader.replication.lock().has_command_backlog()
             && let Err(failure) = self.reconcile(leader).await
         {

@@ -3,7 +3,7 @@
 //! Not here: which code applies (`placement`), converting (`replication::conversion`).
 
 use consensus::{Priority, Rows, StoreError};
-use wire::erasure::{SetCoding, WriteCoding};
+use wire::erasure::{CodeChoice, SetCoding, WriteCoding};
 use wire::ids::ContainerId;
 use wire::operator::CodingInfo;
 use wire::scm::{RawSpace, space_shares};
@@ -12,7 +12,7 @@ use wire::status::{Failure, Status};
 use super::Scm;
 use super::leader::ScmLeader;
 use super::workers::CODER;
-use crate::command::Command;
+use crate::command::{AdvanceFormation, Command};
 use crate::containers::ContainerView;
 use crate::containers::coding::CodingGoal;
 use crate::error::store_failure;
@@ -21,7 +21,7 @@ use crate::placement::{cluster_code, code_of, is_freeing_space, missing_disks, p
 use crate::replication::ReplicationManager;
 use crate::replication::conversion::why_blocked;
 use crate::replication::findings::Label;
-use crate::schema::{CodingPolicy, container};
+use crate::schema::{CodingPolicy, Formation, container};
 use crate::state::{paused_workers, policy, related};
 
 /// Number of waiting containers that are looked at, besides the next ones in the queue, to find out
@@ -37,15 +37,28 @@ impl Scm {
     ) -> Result<(), Failure> {
         let _no_change_meanwhile = leader.changing_datanode.lock().await;
         let (choice, view) = (request.choice, self.read().await?);
-        let (code, lacks) = self.decide(leader, &view, |cluster| {
+        let (code, lacks, early_phase) = self.decide(leader, &view, |cluster| {
             let code = code_of(cluster, choice);
-            Ok((code, code.and_then(|code| missing_disks(cluster, code, permanent_nodes(cluster)))))
+            let lacks =
+                code.and_then(|code| missing_disks(cluster, code, permanent_nodes(cluster)));
+            let is_early = |it: &Formation| matches!(it, Formation::AwaitsNodes(_));
+            Ok((
+                code,
+                lacks,
+                cluster.formation.filter(|it| is_early(it) && cluster.fleet.has_data()),
+            ))
         })?;
         drop(view);
         if let Some(lacks) = lacks {
             let message =
                 format!("{lacks}. Nothing was changed: add disks, or choose a narrower code");
             return Err(Failure::new(Status::Invalid, message));
+        }
+
+        // The operator has decided not to wait for the remaining initial nodes.
+        if choice == CodeChoice::Auto && early_phase.is_some() {
+            let end = AdvanceFormation { from: early_phase, to: Formation::Ended(code) };
+            self.propose(Command::AdvanceFormation(end), Priority::Freeing).await?;
         }
 
         let policy = CodingPolicy { choice, code, set_ms: self.clock().now_ms() };
@@ -79,6 +92,9 @@ impl Scm {
             let RawSpace { capacity_bytes: raw_bytes, available_bytes: raw_free_bytes } =
                 space_shares(disks).sum();
 
+            // Dead or draining disks are probably being replaced, so their number says nothing.
+            let is_settled = cluster.alive_in_service().count() == cluster.nodes.len();
+
             let findings = &manager.findings;
             let blocked = match goal {
                 Some(goal) => blocked_conversion(manager, cluster, rows, goal, is_paused)?,
@@ -87,6 +103,12 @@ impl Scm {
             Ok(CodingInfo {
                 choice,
                 code,
+                recommended_code: if is_settled {
+                    code_of(cluster, CodeChoice::Auto)
+                } else {
+                    code
+                },
+                is_forming: !matches!(cluster.formation, Some(Formation::Ended(_))),
                 hold,
                 raw_bytes,
                 raw_free_bytes,

@@ -5,7 +5,7 @@
 //!
 //! Not here: counting domains (`topology`), mis-replicated containers (`containers::spread`).
 
-use consensus::Priority;
+use consensus::{Priority, Rows, StoreError};
 use wire::block::Replication;
 use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::status::{Failure, Status};
@@ -15,6 +15,7 @@ use super::leader::ScmLeader;
 use crate::command::{self, Command};
 use crate::error::store_failure;
 use crate::nodes::ClusterView;
+use crate::placement::permanent_nodes;
 use crate::state::logged_domain;
 
 /// Minimum number of nodes or racks for them to become the failure domain: one for each replica.
@@ -66,6 +67,16 @@ impl Scm {
         tracing::info!(%domain, is_automatic, "set the failure domain");
         Ok(())
     }
+}
+
+/// Whether nodes will become the failure domain as soon as enough of them take writes. Until then, a
+/// code that is chosen for the disks would not suit the cluster.
+pub(super) fn awaits_node_domain(
+    cluster: &ClusterView<'_>,
+    rows: &impl Rows,
+) -> Result<bool, StoreError> {
+    let nodes = cluster.topology().spread(permanent_nodes(cluster)).of(FailureDomain::Node);
+    Ok(nodes >= DOMAINS_MIN && logged_domain(rows)?.is_none())
 }
 
 /// Returns why a failure domain cannot be chosen.

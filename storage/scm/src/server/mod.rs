@@ -18,6 +18,7 @@ mod calls;
 mod checks;
 mod coding;
 mod domains;
+mod formation;
 mod leader;
 mod monitor;
 mod nodes;

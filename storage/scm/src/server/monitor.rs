@@ -45,6 +45,7 @@ impl Scm {
         self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
         self.raise_failure_domain(leader).await?;
+        self.advance_formation(leader).await?;
 
         let moved = self.manage(leader, |_, cluster, rows, _| invalidate_moved(cluster, rows))?;
         self.propose_all(moved).await?;

@@ -24,16 +24,16 @@
 
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::block::Replication;
-use wire::erasure::Shard;
+use wire::erasure::{CodeChoice, Shard};
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::ContainerState;
 
 use super::container::{FIRST_GENERATION, new_row, save_container};
 use super::{Reply, advance_clock, datanode, next_number};
-use crate::command::{BeginCoding, EndCoding, RebuildShard};
+use crate::command::{AdvanceFormation, BeginCoding, EndCoding, RebuildShard};
 use crate::schema::{
-    CONTAINER, CodingPolicy, ContainerRow, META, ReplicaRow, ReplicaState, container, corrupt,
-    load, meta, save,
+    CONTAINER, CodingPolicy, ContainerRow, Formation, META, ReplicaRow, ReplicaState, container,
+    corrupt, load, meta, save,
 };
 
 /// A container's id and row.
@@ -49,6 +49,24 @@ pub(super) fn set_policy(
     policy: &CodingPolicy,
 ) -> Result<Reply, StoreError> {
     save(batch, META, meta::CODING, policy)?;
+    if policy.choice == CodeChoice::Auto && matches!(formation(batch)?, Some(Formation::Ended(_))) {
+        save(batch, META, meta::FORMATION, &Formation::Ended(policy.code))?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Returns how far the store has formed, or `None` if no leader has logged that yet.
+pub(crate) fn formation(rows: &impl Rows) -> Result<Option<Formation>, StoreError> {
+    load(rows, META, meta::FORMATION)
+}
+
+pub(super) fn advance_formation(
+    batch: &mut WriteBatch<'_>,
+    AdvanceFormation { from, to }: AdvanceFormation,
+) -> Result<Reply, StoreError> {
+    if formation(batch)? == from {
+        save(batch, META, meta::FORMATION, &to)?;
+    }
     Ok(Reply::Done)
 }
 

@@ -30,7 +30,7 @@ use wire::scm::Lease;
 use wire::worker::PauseWorker;
 
 pub(crate) use self::changes::RowChanges;
-pub(crate) use self::coding::{find_serving, policy, related, serving};
+pub(crate) use self::coding::{find_serving, formation, policy, related, serving};
 pub(crate) use self::container::{address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::deletion::{PASS_CONTAINERS_MAX, PURGE_MAX};
@@ -122,6 +122,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::RebuildShard(command) => coding::rebuild(batch, &command),
         Command::RegisterNode(command) => node::register(batch, command),
         Command::RemoveNode(id) => node::remove(batch, id),
+        Command::AdvanceFormation(command) => coding::advance_formation(batch, command),
     }
 }
 

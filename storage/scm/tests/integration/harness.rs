@@ -11,6 +11,7 @@ use scm::{Scm, ScmConfig};
 use uuid::Uuid;
 use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
+use wire::domain::NodeHardware;
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
 use wire::operator::{
     CloseContainer, ContainerDetails, DatanodeChange, GetContainers, GetScmOverview, ListDatanodes,
@@ -22,8 +23,9 @@ use wire::scm::{
     RegistrationReply, ReplicaCondition, ReplicaReport, SyncLeases,
 };
 use wire::status::Failure;
+use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::WorkerActivity::Idle;
-use wire::worker::WorkerStatus;
+use wire::worker::{ReportWorkers, WorkerStatus};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(77));
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -91,6 +93,18 @@ impl TestScm {
 
     pub(crate) async fn register(&self, number: u128, incarnation: u64) -> RegistrationReply {
         call_scm(&*self.scm, registration(CLUSTER, number, incarnation)).await.unwrap()
+    }
+
+    /// Reports a running node without an address that was started with this many data disks.
+    pub(crate) async fn report_node(&self, name: &str, data_disks: usize) {
+        let report = ReportProcess {
+            workers: ReportWorkers { node: name.to_owned(), address: None, workers: Vec::new() },
+            program: ProgramVersion::own(),
+            hardware: NodeHardware { data_disks: Some(data_disks), ..NodeHardware::default() },
+            is_rotating_key: false,
+            id: None,
+        };
+        call_scm(&*self.scm, report).await.unwrap();
     }
 
     pub(crate) async fn heartbeat(

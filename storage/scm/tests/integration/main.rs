@@ -6,6 +6,7 @@
 mod balancer;
 mod coding;
 mod domains;
+mod formation;
 mod harness;
 mod leases;
 mod om_groups;

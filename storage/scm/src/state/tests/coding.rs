@@ -6,9 +6,11 @@ use wire::ids::{ContainerId, Generation};
 use wire::scm::ContainerState;
 
 use super::*;
-use crate::command::{AdoptReplicas, BeginCoding, EndCoding, FoundReplica, RebuildShard};
-use crate::schema::{CodingPolicy, ReplicaState};
-use crate::state::locate;
+use crate::command::{
+    AdoptReplicas, AdvanceFormation, BeginCoding, EndCoding, FoundReplica, RebuildShard,
+};
+use crate::schema::{CodingPolicy, Formation, ReplicaState};
+use crate::state::{formation, locate};
 
 const ORIGIN: ContainerId = ContainerId(1);
 const CODED: ContainerId = ContainerId(2);
@@ -211,4 +213,26 @@ fn shards_serve_at_once_if_the_backup_knows_nothing_of_their_origin() {
     core.apply_twice(&adopt(1));
     core.apply_twice(&adopt(2));
     assert_eq!(served_by(&core), (2, vec![1, 2]));
+}
+
+#[test]
+fn formation_only_advances_and_then_only_an_operator_changes_the_code() {
+    let mut core = TestScmState::new();
+    let mut after = |command: Command| {
+        core.apply_twice(&command);
+        formation(&core.store.view()).unwrap()
+    };
+    let set = |choice, code| Command::SetCoding(CodingPolicy { choice, code, set_ms: 8 });
+    let advance = |from, to| Command::AdvanceFormation(AdvanceFormation { from, to });
+    let [waiting, ended] = [Formation::AwaitsNodes(3), Formation::Ended(None)];
+
+    assert_eq!(after(set(CodeChoice::Auto, Some(code()))), None);
+    assert_eq!(after(advance(None, waiting)), Some(waiting));
+    assert_eq!(after(advance(None, ended)), Some(waiting));
+    assert_eq!(after(set(CodeChoice::Auto, Some(code()))), Some(waiting));
+    assert_eq!(after(advance(Some(waiting), ended)), Some(ended));
+
+    let chosen = Some(Formation::Ended(Some(code())));
+    assert_eq!(after(set(CodeChoice::Auto, Some(code()))), chosen);
+    assert_eq!(after(advance(Some(waiting), ended)), chosen);
 }

@@ -319,8 +319,8 @@ impl LeaderMemory {
     /// Records why there are no more leases of a type, or with `of` None, why leases cannot be
     /// compared with SCM. `lease_error` is None if all is well.
     pub(crate) fn set_lease_error(&self, of: Option<Replication>, lease_error: Option<Failure>) {
-        // Wake the callers that wait for a lease, because they should not wait for space.
-        let is_full = lease_error.as_ref().is_some_and(|error| error.status == Status::DiskFull);
+        // Wake the callers that wait for a lease, if there is nothing to wait for.
+        let is_final = lease_error.as_ref().is_some_and(Failure::blocks_writes);
 
         let mut demand = self.demand.lock();
         match lease_error {
@@ -329,7 +329,7 @@ impl LeaderMemory {
         };
         drop(demand);
 
-        if is_full {
+        if is_final {
             self.changed.send_modify(|count| *count += 1);
         }
     }

@@ -1,10 +1,13 @@
 """Ordinary maintenance of a cluster: replacing machines, and running short of disks or space."""
 
+import contextlib
 import json
 
+import botocore.exceptions
 import pytest
 
-from harness.clients import body_of, pattern
+from harness.clients import body_of, error_of, pattern
+from harness.disks import small_disk
 from harness.joining import SAFE, joined
 from harness.waiting import wait_until
 
@@ -55,3 +58,71 @@ def test_the_code_follows_the_nodes_only_until_the_first_object(hosts):
     assert coding(first)["code"] == "rs-2-2"
     first("ferrozone admin coding set auto")
     assert coding(first)["code"] == "rs-3-2"
+
+
+def test_the_survivor_of_two_nodes_names_the_remedy_for_its_writes(hosts):
+    first, lost, *_ = hosts
+    lost.start(f"--join {first.start().token()}")
+    first.wait_for_voters(2)
+    s3 = first.root().s3
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="early", Body=b"early")
+
+    for node in (lost, first):
+        node.kill()
+    first(f"ferrozone recover data --yes --lost {lost.ip}")
+    first.restart()
+    first("ferrozone recover data --open")
+    forget = f"ferrozone admin datanode forget {lost.ip}"
+    wait_until("the removal", lambda: first.run(forget).returncode == 0, 120, 0.5)
+
+    # A write that times out gets SlowDown instead.
+    error = error_of(s3.put_object, Bucket="box", Key="late", Body=b"late")["Error"]
+    remedy = "ferrozone admin om set-replication one"
+    assert error["Code"] == "ServiceUnavailable" and remedy in error["Message"], error
+    first.sees("ferrozone status", "writes are rejected", remedy)
+
+    first(remedy)
+    first.sees("echo late | ferrozone cp - s3://box/late; ferrozone cat s3://box/late", "late")
+    assert body_of(s3, "box", "early") == b"early"
+
+
+def test_a_write_names_the_dead_nodes_and_works_when_one_returns(hosts):
+    first, *others = hosts[:3]
+    first.start()
+    for node in others:
+        node.line = f"""FERROZONE_NODE__ROLES='["datanode", "admin"]' {node.line}"""
+        node.start(f"--join {first.token()}")
+    first.sees("ferrozone status", "3 of 3 live")
+    s3 = first.root().s3
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="early", Body=b"early")
+
+    for node in others:
+        node.kill()
+    first.sees("ferrozone status", "writes are rejected")
+    error = error_of(s3.put_object, Bucket="box", Key="late", Body=b"late")["Error"]
+    assert error["Code"] == "ServiceUnavailable", error
+    assert [node.ip in error["Message"] for node in hosts[:3]] == [False, True, True], error
+
+    others[0].restart()
+    first.sees("ferrozone status", "2 of 3 live")
+    first.sees("echo late | ferrozone cp - s3://box/late; ferrozone cat s3://box/late", "late")
+
+
+def test_a_write_names_the_node_that_is_full(hosts):
+    first, second, full, *_ = hosts
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(small_disk(full.home / "data", "256m"))
+        stack.callback(full.kill)
+        joined(first, second, full)
+        s3 = first.root().s3
+        s3.create_bucket(Bucket="box")
+
+        with pytest.raises(botocore.exceptions.ClientError) as caught:
+            for number in range(200):
+                s3.put_object(Bucket="box", Key=str(number), Body=LONG)
+        error = caught.value.response["Error"]
+        assert error["Code"] == "ServiceUnavailable", error
+        assert f"no space left on {full.ip}," in error["Message"], error
+        assert str(full.home) not in error["Message"]

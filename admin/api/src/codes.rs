@@ -53,7 +53,7 @@ pub enum ProblemCode {
     DatanodeDead,
     /// A datanode has not spoken to the present leader of SCM.
     DatanodeUnknown,
-    /// Writes wait, because too few datanodes can take them.
+    /// Writes wait or fail, because too few datanodes can take them.
     TooFewDatanodes,
     /// A disk of a datanode has failed.
     DiskFailed,

@@ -412,13 +412,20 @@ pub(crate) fn diagnose(
         let awaiting = scm.awaiting.iter().enumerate().filter(|(index, _)| {
             !(only_one && scm.awaiting_types.get(*index) != Some(&Replication::One))
         });
-        problems.extend(awaiting.map(|(_, what)| {
-            critical(
+        match &scm.remedy {
+            Some(remedy) => problems.push(critical(
                 ProblemCode::TooFewDatanodes,
-                format!("writes wait: {what}"),
-                "start the datanodes that are missing: ferrozone admin datanode list",
-            )
-        }));
+                "writes are rejected, because too few disks are available".to_owned(),
+                remedy,
+            )),
+            None => problems.extend(awaiting.map(|(_, what)| {
+                critical(
+                    ProblemCode::TooFewDatanodes,
+                    format!("writes wait: {what}"),
+                    "start the datanodes that are missing: ferrozone admin datanode list",
+                )
+            })),
+        }
 
         if status.default_replication().is_some_and(|it| scm.without_room.contains(&it)) {
             let full: Vec<String> = status.datanodes.iter().filter_map(full_datanode).collect();
@@ -1164,6 +1171,7 @@ pub(crate) mod tests {
             deletions_pending: 0,
             awaiting: Vec::new(),
             awaiting_types: Vec::new(),
+            remedy: None,
             without_room: vec![Replication::One, Replication::Three],
             failure_domain: Default::default(),
         };

@@ -443,6 +443,7 @@ pub(crate) mod tests {
                 deletions_pending: 0,
                 awaiting: Vec::new(),
                 awaiting_types: Vec::new(),
+                remedy: None,
                 without_room: Vec::new(),
                 failure_domain,
             }),

@@ -451,6 +451,7 @@ impl ScmService for FakeServices {
                 deletions_pending: 0,
                 awaiting: Vec::new(),
                 awaiting_types: Vec::new(),
+                remedy: None,
                 without_room: Vec::new(),
                 failure_domain: Default::default(),
             }),

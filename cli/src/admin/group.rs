@@ -303,7 +303,10 @@ fn scm_text(scm: &ScmOverview) -> String {
         ("leases", scm.leases.to_string()),
         ("deletions", format!("{} pending", scm.deletions_pending)),
     ];
-    lines.extend(scm.awaiting.iter().map(|awaited| ("writes wait", awaited.clone())));
+    match &scm.remedy {
+        Some(remedy) => lines.push(("writes fail", remedy.clone())),
+        None => lines.extend(scm.awaiting.iter().map(|awaited| ("writes wait", awaited.clone()))),
+    }
     fields(&lines)
 }
 
@@ -409,6 +412,7 @@ mod tests {
             deletions_pending: 0,
             awaiting: vec!["three datanodes; one is live".to_owned()],
             awaiting_types: vec![Replication::Three],
+            remedy: None,
             without_room: Vec::new(),
             failure_domain: Default::default(),
         };

@@ -1,7 +1,8 @@
 //! Every error as S3 reports it: code, status, message and further elements. All internal errors
 //! become S3 codes here.
 //!
-//! Invariant: messages name the cause, but never a path, an address or other internals.
+//! Invariant: messages name the cause, but never a path or other internals. They name a node only if
+//! it blocks a write that was authorized.
 //!
 //! A temporary condition is answered with 503 and `Retry-After`, never with 500. docs/errors.md
 //! lists which state gives which answer.
@@ -562,13 +563,22 @@ impl From<Rejection> for S3Error {
     }
 }
 
-/// The message of a write that finds no space.
+/// The beginning of the message of a write that finds no space.
 pub(crate) const DISKS_FULL: &str =
-    "The server's disks are full: nothing was stored. Reading and deleting still work.";
+    "Too many disks are full: nothing was stored. Reading and deleting still work.";
 
 impl From<Failure> for S3Error {
     fn from(failure: Failure) -> Self {
         match failure.status {
+            Status::DiskFull if failure.needs_operator => {
+                Self::unavailable(format!("{DISKS_FULL} {}", failure.message))
+            }
+            Status::DiskFull => Self::unavailable(format!(
+                "{DISKS_FULL} Delete objects, or add a disk. `ferrozone status` lists the full ones."
+            )),
+            _ if failure.needs_operator => {
+                Self::unavailable(format!("Nothing was stored. {}", failure.message))
+            }
             Status::Retry | Status::Refused | Status::NotReady => {
                 Self::slow_down("the service is starting or overloaded")
             }
@@ -579,7 +589,6 @@ impl From<Failure> for S3Error {
                 "The outcome of the request is not known. Please look whether it took effect, or \
                  repeat it.",
             ),
-            Status::DiskFull => Self::unavailable(DISKS_FULL),
             Status::Invalid => Self::invalid_request(failure.message),
             Status::Corrupt => Self::internal(
                 "Stored bytes of this object are damaged and no whole replica is left. \

@@ -138,7 +138,7 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: BodySource)
         response => response,
     };
     if let Err(refusal) = &mut outcome
-        && (refusal.code == "QuotaExceeded" || refusal.message == DISKS_FULL)
+        && (refusal.code == "QuotaExceeded" || refusal.message.starts_with(DISKS_FULL))
     {
         refusal.message += &Box::pin(snapshots::held_space(context)).await.unwrap_or_default();
     }

@@ -107,7 +107,9 @@ impl BlockWrite<'_> {
                         }
                         Ok(None) => may_begin = false,
                         Err(failure) if is_alone && is_final(&failure) => return Err(failure),
-                        Err(down) if is_alone && down.status == Status::Refused => return Err(down),
+                        // The attempts that still run wait for datanodes that SCM knows to be gone.
+                        Err(down) if down.status == Status::Refused
+                            && (is_alone || down.needs_operator) => return Err(down),
                         Err(failure) => (setbacks.last, may_begin) = (Some(failure), false),
                     }
                 }
@@ -149,10 +151,12 @@ impl BlockWrite<'_> {
             }
         }
 
-        if let Some(full) = setbacks.last.as_ref().filter(|it| it.status == Status::DiskFull)
-            && loans.lacks_space(self.replication, &avoided)
+        // SCM may count a disk as full that would still take this block, so one must have said so.
+        let was_full = setbacks.last.as_ref().is_some_and(|it| it.status == Status::DiskFull);
+        if let Some(obstacle) = loans.obstacle(self.replication, &avoided)
+            && (obstacle.status != Status::DiskFull || was_full)
         {
-            return Err(full.clone());
+            return Err(obstacle);
         }
         // A single failure is often that of a connection. After that, suspects are tried seldom.
         let may_use_suspects =

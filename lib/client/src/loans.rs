@@ -116,7 +116,8 @@ struct LoanPool {
 struct Refusal {
     avoided: Avoided,
     ended_at: Instant,
-    lacks_space: bool,
+    /// Its failure, if that [blocks writes](Failure::blocks_writes).
+    obstacle: Option<Failure>,
 }
 
 struct OpenLoan {
@@ -249,12 +250,13 @@ impl Loans {
         }
     }
 
-    /// Returns whether SCM has said that the datanodes other than `avoided` lack space.
-    pub(crate) fn lacks_space(&self, replication: Replication, avoided: &Avoided) -> bool {
+    /// Returns why SCM has no pipeline without `avoided`, if waiting for one would not help.
+    pub(crate) fn obstacle(&self, replication: Replication, avoided: &Avoided) -> Option<Failure> {
         let pools = self.pools.lock();
-        let refusal =
-            pools.get(&replication).and_then(|it| it.refusals.get(&FetchPurpose::Avoiding));
-        refusal.is_some_and(|it| it.lacks_space && it.avoided == *avoided && !avoided.keeps_width)
+        let refusal = pools.get(&replication)?.refusals.get(&FetchPurpose::Avoiding)?;
+        // A suspect that recovers may have the space that the others lack.
+        let is_certain = |it: &Failure| it.status != Status::DiskFull || !avoided.keeps_width;
+        refusal.obstacle.clone().filter(|it| refusal.avoided == *avoided && is_certain(it))
     }
 
     /// Fetches extra loans for a long block until one at hand has idle datanodes, or there are no more.
@@ -417,9 +419,9 @@ impl Loans {
             let pool = pools.entry(replication).or_default();
             pool.fetches.remove(&purpose);
             if outcome != Ok(true) || (is_extra && pool.containers().is_subset(&held)) {
-                let lacks_space = outcome.as_ref().is_err_and(|it| it.status == Status::DiskFull);
+                let obstacle = outcome.clone().err().filter(Failure::blocks_writes);
                 pool.refusals
-                    .insert(purpose, Refusal { avoided, ended_at: Instant::now(), lacks_space });
+                    .insert(purpose, Refusal { avoided, ended_at: Instant::now(), obstacle });
             }
             outcome.map(drop)
         });

@@ -405,6 +405,9 @@ pub struct ScmOverview {
     /// The replication type that each entry of `awaiting` is about.
     #[serde(default)]
     pub awaiting_types: Vec<Replication>,
+    /// What an operator must do, if too few datanodes remain for the store's default replication.
+    #[serde(default)]
+    pub remedy: Option<String>,
 }
 
 /// The answer to [`GetCoding`](crate::erasure::GetCoding).

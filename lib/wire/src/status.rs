@@ -51,12 +51,21 @@ pub struct Failure {
     /// The leader's address, if the status is [`Status::NotLeader`] and the leader is known.
     #[serde(default)]
     pub leader: Option<HostPort>,
+    /// Whether it lasts until an operator acts, so that waiting is pointless. The message then names
+    /// the remedy. S3 clients see it, so it may name nodes but no paths.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_operator: bool,
 }
 
 impl Failure {
     /// Creates a failure.
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), leader: None }
+        Self { status, message: message.into(), leader: None, needs_operator: false }
+    }
+
+    /// Creates a failure that [needs an operator](Self::needs_operator).
+    pub fn with_remedy(status: Status, message: String) -> Self {
+        Self { needs_operator: true, ..Self::new(status, message) }
     }
 
     /// Creates the failure of a peer that is not the leader. `leader` is the leader's address, if
@@ -66,7 +75,13 @@ impl Failure {
             Some(leader) => format!("another peer leads: {leader}"),
             None => "no peer is known to lead".to_owned(),
         };
-        Self { status: Status::NotLeader, message, leader }
+        Self { leader, ..Self::new(Status::NotLeader, message) }
+    }
+
+    /// Returns whether a writer should fail immediately, because the store is full or needs an
+    /// operator.
+    pub fn blocks_writes(&self) -> bool {
+        self.needs_operator || self.status == Status::DiskFull
     }
 }
 

@@ -101,7 +101,7 @@ impl Handle for TakeLoan {
             }
 
             let lease_error = memory.lease_error_of(filter.replication);
-            if has_asked && lease_error.is_some_and(|error| error.status == Status::DiskFull) {
+            if has_asked && lease_error.is_some_and(|error| error.blocks_writes()) {
                 return Err(no_lease(memory, filter.replication).into());
             }
 
@@ -146,7 +146,7 @@ impl Om {
         let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)
             .await
             .map_err(|_| refused("scm does not answer"))?
-            .map_err(|it| if it.status == Status::DiskFull { it } else { refused(&it.message) })?;
+            .map_err(|it| if it.blocks_writes() { it } else { refused(&it.message) })?;
 
         let loan = match lease {
             Some(lease) => self.lend(memory, request, lease).await?,
@@ -173,6 +173,7 @@ impl Om {
 
 fn no_lease(memory: &LeaderMemory, replication: Replication) -> Failure {
     let (status, why) = match (memory.lease_error_of(replication), memory.check_token_keys()) {
+        (Some(lease_error), _) if lease_error.needs_operator => return lease_error,
         (Some(lease_error), _) if lease_error.status == Status::DiskFull => {
             (Status::DiskFull, lease_error.message)
         }

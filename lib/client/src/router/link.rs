@@ -206,6 +206,8 @@ impl OmService for GroupLink {
         tokio::select! {
             biased;
             outcome = self.client.handle(request) => match outcome {
+                // A remedy is about the datanodes, and not about this group.
+                Err(CallError::Failed(it)) if it.needs_operator => Err(it.into()),
                 Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
                 answer => {
                     self.has_answered.fetch_or(is_checked, Ordering::Relaxed);

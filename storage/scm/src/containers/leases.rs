@@ -13,12 +13,13 @@ use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, OmGroupId};
 use wire::limits::LEASE_IDS;
 use wire::scm::{ContainerState, GrantLease, SyncLeases};
+use wire::status::{Failure, Status};
 
 use super::closing::must_close;
 use super::view::ContainerView;
 use crate::command::{self, Command};
 use crate::nodes::{ClusterView, PlacementCandidate};
-use crate::placement::{cluster_code, must_await_conversions, place, with_free_space};
+use crate::placement::{cluster_code, must_await_conversions, place, remedy, with_free_space};
 use crate::schema::{
     CONTAINER, ContainerRow, DatanodeRow, LEASE, LeaseRow, OperationalState, ReplicaRow,
     active_containers, container, corrupt, load, parse_number, scan,
@@ -38,10 +39,8 @@ const SPREAD_CONTAINERS_MAX: usize = 256;
 pub(crate) struct GrantPlan {
     pub(crate) close: Vec<ContainerId>,
     pub(crate) command: command::GrantLease,
-    /// What is missing, if there is neither a container nor enough datanodes for one.
-    pub(crate) awaited: String,
-    /// Whether disk space is what is missing.
-    pub(crate) is_full: bool,
+    /// Why no new container can be opened, which matters if the command finds no open one either.
+    pub(crate) obstacle: Option<Failure>,
 }
 
 /// Chooses the container of a lease, or the datanodes of a new one.
@@ -112,9 +111,13 @@ pub(crate) fn grant(
         } else {
             place(cluster.topology(), request.replication, candidates, seed)
         };
-    let (members, awaited) = match placed {
-        Ok(members) => (members, String::new()),
-        Err(awaited) => (Vec::new(), awaited),
+    let (members, obstacle) = match placed {
+        Ok(members) => (members, None),
+        Err(_) if is_held => {
+            let why = "erasure coding is making room on the disks";
+            (Vec::new(), Some(Failure::new(Status::DiskFull, why)))
+        }
+        Err(awaited) => (Vec::new(), Some(obstacle(cluster, request, is_full, awaited))),
     };
 
     // Below the wanted number of open containers a new one is preferred, if datanodes can hold
@@ -140,7 +143,26 @@ pub(crate) fn grant(
         now_ms: cluster.now_ms,
         group: request.group,
     };
-    Ok(GrantPlan { close, command, awaited, is_full })
+    Ok(GrantPlan { close, command, obstacle })
+}
+
+/// Returns the failure of a grant. It names the remedy if only an operator can help.
+fn obstacle(
+    cluster: &ClusterView<'_>,
+    request: &GrantLease,
+    is_full: bool,
+    awaited: String,
+) -> Failure {
+    if is_full {
+        return match remedy::for_full_disks(cluster, &request.full_datanodes) {
+            Some(remedy) => Failure::with_remedy(Status::DiskFull, remedy),
+            None => Failure::new(Status::DiskFull, awaited),
+        };
+    }
+    match remedy::for_missing_datanodes(cluster, request.replication) {
+        Some(remedy) => Failure::with_remedy(Status::Refused, remedy),
+        None => Failure::new(Status::Retry, awaited),
+    }
 }
 
 /// Returns the leases of `held` that must end, and the leases that OM names neither as held nor

@@ -411,8 +411,12 @@ impl Fleet {
 
     /// Like `is_writable`, but it may be slow.
     pub(crate) fn is_responsive(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
-        let Some(node) = self.nodes.get(&id) else { return false };
-        self.liveness(config, id, now_ns) == Liveness::Live && node.clock_off < CLOCK_OFF_MIN
+        self.liveness(config, id, now_ns) == Liveness::Live && !self.has_wrong_clock(id)
+    }
+
+    /// Whether several reports in a row have shown a wall clock that is far from SCM's.
+    pub(crate) fn has_wrong_clock(&self, id: DatanodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.clock_off >= CLOCK_OFF_MIN)
     }
 
     /// Records the progress of a copy.

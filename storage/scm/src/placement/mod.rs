@@ -4,6 +4,7 @@
 
 mod choice;
 mod code;
+pub(crate) mod remedy;
 mod space;
 
 pub(crate) use self::choice::{awaited_domains, choose_one, farthest, place};

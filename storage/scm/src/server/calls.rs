@@ -67,9 +67,15 @@ impl Scm {
             // Busy gateways ask for extra containers again and again, which should cost no entry.
             let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
             let is_extra = !request.held.is_empty() || !request.avoid_datanodes.is_empty();
-            if has_nothing && (is_extra || request.replication.code().is_some()) {
-                let status = if grant.is_full { Status::DiskFull } else { Status::Refused };
-                return Err(Failure::new(status, grant.awaited));
+            if has_nothing
+                && (is_extra || request.replication.code().is_some())
+                && let Some(mut failure) = grant.obstacle
+            {
+                // The caller can do without this lease, so it must not repeat the call.
+                if failure.status == Status::Retry {
+                    failure.status = Status::Refused;
+                }
+                return Err(failure);
             }
 
             let reply =
@@ -83,10 +89,9 @@ impl Scm {
                 );
                 return Ok(*lease);
             }
-            if !grant.awaited.is_empty() {
+            if let Some(failure) = grant.obstacle {
                 metrics::lease_refused();
-                let status = if grant.is_full { Status::DiskFull } else { Status::Retry };
-                return Err(Failure::new(status, grant.awaited));
+                return Err(failure);
             }
         }
         Err(Failure::new(Status::Retry, "containers close faster than they are granted"))

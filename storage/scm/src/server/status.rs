@@ -23,7 +23,7 @@ use super::leader::ScmLeader;
 use crate::containers::{ContainerView, ReplicaHealth};
 use crate::error::store_failure;
 use crate::nodes::ClusterView;
-use crate::placement::{awaited_domains, lacks_space};
+use crate::placement::{awaited_domains, lacks_space, remedy};
 use crate::replication::Activity;
 use crate::replication::findings::{Label, ReplicationFindings};
 use crate::replication::health::health;
@@ -188,6 +188,10 @@ impl Scm {
             Ok((awaiting.unzip(), without_room.collect(), cluster.domain))
         })?;
         let (awaiting_types, awaiting) = awaiting;
+        let remedy = self.decide(leader, &view, |cluster| {
+            let replication = cluster.fleet.default_replication.unwrap_or(Replication::One);
+            Ok(remedy::for_missing_datanodes(cluster, replication))
+        })?;
 
         let leases = count(&*view, LEASE).map_err(store_failure)?;
         self.update_findings_briefly(leader).await?;
@@ -201,6 +205,7 @@ impl Scm {
             deletions_pending: findings.pending_deletions,
             awaiting,
             awaiting_types,
+            remedy,
             without_room,
             failure_domain,
         })

@@ -11,5 +11,6 @@ mod harness;
 mod leases;
 mod om_groups;
 mod operators;
+mod remedies;
 mod replicas;
 mod restore;

@@ -12,15 +12,16 @@ use parking_lot::Mutex;
 use platform::task::{self, JoinHandle};
 use platform::worker::{self, Worker, Workers};
 use tokio::time::sleep;
-use wire::recovery::{GroupReply, GroupRequest};
+use wire::recovery::{GroupReply, GroupRequest, Stamp};
 use wire::status::{Failure, Status};
 
 use crate::cluster::peers::OtherNodes;
 use crate::config::{Config, Group};
-use crate::disks::disk::POLL_INTERVAL;
+use crate::disks::disk::{Disk, POLL_INTERVAL};
 use crate::disks::set::DiskSet;
 use crate::disks::shared_files::SharedFiles;
 use crate::disks::stamps::NodeStamps;
+use crate::disks::survey::AdoptedDisk;
 use crate::identity::NodeIdentity;
 use crate::identity::rotation::NodeKeys;
 
@@ -55,6 +56,17 @@ impl NodeContext {
     /// every object.
     pub(crate) fn has_only_copy(&self) -> bool {
         self.identity.is_alone() && self.config.data_disk_count() == 1
+    }
+
+    /// Starts the threads of one of this node's disks. `age` is its stamp, and whether it may be a
+    /// snapshot. `returns` counts how often it has come back into service.
+    pub(crate) fn open_disk(
+        &self,
+        adopted: AdoptedDisk,
+        age: (Option<Stamp>, bool),
+        returns: u32,
+    ) -> anyhow::Result<Arc<Disk>> {
+        Disk::new(adopted, &self.config, (&self.workers, &self.links.scm), age, returns)
     }
 
     pub(crate) async fn wait_until_started(&self) {

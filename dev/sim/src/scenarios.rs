@@ -51,6 +51,8 @@ pub(crate) enum Scenario {
     SlowVoter,
     /// The disk of OM's leader becomes slow.
     SlowLeader,
+    /// The leader of an idle group is killed, several times.
+    IdleLeaderFails,
     /// All links, a gateway, a datanode or its links pause under long uploads and downloads.
     Pause,
     /// The same with the code 4+2.
@@ -245,6 +247,7 @@ impl Scenario {
                 Self::LastCopiesStay => last_copies_stay(run).await,
                 Self::SlowVoter => slowness::slow_voter(run).await,
                 Self::SlowLeader => slowness::slow_leader(run).await,
+                Self::IdleLeaderFails => slowness::idle_leader_fails(run).await,
                 Self::Pause | Self::CodedPause => slowness::pause(run, variant).await,
                 Self::CutLink => slowness::cut_link(run).await,
                 Self::BadSectors => slowness::bad_sectors(run).await,

@@ -11,7 +11,7 @@ use checker::BUCKETS;
 use futures_util::future::join_all;
 use platform::disk_time::DiskSpeed;
 use s3_client::Payload;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::audit::{self, within};
 use crate::disks::DiskFault;
@@ -87,6 +87,50 @@ pub(crate) async fn slow_leader(run: &Rc<Run>) {
         leader.filter(|leader| *leader != node).map(drop).ok_or(format!("{leader:?} leads"))
     };
     within(run, "a slow leader stays", Duration::from_secs(10), has_handed_over).await;
+}
+
+/// Idle groups send fewer heartbeats, keep their leaders, and replace a dead one in the usual time.
+pub(crate) async fn idle_leader_fails(run: &Rc<Run>) {
+    /// A heartbeat at every tick would alone cause 80 in two groups of three voters. The reads of
+    /// background workers add about 30.
+    const PACKETS_PER_SECOND_MAX: u64 = 79;
+    /// The shorter of two timeouts between 1 and 2 s lasts 1.3 s on average.
+    const MEAN_FAILOVER_MAX: Duration = Duration::from_millis(1600);
+    const FAILOVERS: u32 = 12;
+
+    let cluster = &run.cluster;
+    let term = async || Some(cluster.registry().leader(Service::OM).await?.1.term);
+    let packets = async || {
+        let of = |node| cluster.counter(node, "ferrozone_peers_batches_sent_total");
+        join_all(cluster.metas().into_iter().map(of)).await.into_iter().sum::<u64>()
+    };
+    sleep(Duration::from_secs(10)).await;
+    let (first_term, first_packets) = (term().await, packets().await);
+    sleep(Duration::from_secs(30)).await;
+    let rate = (packets().await - first_packets) / 30;
+    if term().await != first_term || !(1..=PACKETS_PER_SECOND_MAX).contains(&rate) {
+        run.violation(format!("idle groups hold elections, or send {rate} packets a second"));
+    }
+
+    let mut total = Duration::ZERO;
+    for round in 0..FAILOVERS {
+        sleep(Duration::from_millis(8000 + u64::from(round) * 73)).await;
+        let (leader, old_term) = (om_leader(run).await.expect("the store serves"), term().await);
+        cluster.hold(leader);
+        let killed = Instant::now();
+        while term().await <= old_term && killed.elapsed() < Duration::from_secs(10) {
+            sleep(Duration::from_millis(10)).await;
+        }
+        total += killed.elapsed();
+        cluster.release(leader);
+        within(run, "voters are missing", Duration::from_secs(60), audit::converged).await;
+    }
+    let mean = total / FAILOVERS;
+    println!("measured: {rate} packets a second, and a failover took {mean:?} on average");
+    if mean > MEAN_FAILOVER_MAX {
+        run.violation(format!("a failover of an idle group took {mean:?} on average"));
+    }
+    run.reconnect();
 }
 
 /// Something pauses for 2 or 12 s under long uploads and downloads. No request may fail. If nothing

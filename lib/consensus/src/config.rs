@@ -74,8 +74,9 @@ pub struct GroupConfig {
     pub stops_with_peers: bool,
     /// The network to its peers. `None` if there are none.
     pub transport: Option<Arc<dyn PeerTransport>>,
-    /// The length of a tick: a heartbeat every tick, an election after ten to twenty. If it is
-    /// zero, time passes only by [`Group::tick`](crate::Group::tick). Default 100 ms.
+    /// The length of a tick: a heartbeat every tick (in batches if the group is idle), an election
+    /// after ten to twenty. If it is zero, time passes only by [`Group::tick`](crate::Group::tick).
+    /// Default 100 ms.
     pub tick: Duration,
     /// The number of entries between two comparisons of the replicas' state. The same everywhere.
     /// Default 10,000.

@@ -32,6 +32,7 @@ mod admission;
 mod busy;
 mod clocks;
 mod flow;
+mod idle;
 mod install;
 mod log_scrub;
 mod membership;
@@ -180,6 +181,8 @@ pub(crate) struct Driver<R> {
     outbox: VecDeque<CommittedBatch<R>>,
     /// Ticks since the start.
     now: u64,
+    /// The tick before which this replica is not idle.
+    active_until: u64,
     /// The commit index at the last two samples, the older one first.
     commit_samples: [u64; 2],
     /// Term, role and leader as last seen.
@@ -236,6 +239,7 @@ impl<R: Send + 'static> Driver<R> {
             installing: None,
             outbox: VecDeque::new(),
             now: 0,
+            active_until: idle::IDLE_AFTER_TICKS,
             commit_samples,
             seen,
             election_ticks,
@@ -313,26 +317,49 @@ impl<R: Send + 'static> Driver<R> {
             }
             DriverInput::Change(change, reply) => self.change(change, reply),
             DriverInput::Transfer(to, reply) => self.transfer(to, reply),
-            DriverInput::SendProbe(probe) => self.send_probe(probe),
+            DriverInput::SendProbe(probe) => {
+                self.note_activity();
+                self.send_probe(probe);
+            }
             DriverInput::AnswerProbe(member, number) => self.send_empty(&member, 0, number),
             DriverInput::PeerBusy { from, term, for_ms } => self.note_busy_peer(from, term, for_ms),
-            DriverInput::Tick(_pending) if !is_closing => self.tick(),
-            DriverInput::Packet(_) | DriverInput::Tick(_) | DriverInput::Wake => {}
+            DriverInput::Ticks(count, _pending) if !is_closing => self.tick(count),
+            DriverInput::Packet(_) | DriverInput::Ticks(..) | DriverInput::Wake => {}
             DriverInput::Stop => self.shared.stop_wanted.store(true, Ordering::Release),
         }
     }
 
-    fn tick(&mut self) {
-        self.now += 1;
+    fn tick(&mut self, count: u64) {
+        let previous = self.now;
+        self.now += count;
+        self.extend_contacts(previous);
         self.tick_probes();
         if self.installing.is_some() {
+            self.note_activity();
             return;
         }
 
         self.scrub_log();
         self.marks.make_due();
         self.update_admission();
+        for _ in 0..self.raft_ticks_in(count) {
+            self.tick_raft();
+        }
 
+        self.check_stamps();
+        self.reads.expire(self.now);
+        self.orphans.retain(|_, (_, expires)| self.now < *expires);
+        self.tick_membership();
+        self.transfer_if_partitioned();
+        self.transfer_if_unfit();
+        self.tick_snapshots();
+        self.compare_clocks();
+        self.sample_commit_index(previous);
+        self.publish_members();
+        self.publish_idleness(previous);
+    }
+
+    fn tick_raft(&mut self) {
         // An election logs a new term. Without room for it, the failed append would end the
         // process.
         let raft = &self.node.raft;
@@ -347,18 +374,7 @@ impl<R: Send + 'static> Driver<R> {
         if self.node.raft.state != StateRole::Leader && self.node.raft.election_elapsed == 0 {
             self.randomize_election_timeout();
         }
-
         self.observe_raft_state();
-        self.check_stamps();
-        self.reads.expire(self.now);
-        self.orphans.retain(|_, (_, expires)| self.now < *expires);
-        self.tick_membership();
-        self.transfer_if_partitioned();
-        self.transfer_if_unfit();
-        self.tick_snapshots();
-        self.compare_clocks();
-        self.sample_commit_index();
-        self.publish_members();
     }
 
     /// Does everything that can be done now. What apply has no room for waits, in raft or in the
@@ -438,6 +454,7 @@ impl<R: Send + 'static> Driver<R> {
         let (term, role, leader) = now;
         let led = before.1 == StateRole::Leader;
         let leads = role == StateRole::Leader;
+        self.note_activity();
         self.shared.status.lock().leader = leader;
         self.shared.note_leader(term, leader, if leads { term } else { 0 });
 
@@ -769,6 +786,9 @@ impl<R: Send + 'static> Driver<R> {
             "raft hears of a snapshot when it is taken over, and only then"
         );
 
+        if ready.must_sync() {
+            self.note_activity();
+        }
         self.send(ready.take_messages());
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx);

@@ -507,7 +507,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Lets a tick pass, where [`GroupConfig::tick`] is zero. Returns whether the replica noticed.
     pub fn tick(&self) -> bool {
-        self.handle.inbox.try_send(DriverInput::Tick(Arc::default())).is_ok()
+        self.handle.inbox.try_send(DriverInput::Ticks(1, Arc::default())).is_ok()
     }
 
     /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable

@@ -67,8 +67,8 @@ pub(crate) enum DriverInput<R> {
         term: u64,
         for_ms: u64,
     },
-    /// Its sender learns from the drop of the value that the tick was taken.
-    Tick(Arc<()>),
+    /// So many ticks have passed. Their sender learns from the drop of the value that they were taken.
+    Ticks(u64, Arc<()>),
     /// Something that the raft thread looks at has changed: apply has room again, or made a
     /// checkpoint.
     Wake,
@@ -136,6 +136,8 @@ pub(crate) struct GroupShared {
     pub(crate) term_checks: TermChecks,
     /// Whether the raft thread has been busy for seconds.
     pub(crate) is_stalled: AtomicBool,
+    /// Whether the raft thread accepts its ticks in batches.
+    pub(crate) is_idle: AtomicBool,
     /// This replica's state hashes at the indices where all replicas note theirs.
     marks: Mutex<Vec<StateHashMark>>,
     /// This replica has no peers, so no other one could lead.
@@ -194,6 +196,7 @@ impl GroupShared {
             fencing: Mutex::default(),
             term_checks: TermChecks::default(),
             is_stalled: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             marks: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::machine::{Aborted, CAN_SIMULATE, is_simulated};
 use crate::task::Spawner;
+use crate::timer_grid::TimerGrid;
 use crate::{disk_time, scope, task};
 
 /// Maximum number of inputs handed over together.
@@ -92,12 +93,13 @@ async fn run_simulated<T>(
 /// inputs need the space. Needs a runtime.
 pub fn ticks<T: Send + 'static>(
     sender: mpsc::WeakSender<T>,
+    grid: TimerGrid,
     interval: Duration,
     tick: impl Fn() -> T + Send + 'static,
 ) {
     task::spawn(async move {
         loop {
-            tokio::time::sleep(interval).await;
+            grid.sleep(interval).await;
             let Some(sender) = sender.upgrade() else { return };
             if sender.capacity() < sender.max_capacity() / 2 {
                 continue;
@@ -152,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn time_leaves_room_for_other_inputs() {
         let (sender, mut inbox) = mpsc::channel::<u32>(16);
-        ticks(sender.downgrade(), Duration::from_secs(1), || 0);
+        ticks(sender.downgrade(), TimerGrid::default(), Duration::from_secs(1), || 0);
         tokio::time::sleep(Duration::from_secs(1000)).await;
         for input in 1..=7 {
             sender.try_send(input).unwrap();
@@ -172,7 +174,7 @@ mod tests {
         let machine = Machine::simulated(2, None);
         machine
             .enter(|| {
-                ticks(sender.downgrade(), Duration::from_secs(1), || ());
+                ticks(sender.downgrade(), TimerGrid::default(), Duration::from_secs(1), || ());
                 start("count", inbox, move |_| {
                     counted.fetch_add(1, Ordering::SeqCst);
                     ControlFlow::Continue(())

@@ -16,6 +16,7 @@
 //! | `task`, `join_handle` | tasks and blocking work |
 //! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
 //! | `worker` | periodic jobs that operators can see and pause |
+//! | `timer_grid` | makes periodic timers expire together |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
 //! | `abort` | the end of the process, of a bulkhead, or of a simulated machine |
 //! | `bulkhead`, `scope` | threads that may hang or end without taking the process with them |
@@ -55,6 +56,7 @@ pub mod simulated;
 pub mod system;
 pub mod systemd;
 pub mod task;
+pub mod timer_grid;
 pub mod usage;
 pub mod watch;
 pub mod worker;

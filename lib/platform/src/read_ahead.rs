@@ -32,7 +32,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// or, if the cache cannot keep the file, of the disk.
 const PAUSE_FACTOR: u32 = 20;
 /// How often a pause checks whether the file was closed.
-const CLOSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Bytes of memory that this process can use, or 0 if that is not known.
 pub(crate) static MEMORY: LazyLock<u64> = LazyLock::new(|| {

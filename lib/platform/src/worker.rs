@@ -24,11 +24,12 @@ use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 use wire::status::{Failure, Status};
 use wire::worker::{WorkerActivity, WorkerStatus};
 
 use crate::task::{self, JoinHandle};
+use crate::timer_grid::TimerGrid;
 
 /// The rest after a turn that panicked. The next may panic too, and each fills a page of the log.
 const PANIC_REST: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ pub struct Spec {
     pub name: &'static str,
     /// What [`Progress`] counts, in the plural.
     pub unit: &'static str,
-    /// The rest between two turns.
+    /// The longest rest between two turns. It is shortened to end on a [`TimerGrid`].
     pub interval: Duration,
     /// The rest after a failed turn.
     pub retry_interval: Duration,
@@ -122,6 +123,7 @@ pub struct Workers {
     is_supervised: bool,
     entries: Mutex<Vec<Weak<Entry>>>,
     started: Notify,
+    grid: TimerGrid,
 }
 
 impl Workers {
@@ -144,10 +146,16 @@ impl Workers {
         entries.push(Arc::downgrade(&entry));
         self.started.notify_one();
 
+        let grid = self.grid;
         let running = async move {
-            run(worker, spec, &entry).await;
+            run(worker, spec, &entry, grid).await;
         };
         if spec.aborts_on_panic { task::spawn_vital(running) } else { task::spawn(running) }
+    }
+
+    /// Returns the grid on which the rests of these workers end.
+    pub fn grid(&self) -> TimerGrid {
+        self.grid
     }
 
     /// Returns the signal that a worker has started and should be reported.
@@ -231,14 +239,19 @@ impl<W: Worker> DynWorker for (W, Weak<W::Owner>) {
 }
 
 /// Takes turns until the owner is gone.
-async fn run(mut worker: Box<dyn DynWorker>, mut spec: Spec, entry: &Entry) -> Option<()> {
+async fn run(
+    mut worker: Box<dyn DynWorker>,
+    mut spec: Spec,
+    entry: &Entry,
+    grid: TimerGrid,
+) -> Option<()> {
     if spec.rests_first {
-        rest(spec.interval, worker.wake_signal()).await;
+        rest(grid, spec.interval, worker.wake_signal()).await;
     }
 
     loop {
         if !entry.begin_turn(worker.is_paused_by_owner()?) {
-            rest(spec.interval, Some(&entry.released)).await;
+            rest(grid, spec.interval, Some(&entry.released)).await;
             continue;
         }
 
@@ -263,14 +276,14 @@ async fn run(mut worker: Box<dyn DynWorker>, mut spec: Spec, entry: &Entry) -> O
         if !minimum.is_zero() {
             sleep(minimum).await;
         }
-        rest(usual.saturating_sub(minimum), worker.wake_signal()).await;
+        rest(grid, usual.saturating_sub(minimum), worker.wake_signal()).await;
     }
 }
 
-async fn rest(duration: Duration, wake_signal: Option<&Notify>) {
+async fn rest(grid: TimerGrid, duration: Duration, wake_signal: Option<&Notify>) {
     match wake_signal {
-        Some(signal) => timeout(duration, signal.notified()).await.unwrap_or(()),
-        None => sleep(duration).await,
+        Some(signal) => timeout_at(grid.deadline(duration), signal.notified()).await.unwrap_or(()),
+        None => grid.sleep(duration).await,
     }
 }
 

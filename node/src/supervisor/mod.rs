@@ -112,7 +112,7 @@ impl Supervisor {
         for adopted in disks {
             let (is_replacement, age) =
                 (adopted.findings.is_replacement, age_of(&adopted.findings.path));
-            let disk = Disk::new(adopted, &node.config, (workers, &node.links.scm), age, 0)?;
+            let disk = node.open_disk(adopted, age, 0)?;
             supervisor.take_in(&disk, &holdings[&disk.path]);
             in_use.push((disk, is_replacement));
         }

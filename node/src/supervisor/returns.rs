@@ -93,13 +93,7 @@ impl Supervisor {
         list.place(&adopted);
         // A new disk may have failed before SCM forgot its predecessor.
         let is_replacement = adopted.findings.is_replacement;
-        let disk = Disk::new(
-            adopted,
-            &self.node.config,
-            (&self.node.workers, &self.node.links.scm),
-            (holdings.stamp.clone(), true),
-            returns,
-        )?;
+        let disk = self.node.open_disk(adopted, (holdings.stamp.clone(), true), returns)?;
 
         // The replicas come first, or the disk could be chosen for a second one.
         let started = self.replicas.start_found(&disk, &holdings, &[]);

@@ -54,7 +54,7 @@ impl Supervisor {
         };
         let probe = async {
             loop {
-                sleep(PROBE_INTERVAL).await;
+                self.node.workers.grid().sleep(PROBE_INTERVAL).await;
                 if let Err(error) = disk.probe(self.node.config.scm.dead_after.0).await {
                     return error;
                 }
@@ -144,13 +144,7 @@ impl Supervisor {
         let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
         list.place(&adopted);
         list.note_roles(&self.node.config);
-        let disk = Disk::new(
-            adopted,
-            &self.node.config,
-            (&self.node.workers, &self.node.links.scm),
-            (None, false),
-            0,
-        )?;
+        let disk = self.node.open_disk(adopted, (None, false), 0)?;
         self.node.disks.slots.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.node.disks.save_list(&mut list).await;
 

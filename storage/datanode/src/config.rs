@@ -39,7 +39,8 @@ pub struct DatanodeConfig {
     /// Maximum number of replicas copied from other datanodes at once. SCM orders as many by
     /// default.
     pub copies_max: usize,
-    /// Milliseconds between two updates of the index with new blocks, off the write path.
+    /// Milliseconds between two updates of the index with new blocks, off the write path. The
+    /// first update after an idle period may take five times as long.
     pub index_flush_ms: u64,
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
     /// a crash.

@@ -21,17 +21,24 @@ const PROBE_MS: u64 = 10_000;
 /// Milliseconds between two rounds of housekeeping, which seals closing containers and punches
 /// deleted blocks.
 const HOUSEKEEPING_MS: u64 = 1000;
+/// An idle disk is checked for unflushed blocks this many times less often than a busy one.
+const IDLE_FLUSH_FACTOR: u64 = 5;
 /// The maximum number of rounds between two tests of a slow disk. Each failed test doubles them.
 const TEST_ROUNDS_MAX: u32 = 300;
 
 /// Wakes the index loop if there is work for it, so that an idle disk's threads sleep.
-pub(crate) struct IndexFlush;
+#[derive(Default)]
+pub(crate) struct IndexFlush {
+    was_idle: bool,
+}
 
 impl Worker for IndexFlush {
     type Owner = DatanodeInner;
 
     fn spec(&self, node: &DatanodeInner) -> Spec {
-        let interval = Duration::from_millis(node.config.index_flush_ms.max(1));
+        let factor = if self.was_idle { IDLE_FLUSH_FACTOR } else { 1 };
+        let interval =
+            Duration::from_millis(node.config.index_flush_ms.max(1).saturating_mul(factor));
         Spec {
             essential: Some("it limits the memory for new blocks and the recovery after a crash"),
             rests_first: true,
@@ -40,7 +47,9 @@ impl Worker for IndexFlush {
     }
 
     async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
-        Ok(Progress::done(node.disk.wake_index().into()))
+        let has_work = node.disk.wake_index();
+        self.was_idle = !has_work;
+        Ok(Progress::done(has_work.into()))
     }
 }
 
@@ -71,7 +80,9 @@ impl Worker for Housekeeping {
 
     async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
         let now_ns = clock::steady_ns();
-        let is_probe_due = now_ns.saturating_sub(self.probed_at_ns) >= PROBE_MS * 1_000_000;
+        // The nearest round probes, even if it is slightly early.
+        let is_probe_due = now_ns.saturating_sub(self.probed_at_ns)
+            >= (PROBE_MS - HOUSEKEEPING_MS / 2) * 1_000_000;
         if is_probe_due {
             self.probed_at_ns = now_ns;
         }

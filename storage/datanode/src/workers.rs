@@ -21,7 +21,7 @@ impl Datanode {
             workers.start(node, Heartbeats::new(node, scm.clone(), commands)),
             task::spawn_vital(heartbeat::command_loop(node.clone(), scm, datanodes, queue)),
             workers.start(node, Housekeeping::new()),
-            workers.start(node, IndexFlush),
+            workers.start(node, IndexFlush::default()),
             workers.start(node, Scrub::new(node)),
             workers.start(node, Rewriter::default()),
         ]);

@@ -19,7 +19,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use platform::task;
+use platform::timer_grid::TimerGrid;
 use tokio::sync::mpsc::WeakSender;
+use tokio::time::{Instant, sleep, sleep_until};
 use wire::health::SLOWDOWN_FACTOR;
 
 use super::Driver;
@@ -31,29 +33,41 @@ const BUSY_MAX: Duration = Duration::from_secs(5);
 /// A thread that is busy for this long makes [`Group::is_stalled`](crate::Group::is_stalled) true.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
-/// Sends a tick to the raft thread at every `interval` unless it is busy, until it has ended.
+/// Sends a tick to the raft thread at every `interval` unless it is busy, until it has ended. An idle
+/// thread gets them in batches of two or three (see `idle`).
 pub(crate) fn start_ticks<R: Send + 'static>(
     inbox: WeakSender<DriverInput<R>>,
     shared: &Arc<GroupShared>,
     raft_id: u64,
+    grid: TimerGrid,
     interval: Duration,
 ) {
     let shared = Arc::downgrade(shared);
     task::spawn(async move {
         let (pending, mut busy_for) = (Arc::new(()), Duration::ZERO);
+        let (mut is_idle, mut was_idle, mut carry) = (false, false, Duration::ZERO);
         loop {
-            tokio::time::sleep(interval).await;
+            let count = if is_idle {
+                sleep_for_batch(grid, interval, &mut carry).await
+            } else {
+                // Idle voters on one machine tick in lockstep, which would cause split votes.
+                let percent = if was_idle { 50 + wire::random::u64() % 100 } else { 100 };
+                sleep(interval * percent as u32 / 100).await;
+                1
+            };
+            was_idle = is_idle;
             let Some((inbox, shared)) = inbox.upgrade().zip(shared.upgrade()) else { return };
             if inbox.is_closed() {
                 return;
             }
 
             let is_last_taken = Arc::strong_count(&pending) == 1;
-            if is_last_taken && inbox.try_send(DriverInput::Tick(pending.clone())).is_ok() {
+            if is_last_taken && inbox.try_send(DriverInput::Ticks(count, pending.clone())).is_ok() {
                 busy_for = Duration::ZERO;
             } else {
                 busy_for += interval;
             }
+            is_idle = busy_for.is_zero() && shared.is_idle.load(Ordering::Relaxed);
 
             shared.is_stalled.store(busy_for >= STALLED_AFTER, Ordering::Relaxed);
             if !busy_for.is_zero() && busy_for <= BUSY_MAX {
@@ -61,6 +75,20 @@ pub(crate) fn start_ticks<R: Send + 'static>(
             }
         }
     });
+}
+
+/// Sleeps for up to two and a half ticks, and returns the number of whole ticks, at least one. `carry`
+/// is the fraction that the last batch has left.
+async fn sleep_for_batch(grid: TimerGrid, tick: Duration, carry: &mut Duration) -> u64 {
+    let (start, longest) = (Instant::now(), tick * 5 / 2);
+    let deadline = grid.deadline(longest).max(start + tick);
+    sleep_until(deadline).await;
+
+    // A stall of the whole process does not count, just as with single ticks.
+    let elapsed = *carry + (deadline - start);
+    let count = (elapsed.as_nanos() / tick.as_nanos()) as u32;
+    *carry = elapsed - tick * count;
+    count.into()
 }
 
 impl<R: Send + 'static> Driver<R> {

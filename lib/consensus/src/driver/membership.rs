@@ -352,8 +352,9 @@ impl<R: Send + 'static> Driver<R> {
         raft_id == self.node.raft.id || self.routes.has_contact_since(raft_id, since)
     }
 
-    pub(super) fn sample_commit_index(&mut self) {
-        if self.now.is_multiple_of(COMMIT_SAMPLE_TICKS) {
+    /// `previous` is the time before the last batch of ticks.
+    pub(super) fn sample_commit_index(&mut self, previous: u64) {
+        if self.now / COMMIT_SAMPLE_TICKS != previous / COMMIT_SAMPLE_TICKS {
             self.commit_samples = [self.commit_samples[1], self.node.raft.raft_log.committed];
         }
     }

@@ -13,8 +13,8 @@ use wire::health::PROBE_INTERVAL;
 use super::Driver;
 
 /// Ticks without packets from a quorum after which a leader counts as partitioned. Peers answer
-/// every heartbeat, which is every tick. This is most of an election timeout, so that a short stall
-/// of the others does not move the leader.
+/// every heartbeat. This is most of an election timeout, so that a short stall of the others does
+/// not move the leader.
 const QUORUM_TIMEOUT_TICKS: u64 = 8;
 
 impl<R: Send + 'static> Driver<R> {

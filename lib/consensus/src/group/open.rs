@@ -57,7 +57,7 @@ pub(crate) const READY_BYTES_MAX: u64 = 4 << 20;
 /// it.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
-/// In ticks of 100 ms: an election after 1 to 2 s, a heartbeat every tick.
+/// In ticks of 100 ms: an election after 1 to 2 s, a heartbeat every tick unless the group is idle.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 1;
 
@@ -319,7 +319,8 @@ pub(super) fn start<M: StateMachine>(
     };
     let apply_tick =
         (config.checkpoint_interval / 4).clamp(*APPLY_TICKS.start(), *APPLY_TICKS.end());
-    actor::ticks(apply_sender.downgrade(), apply_tick, || ApplyInput::Tick);
+    let grid = config.workers.grid();
+    actor::ticks(apply_sender.downgrade(), grid, apply_tick, || ApplyInput::Tick);
     let waker = apply_sender.downgrade();
     // If its inbox is full, it is awake already.
     let wake = move || drop(waker.upgrade().map(|apply| apply.try_send(ApplyInput::Tick)));
@@ -349,7 +350,7 @@ pub(super) fn start<M: StateMachine>(
         driver_config,
     );
     if !config.tick.is_zero() {
-        start_ticks(raft_sender.downgrade(), &shared, config.raft_id, config.tick);
+        start_ticks(raft_sender.downgrade(), &shared, config.raft_id, grid, config.tick);
     }
     start_driver(&config, driver, raft_inbox, raft_sender.clone(), replica)?;
 

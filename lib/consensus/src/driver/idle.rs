@@ -1,0 +1,74 @@
+//! Lowers the rate of ticks and heartbeats while a group is idle.
+//!
+//! A tick every 100 ms wakes each replica, and so does every heartbeat and its response. On an idle
+//! server that is most of its CPU time. So an idle replica receives its ticks in batches, one batch for
+//! every 250 ms, and a leader sends the heartbeats of a batch in one packet.
+//!
+//! Each replica decides for itself. It returns to single ticks within two batches of an entry, an
+//! election, a missed heartbeat or a silent peer. So an election is always timed by single ticks. On
+//! average it follows the leader's failure as soon as in a busy group: the last heartbeat is 75 ms
+//! older, and the follower starts to count 75 ms later. The price is that a pause of an idle leader can
+//! cause an election after 650 ms instead of 800 ms.
+//!
+//! Safety does not depend on this, because no read and no commit relies on time.
+//!
+//! Not here: the task that sends ticks (`busy`).
+
+use std::sync::atomic::Ordering;
+
+use raft::StateRole;
+
+use super::Driver;
+use crate::space::Admission;
+
+/// Ticks without activity after which a replica may be idle. This covers the announcements of a new
+/// process and the timeout of a fencing probe, which need single ticks.
+pub(super) const IDLE_AFTER_TICKS: u64 = 20;
+
+impl<R: Send + 'static> Driver<R> {
+    /// Asks for single ticks. It must precede a sync, so that peers learn in time that it is slow.
+    pub(super) fn note_activity(&mut self) {
+        self.active_until = self.now + IDLE_AFTER_TICKS;
+        self.shared.is_idle.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns how many ticks of a batch count for Raft's timers.
+    pub(super) fn raft_ticks_in(&self, batch: u64) -> u64 {
+        // The leader's last message may have arrived at the very end of the batch.
+        let raft = &self.node.raft;
+        let has_heard_leader = !self.is_leader() && raft.election_elapsed == 0;
+        if has_heard_leader { 1 } else { batch }
+    }
+
+    /// Counts only one tick of a batch against the peers that answered all that they were sent.
+    /// `previous` is the time before the batch.
+    pub(super) fn extend_contacts(&mut self, previous: u64) {
+        for peer in self.membership.members.keys() {
+            if self.now > previous + 1 && self.routes.has_contact_since(*peer, previous) {
+                self.routes.note_contact(*peer, self.now - 1);
+            }
+        }
+    }
+
+    /// Decides after a batch of ticks whether the replica is idle. `previous` is the time before it.
+    pub(super) fn publish_idleness(&self, previous: u64) {
+        let raft = &self.node.raft;
+        let last_index = raft.raft_log.last_index();
+        let is_settled = match raft.state {
+            StateRole::Leader => raft.prs().iter().all(|(peer, progress)| {
+                let has_answered =
+                    *peer == raft.id || self.routes.has_contact_since(*peer, previous);
+                has_answered && progress.matched == last_index
+            }),
+            StateRole::Follower => raft.leader_id != 0 && raft.election_elapsed <= 1,
+            StateRole::Candidate | StateRole::PreCandidate => false,
+        };
+
+        let is_idle = is_settled
+            && self.now >= self.active_until
+            && self.admission.own() == Admission::All
+            && self.leader_transfer.is_none()
+            && self.stop_deadline.is_none();
+        self.shared.is_idle.store(is_idle, Ordering::Relaxed);
+    }
+}

@@ -24,6 +24,46 @@ def code_of(node, key):
     return json.loads(node(f"ferrozone admin where s3://box/{key} --json"))["blocks"][0].get("code")
 
 
+def test_nodes_with_swapped_disks_do_not_start_and_change_nothing(hosts):
+    first, *serviced = nodes = hosts[:3]
+    for node in nodes:
+        node.line = f"ferrozone server data second --one-device --advertise {node.ip}"
+    token = first.start().token()
+    for node in serviced:
+        node.start(f"--join {token}")
+    is_whole = ("6 of 6 live", "Any one node may fail")
+    first.sees("ferrozone status", *is_whole)
+    first.wait_for_voters(3)
+    first("ferrozone mb s3://box; echo early | ferrozone cp - s3://box/early")
+
+    def swap():
+        one, other = (node.home / "second" for node in serviced)
+        parked = one.rename(one.with_suffix(".parked"))
+        other.rename(one)
+        parked.rename(other)
+
+    def files():
+        paths = (path for node in serviced for path in node.home.glob("[ds]*/**/*"))
+        return {path: path.stat().st_mtime_ns for path in paths}
+
+    for node in serviced:
+        node.kill()
+    swap()
+    before = files()
+    for node in serviced:
+        start = node.run(f"timeout 30 {node.line}")
+        assert "belong to different nodes" in start.stderr, start
+        assert all(other.ip in start.stderr for other in serviced), start
+    assert files() == before
+
+    swap()
+    for node in serviced:
+        node.launch(node.line)
+    first.sees("ferrozone status", *is_whole)
+    first.kill()
+    serviced[0].sees("ferrozone cat s3://box/early", "early")
+
+
 def test_a_working_machine_of_three_is_replaced_without_erasure_coding(hosts):
     first, second, old, new, _ = hosts
     token = joined(first, second, old)

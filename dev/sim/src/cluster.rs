@@ -290,6 +290,22 @@ impl Cluster {
         spawn_local(self.clone().supervise(node, process));
     }
 
+    /// Tries whether a held node would start, and kills it again.
+    pub(crate) async fn try_start(&self, node: NodeIndex) -> anyhow::Result<()> {
+        let machine = self.disks.mounts.machine(node, &self.network);
+        let (mut config, options) = (self.config(node), self.join_options(node).await);
+        let start = async {
+            let identity = node::join::prepare(&mut config, &options).await?;
+            Node::start(config, identity, machine.clone()).await.map(drop)
+        };
+        self.network.power_on(node);
+        let outcome = machine.run(start).await;
+        machine.kill("the simulator");
+        self.network.end_process(node, true);
+        self.disks.end_process(node, None);
+        outcome
+    }
+
     /// Starts a node after a pause.
     pub(crate) fn start_after(self: &Rc<Self>, node: NodeIndex, pause: Duration) {
         let cluster = self.clone();

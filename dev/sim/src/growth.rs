@@ -1,4 +1,4 @@
-//! Scenarios in which a cluster gains or loses nodes.
+//! Scenarios in which a cluster gains or loses nodes, or its machines are serviced.
 //!
 //! A store begins with one node, and gets two more while clients write.
 //! Uploads that began under a default of one replica finish after the default has become three.
@@ -21,7 +21,8 @@ use wire::group::MemberRole;
 
 use crate::audit::{self, within};
 use crate::run::Run;
-use crate::shape::name_of_node;
+use crate::scenarios::upload;
+use crate::shape::{DiskSlot, name_of_node};
 
 const BUCKET: &str = BUCKETS[0];
 /// The minimum size of a part that is not the last one.
@@ -92,6 +93,38 @@ pub(crate) async fn decommission_founder(run: &Rc<Run>) {
     if !groups.is_empty() {
         run.violation(format!("{groups:?} keep their voters on a decommissioned node"));
     }
+}
+
+/// Swaps one of three disks between two nodes. Neither may start, and both must be as before when the
+/// disks are back. The case chooses the disks, so some have a voter and keys, and some only blocks.
+pub(crate) async fn swap_disks(run: &Rc<Run>, case: u64) {
+    let cluster = &run.cluster;
+    let slots = [(1, case % 3), (2, case / 3)];
+    let slots = slots.map(|(node, index)| DiskSlot { node, number: 1 + index as u32 });
+    let swap = || {
+        let [first, second] = slots.map(|slot| cluster.disks.mounts.disk(slot));
+        cluster.disks.mount(slots[0], second);
+        cluster.disks.mount(slots[1], first);
+    };
+    upload(run, 3, 100_000).await;
+
+    run.note_fault(&format!("{slots:?} are swapped"));
+    slots.iter().for_each(|slot| cluster.hold(slot.node));
+    swap();
+    for slot in slots {
+        let outcome = cluster.try_start(slot.node).await.map_err(|error| format!("{error:#}"));
+        let names_both =
+            |error: &String| [1, 2].iter().all(|it| error.contains(&name_of_node(*it)));
+        if !outcome.as_ref().is_err_and(names_both) {
+            return run.violation(format!("{slot:?} is of another node, but: {outcome:?}"));
+        }
+    }
+
+    swap();
+    slots.iter().for_each(|slot| cluster.release(slot.node));
+    within(run, "voters are missing", TIMEOUT, audit::converged).await;
+    within(run, "the store is not whole", TIMEOUT, audit::redundancy).await;
+    run.reconnect();
 }
 
 fn content(key: &str, length: usize) -> Bytes {

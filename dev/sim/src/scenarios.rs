@@ -79,6 +79,8 @@ pub(crate) enum Scenario {
     StoreGrows,
     /// One of four nodes is decommissioned, and hands its voters to the spare one.
     NodeLeaves,
+    /// Two of three nodes are started with each other's disks.
+    DisksSwapped,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
     /// Two of four disks are destroyed.
@@ -124,6 +126,7 @@ impl Scenario {
             Self::GroupRolledBack => 4,
             Self::GroupNodesLost => 6,
             Self::MetaNodesLost => 3,
+            Self::DisksSwapped => 9,
             Self::SlowDisk => 9,
             Self::DiskReturns => 15,
             Self::Pause | Self::CodedPause => slowness::PAUSES,
@@ -162,7 +165,9 @@ impl Scenario {
             Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 4, 100_000_000),
-            Self::StoreGrows | Self::NodeLeaves => (StoreKind::Cluster, 3, 100_000_000),
+            Self::StoreGrows | Self::NodeLeaves | Self::DisksSwapped => {
+                (StoreKind::Cluster, 3, 100_000_000)
+            }
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
@@ -190,6 +195,8 @@ impl Scenario {
             shape.late_nodes = [2, 3].into();
         } else if self == Self::NodeLeaves {
             shape.nodes = (1..=4).map(|node| (node, NodeShape::new(&Role::ALL, 1))).collect();
+        } else if self == Self::DisksSwapped {
+            shape.nodes = (1..=3).map(|node| (node, NodeShape::new(&Role::ALL, 3))).collect();
         }
         (1..self.om_groups()).for_each(|_| shape.add_group(3));
         let settings = &mut shape.settings;
@@ -260,6 +267,7 @@ impl Scenario {
                 Self::ForeignContainers => accidents::foreign_containers(run).await,
                 Self::StoreGrows => growth::grow_and_lose_first_disk(run).await,
                 Self::NodeLeaves => growth::decommission_founder(run).await,
+                Self::DisksSwapped => growth::swap_disks(run, case).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
                 }

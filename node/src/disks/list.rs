@@ -32,7 +32,7 @@ use uuid::Uuid;
 use wire::domain::Drive;
 use wire::group::Member;
 use wire::host::HostPort;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 
 use crate::config::{Group, STORE_NAMES};
 use crate::files::{read_json, write_json, write_unless_disk_full};
@@ -48,6 +48,9 @@ pub(crate) const TEST_NAME: &str = "write-test";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskList {
     pub(crate) cluster: ClusterId,
+    /// The id and name of the node that the disks belong to. A single server has none.
+    #[serde(default)]
+    pub(crate) node: Option<(NodeId, String)>,
     /// In a legacy list, the epoch of the last restore. A disk with a lower one has missed it.
     #[serde(default)]
     pub(crate) generation: u64,

@@ -9,6 +9,8 @@
 //!   suggests that they are not mounted (`note`).
 //! * An empty directory may be a disk that is not mounted. So while a known disk is missing, one is
 //!   formatted only on the operator's command.
+//! * All disks belong to one node. Otherwise the node could adopt the identity in another node's
+//!   record, or end up with two voters of one group.
 //! * No disk that hangs is waited for longer than `DISK_TIMEOUT` in one step.
 //!
 //! Not here: the files (`list`), what runs on the disks (`disk`, `replicas`).
@@ -23,7 +25,7 @@ use platform::disk::DiskIo;
 use platform::fs;
 use uuid::Uuid;
 use wire::domain::Drive;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 use wire::recovery::Stamp;
 
 use super::blocking::{on_disk, on_each};
@@ -35,8 +37,11 @@ use super::{data_dir, foreign_data};
 use crate::config::{CLUSTER_FROM_FILES_ADVICE, Config, DATANODE_NAME, Group, STORE_NAMES};
 use crate::files::{NODE_NAME, read_json};
 use crate::identity::endpoints::Endpoints;
-use crate::identity::record::cluster_of_data;
+use crate::identity::record::{NodeRecord, cluster_of_data};
 use crate::identity::{ClusterIdentity, Credentials, NodeIdentity};
+
+/// What to do about another node's disk. A node that replaces another one may have the same name.
+const FOREIGN_DISK_ADVICE: &str = "Return each disk to its node, or omit that of a replaced node";
 
 /// What a directory holds.
 #[derive(Clone, Default)]
@@ -49,6 +54,8 @@ pub(crate) struct Findings {
     pub(crate) list: Option<ListFile>,
     /// The store that its files belong to.
     pub(crate) cluster: Option<ClusterId>,
+    /// The id and name of the node that it belongs to. The id is nil in a legacy record.
+    node: Option<(NodeId, String)>,
     /// Its `cluster.json`, if that is of this store.
     key: Option<ClusterIdentity>,
     /// Whether it has a `cluster.json`, even a corrupt one.
@@ -104,6 +111,8 @@ impl Findings {
 
         let of_list = list.as_ref().map(|file| file.list.cluster);
         let of_key = key.as_ref().map(|key| key.id);
+        let listed_node = list.as_ref().and_then(|file| file.list.node.clone());
+        let record = read_json::<NodeRecord>(&path.join(NODE_NAME)).unwrap_or_default();
         let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
         let credentials = read_json::<Credentials>(&config.credentials_file());
         let usable = foreign_data::check(&config).and_then(|()| list::reject_part_of_store(path));
@@ -114,6 +123,7 @@ impl Findings {
             real_path: fs::current().canonicalize(path).unwrap_or_else(|_| path.to_owned()),
             device: fs::current().metadata(path).ok().map(|found| found.device),
             key: key.filter(|_| of_key.is_some() && of_key == cluster),
+            node: listed_node.or(record.map(|record| (record.id, record.name))),
             has_key_file: fs::exists(&config.cluster_file()),
             has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
             has_datanode: fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME)),
@@ -145,6 +155,17 @@ impl Findings {
         ensure!(self.generation() == Some(list.generation), "it has missed a restore");
         ensure!(self.has_datanode != is_for_metadata, "it lacks its objects, or should have none");
         Ok(())
+    }
+
+    /// Returns the names of the nodes that two disks belong to, if these are different nodes.
+    fn different_nodes<'a>(&'a self, other: &'a Self) -> Option<[&'a str; 2]> {
+        let ((id, name), (other_id, other_name)) = self.node.as_ref().zip(other.node.as_ref())?;
+        // A new node may have a dead one's name. A legacy record has only a name.
+        let is_same_id = id == other_id || id.0.is_nil() || other_id.0.is_nil();
+        // A server that was interrupted while it founded a cluster has drawn a second id.
+        let lists = |a: &Self, b: &Self| Some(a.list.as_ref()?.list.paths.contains_key(&b.id()?));
+        let is_listed = [lists(self, other), lists(other, self)].contains(&Some(true));
+        (!(is_listed || is_same_id && name == other_name)).then_some([name, other_name])
     }
 
     fn generation(&self) -> Option<u64> {
@@ -348,6 +369,7 @@ async fn survey_disks(
             && config.data_disk_count() > 1,
         ..DiskList::default()
     });
+    list.node = node.record().map(|record| (record.id, record.name));
     drop(locks);
     if is_alone && !config.has_one_voter() && replaces_one_of_two(&list, &found) {
         continue_alone(config).await?;
@@ -572,6 +594,8 @@ pub(crate) fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
                 "hold the same disk, or one is a copy of the other. Name only one of them"
             } else if one.cluster.zip(other.cluster).is_some_and(|(a, b)| a != b) {
                 "belong to different stores. Leave one of them out"
+            } else if let Some([a, b]) = other.different_nodes(one) {
+                &format!("belong to different nodes, {a} and {b}. {FOREIGN_DISK_ADVICE}")
             } else if !has_lists && !one.is_empty() && !other.is_empty() {
                 "both hold data of a server with one disk. All disks that are added must be empty"
             } else {

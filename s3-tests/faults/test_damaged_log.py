@@ -22,6 +22,7 @@ def name_of(number):
 def filled(make_server):
     # The start ends with a checkpoint, and the keys' container must be newer.
     server = make_server(SMALL_SIZES).start()
+    wait_until("the first container", lambda: "lease granted lease=1" in server.log())
     admin(server, "container", "close", "1")
     wait_until("the next container", lambda: "lease granted lease=2" in server.log())
     s3 = client_of(server)

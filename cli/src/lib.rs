@@ -10,7 +10,6 @@ mod bench;
 mod bucket;
 mod cluster;
 mod connection;
-mod disk;
 mod doctor;
 mod env;
 mod help;
@@ -95,14 +94,16 @@ enum Command {
     Bucket(bucket::BucketArgs),
     /// Take snapshots of a bucket, and compare, roll back, clone or schedule them.
     Snapshot(s3::snapshot::SnapshotArgs),
-    /// Replace a disk of a server that has several.
-    Disk(disk::DiskArgs),
+    /// List, drain, replace and remove the machines of a cluster.
+    Node(admin::node::NodeArgs),
+    /// List, drain, replace and move disks.
+    Disk(admin::disk::DiskArgs),
     /// Bring a store back whose metadata is lost, damaged, or older than it was.
     Recover(recover::RecoverArgs),
     /// Let more machines join a cluster, or replace its key.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Manage access keys, users, nodes and repair.
+    /// Manage access keys, users, repair and internals.
     Admin(admin::AdminArgs),
     /// Declare buckets, users, access keys and policies in one file, and make a server match it.
     Provision(provision::ProvisionArgs),
@@ -159,7 +160,8 @@ pub fn main() -> ExitCode {
         Command::Rb(args) => run_async(s3::rb(args)),
         Command::Bucket(args) => run_async(bucket::run(args)),
         Command::Snapshot(args) => run_async(s3::snapshot::run(args)),
-        Command::Disk(args) => disk::run(&args).map(|()| ExitCode::SUCCESS),
+        Command::Node(args) => run_async(admin::node::run(args)),
+        Command::Disk(args) => run_async(admin::disk::run(args)),
         Command::Recover(args) => run_async(recover::run(args)),
         Command::Cluster(command) => run_async(cluster::run(command)),
         Command::Admin(args) => run_async(admin::run(args)),

@@ -20,7 +20,7 @@ use clap::builder::FalseyValueParser;
 use node::config::{Config, Role, Secret};
 use node::identity::CredentialsOrigin;
 use node::join::{JoinOptions, parse_address};
-use node::{Certificates, Endpoints, Node, SetupError};
+use node::{Certificates, Endpoints, Evicted, Node, SetupError};
 use platform::machine::Machine;
 use platform::{open_files, systemd};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -82,10 +82,13 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_name = "FILE", env = "FERROZONE_JOIN_FILE", conflicts_with = "join")]
     join_file: Option<PathBuf>,
     /// Nodes that start together, and share a secret in place of a token. The first founds the
-    /// cluster if all others are empty.
+    /// cluster if all others are empty. After a move to new addresses, the address of any other node.
     #[arg(long, value_name = "HOSTS", env = "FERROZONE_PEERS", value_delimiter = ',')]
     #[arg(value_parser = parse_address)]
     peers: Vec<HostPort>,
+    /// Found a new cluster on empty disks, even if this machine seems to belong to an existing one.
+    #[arg(long, env = "FERROZONE_NEW_CLUSTER")]
+    new_cluster: bool,
     /// Buckets to create, owned by the root user.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', env = "FERROZONE_BUCKETS")]
     buckets: Vec<String>,
@@ -140,6 +143,7 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     // A person at a terminal sees it.
     if let Err(error) = &outcome
         && error.is::<SetupError>()
+        && !error.is::<Evicted>()
         && !std::io::stderr().is_terminal()
     {
         runtime.block_on(node::report_refused_start(&config, error));
@@ -219,6 +223,7 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
         secret: args.join.clone().map(Secret),
         secret_file: args.join_file.clone(),
         peers: args.peers.clone(),
+        is_new_cluster: args.new_cluster,
     };
     // It can take long, and the log says why.
     IS_LOG_QUIET.fetch_and(options.peers.is_empty(), Ordering::Relaxed);
@@ -247,6 +252,7 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     };
 
     // Other nodes may take long to start, so a signal ends the wait.
+    let mut eviction = None;
     tokio::select! {
         outcome = node.ready_after(provision) => {
             outcome?;
@@ -267,6 +273,7 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
             };
             tokio::select! {
                 () = stop.wait() => {}
+                error = node.evicted() => eviction = Some(error),
                 () = finish_provisioning => {}
                 never = ready::answer(args.ready_socket.as_deref(), &node) => match never {},
                 () = temporary::end_of_stdin(args.stop_with_stdin) => {}
@@ -283,7 +290,7 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
         () = stop.wait() => bail!("a second signal: stopped without finishing"),
     }
     tracing::info!("stopped");
-    Ok(())
+    eviction.map_or(Ok(()), Err)
 }
 
 async fn reload_on(mut hangup: Signal, certificates: Certificates) {

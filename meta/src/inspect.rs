@@ -48,6 +48,9 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_JOIN_TOKENS => {
             text::<wire::om::JoinTokens>(table, row_key, value)
         }
+        schema::META if row_key == schema::META_ROOT_KEY => {
+            text::<schema::RootKeyRow>(table, row_key, value)
+        }
         schema::META if row_key == schema::META_ALERTS => {
             text::<std::collections::BTreeMap<String, String>>(table, row_key, value)
         }

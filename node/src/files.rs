@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
+use wire::ids::ClusterId;
 
 /// The name of the file in which a node keeps the targets of alerts.
 pub(crate) const ALERTS_NAME: &str = "alerts.json";
@@ -12,6 +13,15 @@ pub(crate) const ALERTS_NAME: &str = "alerts.json";
 /// The name of the node's record. It sorts before `cluster.json`, so a disk gets
 /// it first and is never taken for that of a single server.
 pub(crate) const NODE_NAME: &str = "cluster-node.json";
+/// The name of the list of a node's disks.
+pub(crate) const LIST_NAME: &str = "disks.json";
+/// The name of the marker that `ferrozone disk adopt` writes.
+pub(crate) const ADOPT_NAME: &str = "adopt";
+
+/// Returns the cluster of a disk that any of its nodes may adopt.
+pub(crate) fn released_by(dir: &Path) -> Option<ClusterId> {
+    read_json(&dir.join(ADOPT_NAME)).ok()?.filter(|_| !fs::exists(&dir.join(LIST_NAME)))
+}
 
 /// Returns the path of the root credentials.
 pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {

@@ -49,7 +49,7 @@ mod voters;
 mod worker_report;
 
 pub use self::cluster::join;
-pub use self::error::SetupError;
+pub use self::error::{Evicted, SetupError};
 pub use self::identity::endpoints::Endpoints;
 pub use self::identity::tls::Certificates;
 pub use self::logging::start_logging;

@@ -117,7 +117,7 @@ impl Node {
         let (survey, cluster) =
             survey(&mut config, &identity, continue_alone).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
-        let (root, root_origin) =
+        let (root, root_intent, root_origin) =
             RootKeyFile::establish(&config, is_alone, survey.has_replicas()).context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
@@ -170,7 +170,8 @@ impl Node {
             RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
-        let root = RootKeyKeeper::new(roles.om.clone(), s3::root_user(&keys.key), root);
+        let root =
+            RootKeyKeeper::new(roles.om.clone(), s3::root_user(&keys.key), root, root_intent);
         let sponsor = certificates.internal.as_ref().map(|tls| {
             let sponsor = Arc::new(Sponsor {
                 settings: common_settings(&config),
@@ -235,7 +236,7 @@ impl Node {
         &mut self,
         last_step: impl AsyncFnOnce(&Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let machine = self.machine.clone();
+        let (machine, evicted) = (self.machine.clone(), self.evicted());
         let steps = async {
             self.open_s3_boxed().await?;
             last_step(self).await?;
@@ -244,7 +245,18 @@ impl Node {
             self.readiness.set_ready();
             Ok(())
         };
-        machine.run(steps).await
+        tokio::select! {
+            biased;
+            error = evicted => Err(error),
+            outcome = machine.run(steps) => outcome,
+        }
+    }
+
+    /// Resolves when the node must be shut down, because it was removed from its cluster or another
+    /// process has its identity. The error contains [`crate::Evicted`] and [`SetupError`].
+    pub fn evicted(&self) -> LocalBoxFuture<'static, anyhow::Error> {
+        let identity = self.keys.node.clone();
+        Box::pin(async move { anyhow::Error::new(identity.evicted().await).context(SetupError) })
     }
 
     fn open_s3_boxed(&mut self) -> Step<'_, ()> {
@@ -286,7 +298,7 @@ impl Node {
         if given.is_some_and(|given| given != root.credentials()) {
             tracing::warn!(
                 "the cluster has other root credentials than this node's environment, which is \
-                 ignored until it changes"
+                 ignored. To change them, set a password that root has not had before"
             );
         }
 
@@ -328,6 +340,11 @@ impl Node {
     /// Returns the root user's credentials, and where they came from.
     pub fn root_credentials(&self) -> (Credentials, CredentialsOrigin) {
         (self.root.credentials(), self.root_origin)
+    }
+
+    /// Returns the node's permanent id. A single server has none.
+    pub fn id(&self) -> Option<wire::ids::NodeId> {
+        self.keys.node.id()
     }
 
     /// Returns the cluster key. The handle follows rotations.

@@ -59,11 +59,16 @@ pub(crate) fn scm_config(config: &Config, cluster: &ClusterKey, dir: PathBuf) ->
     }
 }
 
-pub(crate) fn datanode_config(config: &Config, cluster: &ClusterKey) -> DatanodeConfig {
+pub(crate) fn datanode_config(
+    config: &Config,
+    node: &NodeIdentity,
+    cluster: &ClusterKey,
+) -> DatanodeConfig {
     let (defaults, address) = (DatanodeConfig::new(cluster.id), config.advertise.clone());
     DatanodeConfig {
         keeps_room_for_shard: address.is_some() || config.disks.len() > 2,
         address,
+        owner: node.id(),
         node: config.node.name.clone(),
         rack: config.node.rack.clone(),
         container_bytes_max: config.scm.container_size.0,

@@ -83,9 +83,7 @@ impl Roles {
         let RoleContext { config, keys, tls, workers, readiness } = &context;
         let cluster_key = keys.key.clone();
         let nodes = OtherNodes::of(config, &keys.node, &cluster_key, tls.clone());
-        let groups = config.groups().chain(survey.added_groups()).collect();
-        let surveys =
-            ask_other_nodes(config, groups, nodes.as_deref()).await.context(SetupError)?;
+        let surveys = ask_other_nodes(nodes.as_deref()).await.context(SetupError)?;
 
         let mut internal = None;
         if let Some(OtherNodes { own, .. }) = nodes.as_deref() {
@@ -93,12 +91,12 @@ impl Roles {
             let mut transport = TransportConfig::new(cluster_key.clone(), &config.node.name);
             transport.tls = tls.clone();
             let voters = keys.node.voters().into_keys().collect();
-            internal = Some((Network::new(own.clone(), transport, voters), listener));
+            internal = Some((Network::new(own.address.clone(), transport, voters), listener));
         }
         let network = internal.as_ref().map(|(network, _)| network);
         let (address, stubs) = (config.advertise.clone(), network.map(|it| it.stubs.clone()));
 
-        let (links, groups, served, first_om) = link(config, network, nodes);
+        let (links, groups, served, first_om) = link(config, network, nodes.clone());
         let Links { om, scm, datanodes, .. } = links.clone();
         let supervisor = Supervisor::start(
             config,
@@ -125,6 +123,7 @@ impl Roles {
             address: address.clone(),
             hardware: Box::new(hardware),
             keys: Some((*keys).clone()),
+            nodes: nodes.clone(),
         };
         let check = QuorumCheck {
             om: om.first().clone(),
@@ -134,9 +133,9 @@ impl Roles {
         let mut node_workers = vec![workers.start(&scm, report)];
         node_workers.push(workers.start(&supervisor, check));
 
-        if let Some((network, listener)) = internal {
+        if let Some(((network, listener), nodes)) = internal.zip(nodes) {
             supervisor.node.start_worker(&supervisor.node, RecordKeeper::new(keys.node.clone()));
-            let contacts = Contacts::new(first_om, keys.node.clone(), config.has_role(Role::Om));
+            let contacts = Contacts::new(first_om, keys.node.clone(), nodes);
             node_workers.push(workers.start(&scm, contacts));
             let (health, node) = (datanodes.health().clone(), config.node.name.clone());
             node_workers.push(workers.start(&scm, LinkCheck { health, node, address }));
@@ -199,7 +198,11 @@ fn link(
     nodes: Option<Arc<OtherNodes>>,
 ) -> (Links, Groups, ServedRoles, Arc<OmClient>) {
     let peers = network.map(|network| network.peers.clone());
-    let voters: Groups = Group::possible().map(|it| (it, Voters::new(it, peers.clone()))).collect();
+    let voters: Groups = Group::possible()
+        .map(|it| {
+            (it, Voters::new(it, peers.clone(), nodes.as_ref().map(|it| it.identity.clone())))
+        })
+        .collect();
 
     let datanodes = Arc::new(network.map_or_else(Datanodes::local_only, Network::datanodes));
     let local = datanodes.clone();
@@ -233,44 +236,21 @@ fn link(
     (Links { om, scm, datanodes, nodes }, voters, served, first)
 }
 
-/// Asks the other nodes what they hold, before this node's replicas vote. Refuses to start them if
-/// another process runs as this node, because two would vote twice. Nothing may answer at this node's
-/// own address before it listens there.
+/// Asks the other nodes what they hold, before this node's replicas vote. Fails if another process runs
+/// as this node, because the two would vote twice. Nothing may answer at this node's own address before
+/// it listens there.
 ///
 /// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
-/// (`consensus`).
-async fn ask_other_nodes(
-    config: &Config,
-    groups: Vec<Group>,
-    nodes: Option<&OtherNodes>,
-) -> anyhow::Result<NodeSurveys> {
-    let Some(nodes) = nodes.filter(|_| !groups.is_empty()) else {
-        return Ok(NodeSurveys::new());
-    };
-    let surveys = nodes.survey_with([nodes.own.clone()]).await;
-    if surveys.contains_key(&nodes.own) {
-        bail!(
-            "a node answers at {}, this node's own address, before this node has started: is \
-             another server running from this directory or a copy of it? Stop one of the two",
-            nodes.own
-        );
+/// (`consensus`), and SCM tells the second one about the first.
+async fn ask_other_nodes(nodes: Option<&OtherNodes>) -> anyhow::Result<NodeSurveys> {
+    let Some(nodes) = nodes else { return Ok(NodeSurveys::new()) };
+    let own = &nodes.own.address;
+    let surveys = nodes.survey_with([own.clone()]).await;
+    if let Some(why) = nodes.find_rival(&surveys) {
+        bail!(why);
     }
-
-    for group in groups {
-        for (address, survey) in surveys.iter().filter(|(_, it)| it.node == config.node.name) {
-            if let Some(info) = survey.of(group.name()).replicas.first() {
-                bail!(
-                    "{} replica {} already runs: {} answers under that raft id at {address}, and {} \
-                     has a copy of its data. Two of them would vote twice. If the copy is to take \
-                     its place, stop the one at {address} first and for good; else wipe this \
-                     directory",
-                    info.group,
-                    info.raft_id,
-                    survey.node,
-                    config.data_dir.display()
-                );
-            }
-        }
+    if let Some(other) = surveys.get(own) {
+        bail!("node {} answers at {own}, this node's own address. Correct --advertise", other.node);
     }
     Ok(surveys)
 }

@@ -1,5 +1,7 @@
 //! Reports the workers, the program and the disks of this node to SCM, and pauses the workers that SCM names.
 //!
+//! SCM's answer can also stop the node, if it was removed or another process has its identity.
+//!
 //! While SCM does not answer, every worker stays as it is.
 
 use std::sync::Arc;
@@ -11,10 +13,12 @@ use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
 use wire::domain::NodeHardware;
 use wire::host::HostPort;
+use wire::node::Standing;
 use wire::status::Failure;
 use wire::upgrade::{ProgramVersion, ReportProcess};
 use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 
+use crate::cluster::peers::OtherNodes;
 use crate::identity::rotation::NodeKeys;
 
 pub(crate) struct WorkerReport {
@@ -24,6 +28,27 @@ pub(crate) struct WorkerReport {
     pub(crate) hardware: Box<dyn Fn() -> NodeHardware + Send + Sync>,
     /// Only the report of a whole process has them.
     pub(crate) keys: Option<Arc<NodeKeys>>,
+    /// Only the report of a whole node of a cluster has them.
+    pub(crate) nodes: Option<Arc<OtherNodes>>,
+}
+
+/// Asks the node to stop if SCM's verdict requires that.
+async fn obey(nodes: &OtherNodes, standing: Standing) {
+    let why = match standing {
+        Standing::Member => None,
+        // A report can outlive its process, so only an answer proves that there are two.
+        Standing::Contested(address) => nodes.find_rival(&nodes.ask([address]).await),
+        Standing::Duplicate(rival) => Some(nodes.explain_rival(&rival)),
+        Standing::Removed => Some(format!(
+            "node {} was removed from its cluster, and cannot rejoin. To use this machine again, wipe \
+             its disks and join with a token. To keep the objects on a disk, run `ferrozone disk \
+             adopt DIR` instead of wiping it",
+            nodes.own.name
+        )),
+    };
+    if let Some(why) = why {
+        nodes.identity.evict(why);
+    }
 }
 
 impl Worker for WorkerReport {
@@ -46,10 +71,20 @@ impl Worker for WorkerReport {
 
         let hardware = (self.hardware)();
         let is_rotating_key = self.keys.as_ref().is_some_and(|keys| keys.identity().is_rotating());
-        let (program, id) = (ProgramVersion::own(), self.keys.as_ref().and_then(|it| it.node.id()));
-        let request = ReportProcess { workers, program, hardware, is_rotating_key, id };
-        let paused = call_scm(&**scm, request).await?;
-        report.set_paused(&paused);
+        let request = ReportProcess {
+            workers,
+            program: ProgramVersion::own(),
+            hardware,
+            is_rotating_key,
+            identity: self.nodes.as_ref().map(|nodes| nodes.own.clone()),
+            duplicate_at: self.nodes.as_ref().and_then(|nodes| nodes.identity.duplicate_at()),
+        };
+
+        let reply = call_scm(&**scm, request).await?;
+        report.set_paused(&reply.paused);
+        if let Some(nodes) = &self.nodes {
+            obey(nodes, reply.standing).await;
+        }
         Ok(Progress::done(1))
     }
 

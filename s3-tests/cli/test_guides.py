@@ -1,6 +1,7 @@
 """The guides work as they are written, on machines of their own."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -54,6 +55,48 @@ def test_three_machines_grow_and_lose_one(tmp_path):
         for key in ("replicated", "coded"):
             network["node5"](f"ferrozone cat s3://box/{key} | cmp - {laptop.home}/file")
         assert all("fzjoin1" not in network[name].log() for name in NAMES[1:])
+
+
+def test_a_working_machine_is_replaced_under_load(tmp_path):
+    with machines(tmp_path, [*NAMES[:4], "node5"], disks=2) as network:
+        guide, laptop = Guide("cluster.md", network), network["laptop"]
+        guide.follow("Start three machines")
+        guide.follow("Manage it from elsewhere")
+        laptop("head -c 3000000 /dev/urandom > file; ferrozone mb s3://box")
+        laptop("for key in $(seq 20); do ferrozone cp file s3://box/$key; done")
+        code = lambda: json.loads(laptop("ferrozone admin coding status --json"))["code"]
+        assert code() is None
+
+        # curl never repeats a request, so it shows every failure.
+        keys = ":".join(guide.copied(r"Access key (\S+) +Secret (\S+)"))
+        curl = f"curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 --user {keys}"
+        curl += " -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
+        clients = [network[name] for name in ("node1", "node3")]
+        for name, host in zip(("node1", "node3"), clients):
+            (host.home / "load").write_text(f"""
+                head -c 300000 {laptop.home}/file > small
+                s3() {{ path=$1; shift; {curl} "$@" http://{name}:9000/box/$path; }}
+                for ((round = 0; ; round++)); do
+                  [ -e stop ] && exit
+                  key={name}-$((round % 30))
+                  s3 $key -T small && s3 $key | cmp - small && s3 $((round % 20 + 1)) |
+                    cmp - {laptop.home}/file && echo ok || echo FAILED
+                done >> requests 2>&1""")
+            host.launch("bash load").sees("cat requests", "ok")
+
+        guide.follow("Replace a machine")
+        assert network["node2"].processes[-1].wait(60) == 78
+        for host in clients:
+            (host.home / "stop").touch()
+            assert host.processes[-1].wait(60) == 0
+            requests = (host.home / "requests").read_text().splitlines()
+            assert set(requests) == {"ok"} and len(requests) > 10, requests
+            print(f"{host.home.name}: {3 * len(requests)} requests, none failed")
+
+        printed = guide.printed[guide.printed.rindex("Run this on the") :]
+        print(re.sub(r"fzjoin\S+", "TOKEN", printed))
+        assert voters(laptop) == [["node1", "node3", "node5"]] * 2
+        assert code() is None
 
 
 def test_a_slow_link_is_named(tmp_path):

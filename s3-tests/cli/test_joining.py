@@ -153,7 +153,7 @@ def test_voters_follow_the_nodes(hosts):
     store_hello(first)
     first.wait_for_voters(5)
 
-    second(f"ferrozone admin datanode decommission {first.ip} --wait")
+    second(f"ferrozone node drain {first.ip} --wait")
     second.wait_for_voters(3)
     assert f"{first.ip}:" not in second("ferrozone admin om members")
     first.wipe()
@@ -185,7 +185,7 @@ def test_peers_start_together_and_an_empty_first_one_founds_nothing(hosts):
     first.banner()
     assert first("ferrozone cat s3://box/a") == "hello\n"
     first.sees("ferrozone status", "is dead")
-    first(f"ferrozone admin datanode forget {first.ip}")
+    first(f"ferrozone node remove {first.ip}")
     first.sees("ferrozone status", *SAFE)
 
 
@@ -293,6 +293,45 @@ def test_an_old_root_password_does_not_come_back(hosts):
 
 
 @pytest.mark.slow
+def test_a_node_that_was_down_does_not_bring_back_a_root_password(hosts):
+    first, second, away, *_, laptop = hosts
+    setting = "FERROZONE_ROOT_USER=boss FERROZONE_ROOT_PASSWORD={}-password".format
+
+    def only_the_third_works(*nodes):
+        for node in nodes:
+            node.sees("cat data/credentials.json", "third-password")
+            assert node.admits(laptop, "third-password") == [True, True]
+            for old in ("first", "second"):
+                assert node.admits(laptop, f"{old}-password") == [False, False]
+
+    first.restart(setting("first"))
+    token = first.token()
+    for node in (second, away):
+        node.start(f"--join {token}")
+    first.sees("ferrozone status", *SAFE)
+    away("ferrozone admin backup old.backup")
+    away.kill()
+    shutil.copytree(away.home / "data", away.home / "old")
+    for password in ("second", "third"):
+        first.restart(setting(password))
+        second.sees("cat data/credentials.json", f"{password}-password")
+
+    # Its configuration was updated once while it was down.
+    away.restart(setting("second"))
+    only_the_third_works(away, second)
+
+    # It is recovered from a backup and a disk that know only the first password, and starts first.
+    for node in hosts:
+        node.kill()
+    away("rm -r data; mv old data")
+    lost = f"--lost {first.ip} --lost {second.ip}"
+    away(f"ferrozone recover data --yes --open --only old.backup {lost}")
+    away.restart()
+    second.restart()
+    only_the_third_works(away, second)
+
+
+@pytest.mark.slow
 def test_an_old_root_password_ends_for_mc_admin_too(hosts):
     first, second, *_ = hosts
     for node in (first, second):
@@ -324,7 +363,7 @@ def test_nodes_with_fewer_roles_join_and_get_no_voters(hosts):
     data.sees("ferrozone status", "4 of 4 live", *SAFE)
 
     # The voter of a node that leaves does not wait for a successor that cannot come.
-    second(f"ferrozone admin datanode decommission {first.ip} --wait")
+    second(f"ferrozone node drain {first.ip} --wait")
     second.wait_for_voters(2)
     first.kill()
     assert gateway("ferrozone cat s3://box/a") == "hello\n"

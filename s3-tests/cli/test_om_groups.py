@@ -163,8 +163,8 @@ def test_maintenance_is_refused_for_a_node_that_a_quorum_needs(tmp_path):
     with GroupedStore(tmp_path, (1,)) as store:
         store.join(3, ("datanode", *GATEWAY))
         admin(store, "om-group", "add", "--nodes", "node2")
-        assert "0 of the 1 voters of om1" in refusal(store, "datanode maintenance node2")
-        admin(store, "datanode", "maintenance", "node3")
+        assert "0 of the 1 voters of om1" in refusal(store, "node maintenance node2")
+        admin(store, "node", "maintenance", "node3")
 
 
 @pytest.mark.slow
@@ -174,8 +174,10 @@ def test_a_decommissioned_node_must_run_until_its_group_has_left(tmp_path):
         added = run(store, "om-group", "add", "--nodes", "node2")
         assert "has only 1 node" in added.stderr and added.stdout == "OM group 1 runs on node2.\n"
 
-        command = ["datanode", "decommission", "node2", "--force", "--wait-seconds"]
-        is_told = lambda: "leave node2 running" in refusal(store, " ".join([*command, "2"]))
+        command = ["node", "drain", "node2", "--force", "--wait-seconds"]
+        is_told = lambda: (
+            "node2 still has a voter of om1" in refusal(store, " ".join([*command, "2"]))
+        )
         wait_until("an empty datanode", is_told, DEADLINE_S)
 
         [spare] = store.join()
@@ -184,7 +186,7 @@ def test_a_decommissioned_node_must_run_until_its_group_has_left(tmp_path):
         spare.start()
         assert "needs the role om" in refusal(store, "om-group move 0 --nodes node3")
         admin(store, "om-group", "move", "1", "--nodes", "node3")
-        assert "switch it off" in admin(store, *command, "10")
+        assert "is drained" in admin(store, *command, "10")
         assert "node2 is decommissioned" in refusal(store, "om-group add --nodes node2")
 
 

@@ -458,7 +458,7 @@ def test_a_cluster_from_helm_template(namespace):
     namespace.put(objects, "first")
     namespace.check(objects)
 
-    listed = namespace.run("kubectl exec ferrozone-node-0 -- ferrozone admin datanode list")
+    listed = namespace.run("kubectl exec ferrozone-node-0 -- ferrozone disk list")
     assert listed.count(" live ") == 6, listed
 
     # The API server refuses newly generated keys.

@@ -9,6 +9,7 @@ import fcntl
 import json
 import os
 import pathlib
+import shutil
 import subprocess
 import tempfile
 import types
@@ -241,6 +242,48 @@ def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
     alt = Caller(store, ALT_ACCESS_KEY, ALT_SECRET_KEY)
     assert alt.writes("of-alt", "new", **OWNED_KEY) == (400, "KMS.NotFoundException")
     check_that_work_goes_on(store, make_webhook())
+
+
+@pytest.mark.slow
+def test_the_nodes_of_an_upgraded_cluster_get_records_and_no_data_is_copied(make_store):
+    store = unpack(make_store("joined"), "0.4.0-joined-stopped")
+    containers = lambda: {path: path.stat().st_ino for path in store.directory.rglob("*.container")}
+    before = containers()
+
+    def records():
+        nodes = json.loads(admin(store, "node", "list", "--json"))
+        return all(node["node"]["roles"] and node["disks"][0]["owner"] for node in nodes) and nodes
+
+    store.start()
+    nodes = wait_until("the records", records, DEADLINE_S)
+    addresses = [f"{host}:{store.port + 2}" for host in store.hosts]
+    assert sorted(node["node"]["address"] for node in nodes) == addresses
+    assert len({node["node"]["id"] for node in nodes}) == 3
+    for node in nodes:
+        assert [disk["owner"] for disk in node["disks"]] == [node["node"]["id"]]
+        assert sorted(node["groups"]) == ["om", "scm"]
+
+    # Status is healthy only once SCM has judged every container.
+    is_settled = lambda: not any("container" in it["code"] for it in problems(store))
+    wait_until("containers that need nothing", is_settled, DEADLINE_S)
+    check(store)
+    assert len(before) >= 3 and containers() == before
+
+
+@pytest.mark.slow
+def test_a_node_that_was_lost_before_the_upgrade_is_replaced_at_its_address(make_store):
+    store = unpack(make_store("joined"), "0.4.0-joined-stopped")
+    store.environment |= {"FERROZONE_SCM__STALE_AFTER": "3s", "FERROZONE_SCM__DEAD_AFTER": "6s"}
+    lost = store.hosts[2]
+    shutil.rmtree(store.directory / "data" / lost)
+
+    store.start()
+    nodes = lambda: [it["node"] for it in json.loads(admin(store, "node", "list", "--json"))]
+    has_both = lambda: sorted(it["liveness"] for it in nodes()) == ["dead", "live", "live", "live"]
+    wait_until("the lost node beside its successor", has_both, DEADLINE_S)
+    assert "has replaced" in admin(store, "node", "replace", f"{lost}-{store.port + 2}")
+    assert [len(node["datanodes"]) for node in nodes()] == [1, 1, 1]
+    check(store)
 
 
 def fill_more(store):

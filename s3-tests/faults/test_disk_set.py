@@ -487,7 +487,7 @@ def test_voters_rise_with_a_fifth_disk_and_fall_without_it(make_disk_server):
     server.disks.append(first.with_name("d5"))
     server.start().wait_for_redundancy(server.disks, 5)
 
-    admin(server, "datanode", "decommission", str(first), "--wait")
+    admin(server, "disk", "drain", str(first), "--wait")
     server.stop()
     server.disks.remove(first)
     server.start().wait_for_redundancy(server.disks, 3)

@@ -378,11 +378,11 @@ def test_the_code_can_be_changed_as_a_store_grows_and_shrinks(make_disk_server):
     code_all(server)
 
     # Seven disks can spare one. Six cannot, unless the code is narrower.
-    admin(server, "datanode", "decommission", str(server.disks[0]), "--wait")
-    refused = run(server, "datanode", "decommission", str(server.disks[1]))
+    admin(server, "disk", "drain", str(server.disks[0]), "--wait")
+    refused = run(server, "disk", "drain", str(server.disks[1]))
     assert refused.returncode != 0 and "narrower code" in refused.stderr
     code_all(server, "rs-3-2")
-    admin(server, "datanode", "decommission", str(server.disks[1]), "--wait")
+    admin(server, "disk", "drain", str(server.disks[1]), "--wait")
     wait_for_code(server, "rs-3-2")
     check_with_ranges(server, bodies)
     assert not [path for disk in server.disks[:2] for path in disk.rglob("*.container")]

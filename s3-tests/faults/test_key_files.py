@@ -133,6 +133,6 @@ def test_a_key_file_that_outlives_the_disks_founds_no_second_store(hosts):
     first.wipe()
     assert "Let it join again" in first(first.line, 78)
     second.sees("ferrozone status", "is dead")
-    second(f"ferrozone admin datanode forget {first.ip}")
+    second(f"ferrozone node remove {first.ip}")
     first.start(f"--join {second.token()}")
     assert body_of(first.root("keys").s3, bucket, "k") == b"secret"

@@ -34,7 +34,7 @@ STALL_MAX_S = 3
 
 
 def datanodes(cluster):
-    return {it["datanode"]["id"]: it for it in cluster.ask("datanode", "list")}
+    return {it["datanode"]["id"]: it for it in cluster.ask("disk", "list")}
 
 
 def wait_for_all_nodes(cluster):
@@ -223,7 +223,7 @@ def test_a_wiped_node_rejoins_and_gets_all_data(start_cluster):
     node.start()
     wait_until_dead(cluster, lost)
     wait_for_three_replicas(cluster, without=lost)
-    admin(cluster, "datanode", "forget", lost)
+    admin(cluster, "disk", "remove", lost)
     assert len(datanodes(cluster)) == 3 and lost not in datanodes(cluster)
     cluster.wait_for_voters(voters)
 
@@ -253,7 +253,7 @@ def test_a_lost_voter_is_replaced_through_a_snapshot(start_cluster):
 
     # These are the steps of the manual.
     wait_until_dead(cluster, datanode)
-    admin(cluster, "datanode", "forget", lost.name)
+    admin(cluster, "node", "remove", lost.name)
     # The new leader may have kept its whole log for the lost voter until now.
     wait_until("the new leader to truncate its log", is_log_truncated, DEADLINE_S)
     [replacement] = cluster.join(1, VOTER)

@@ -200,12 +200,12 @@ def test_free_nodes_take_the_places_of_those_that_leave(store):
     store.add_group([a, b, c])
     bucket = fill(store)
 
-    admin(store, "datanode", "decommission", a.name)
+    admin(store, "node", "drain", a.name)
     wait_for_voters(store, 1, [b, c, d])
     wait_until("the end of its replica", lambda: not replicas(a))
 
     b.kill()
-    forget = lambda: run(store, "datanode", "forget", b.name, "--force").returncode == 0
+    forget = lambda: run(store, "node", "remove", b.name, "--force").returncode == 0
     wait_until("a forgotten datanode", forget, DEADLINE_S, 1)
     wait_for_voters(store, 1, [c, d, e])
     check(store.s3, bucket)

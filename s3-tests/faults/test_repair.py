@@ -180,7 +180,7 @@ def test_a_lost_chunk_is_named_and_the_rest_of_its_block_survives_a_decommission
         flip(path, at)
         if node is not a:
             flip(path, at + CHUNK_BYTES)
-    assert "switch it off" in admin(cluster, "datanode", "decommission", a.name, "--wait")
+    assert "is drained" in admin(cluster, "node", "drain", a.name, "--wait")
     a.process.kill()
 
     s3 = client_of(cluster)
@@ -313,7 +313,7 @@ def test_a_decommission_that_must_wait_names_the_keys(make_cluster):
     scrub(cluster)
 
     def names_the_keys():
-        done = run(cluster, "datanode", "decommission", a.name, "--wait-seconds", "3")
+        done = run(cluster, "node", "drain", a.name, "--wait-seconds", "3")
         assert done.returncode == 6, done.stdout
         return "box/x" in done.stderr
 
@@ -322,7 +322,7 @@ def test_a_decommission_that_must_wait_names_the_keys(make_cluster):
     check_all_keys(cluster)
 
     admin(cluster, "workers", "resume", "repair")
-    assert "switch it off" in admin(cluster, "datanode", "decommission", a.name, "--wait")
+    assert "is drained" in admin(cluster, "node", "drain", a.name, "--wait")
     a.process.kill()
     check_all_keys(cluster)
 
@@ -339,8 +339,8 @@ def test_a_decommission_is_awaited_across_changes_of_the_leader(make_disk_server
 
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         transfers = [pool.submit(run, server, "scm", "transfer-leader") for _ in range(10)]
-        output = admin(server, "datanode", "decommission", leader["member"]["node"], "--wait")
-    assert "switch it off" in output
+        output = admin(server, "disk", "drain", leader["member"]["node"], "--wait")
+    assert "is drained" in output
     assert any(transfer.result().returncode == 0 for transfer in transfers)
     assert body_of(s3, "box", "x") == BODIES["x"]
 

@@ -407,7 +407,7 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     datanodes = cluster.of_role("datanode")
     leaving, staying = datanodes[:3], datanodes[3:]
     for node in staying:
-        admin(cluster, "datanode", "maintenance", node.name, "--force")
+        admin(cluster, "node", "maintenance", node.name, "--force")
     s3 = with_bucket(cluster)
 
     def is_written_to_the_first_three():
@@ -423,7 +423,7 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
     old = put(s3, numbered("old", 10), size=2 << 20)
     assert len({block_of(cluster, key)["container"] for key in old}) > 1
     for node in staying:
-        admin(cluster, "datanode", "recommission", node.name)
+        admin(cluster, "node", "maintenance", node.name, "--end")
 
     # The restored SCM shall make no copies, so that each replica that it lists is an adopted one.
     backup = cluster.directory / "cluster.backup"
@@ -438,7 +438,7 @@ def test_a_restore_adopts_containers_that_moved_since_the_backup(make_cluster):
         wait_until("the deletion", lambda brief=brief: not stored(cluster.data, brief))
     late = put(s3, ["beside the old"])
     for node in leaving:
-        admin(cluster, "datanode", "decommission", node.name, "--wait")
+        admin(cluster, "node", "drain", node.name, "--wait")
     late |= put(s3, numbered("late", 3))
     assert all(holders(cluster, key) == staying for key in old)
 
@@ -509,7 +509,7 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     bodies = put(with_bucket(cluster), ["key"], size=4 << 20)
     (source,) = holders(cluster, "key")
 
-    admin(cluster, "datanode", "decommission", source.name)
+    admin(cluster, "node", "drain", source.name)
     (target,) = wait_until("the copy", lambda: holders(cluster, "key", "copying"), DEADLINE_S)
     backup = cluster.directory / "cluster.backup"
     admin(cluster, "backup", str(backup))

@@ -265,7 +265,7 @@ def test_a_request_outlives_a_datanode_and_the_leader_of_scm(cluster):
 @pytest.mark.parametrize("cluster", [[SOLE_VOTER, *[DATANODE] * 3, GATEWAY]], indirect=True)
 def test_status_while_datanodes_are_away(cluster):
     away, *others = cluster.of_role("datanode")
-    admin(cluster, "datanode", "maintenance", away.name, "--wait")
+    admin(cluster, "node", "maintenance", away.name, "--wait")
     away.kill()
     wait_until(
         "a warning although the absence is planned",

@@ -306,9 +306,9 @@ def test_nodes_go_forward_back_and_forward_under_load(make_three_nodes):
     d = mixed.new_node(ALL_ROLES)
     d.program = old
     d.start(mixed.token())
-    admin(mixed, "datanode", "decommission", c.name, "--wait")
+    admin(mixed, "node", "drain", c.name, "--wait")
     mixed.wait_for_voters([a, b, d])
-    admin(mixed, "datanode", "recommission", c.name)
+    admin(mixed, "node", "drain", c.name, "--cancel")
     assert "a snapshot is installed" in d.log()
     wait_until("a refusal", lambda: refusal_to_finalize(f"{d.name} runs an older"))
 

@@ -1,4 +1,4 @@
-"""Runs `ferrozone admin` or `status` for a server, as an operator on the same machine would."""
+"""Runs `ferrozone admin`, `status`, `node` or `disk`, as an operator on the server would."""
 
 import json
 import subprocess
@@ -7,7 +7,7 @@ from harness.server import binary
 
 
 def run(server, *words):
-    command, words = ("status", words[1:]) if words[0] == "status" else ("admin", words)
+    command, *words = words if words[0] in ("status", "node", "disk") else ("admin", *words)
     return subprocess.run(
         [binary(), command, *server.operated_by(), *words],
         capture_output=True,

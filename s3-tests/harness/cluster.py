@@ -176,7 +176,7 @@ class Cluster:
         voters = self.of_role("om")
         start_together(voters, environment)
         is_sole = voters[0].roles == SOLE_VOTER
-        decommission = [voters[0], "datanode", "decommission", voters[0].name, "--force"]
+        decommission = [voters[0], "disk", "drain", voters[0].name, "--force"]
         if is_sole:
             admin(*decommission)
         start_together(self.nodes[len(voters) :], environment)

@@ -135,12 +135,22 @@ class Guide:
         """Runs the blocks of a section, and returns their number."""
         section = self.text.split(f"## {heading}\n")[1].split("\n## ")[0]
         blocks = re.findall(r"```sh\n# on (\w+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", section, re.S)
+        waiting = []
         for name, code, expected in blocks:
             code = code.replace("FINGERPRINT", self.copied(r"--fingerprint (\S+)"))
             code = code.replace("sudo ", "").replace("TOKEN", self.copied(r"--join (\S+)"))
             host = self.network[name]
+            while waiting and not code.startswith("ferrozone server"):
+                other, command = waiting.pop()
+                assert command.wait(2 * DEADLINE_S) == 0, other.log()
+                self.printed += other.log() + (other.home / "out").read_text()
             if code.startswith("ferrozone server"):
                 self.printed += host.launch(code).banner()
+            elif code.startswith("ferrozone node replace"):
+                # It prints the command for the new machine, and waits for that.
+                (host.home / "log").unlink(missing_ok=True)
+                waiting.append((host, host.launch(code).processes[-1]))
+                self.printed += host.sees("cat log", "--join")
             elif expected:
                 self.printed += host.sees(code, *expected.splitlines())
             else:

@@ -371,7 +371,7 @@ def admin_requests(root):
             schemas |= {key: body["properties"][key] for key in body.get("required", [])}
 
             fields = {key: examples.get(key, example_of(schema)) for key, schema in schemas.items()}
-            if "/datanodes/" in path:
+            if "/datanodes/" in path or "/nodes/" in path:
                 fields["id"] = str(uuid.uuid4())
             fields |= examples.get(name, {})
             target = path.removeprefix("/api/v1/").format(**fields)

@@ -45,6 +45,10 @@ pub enum ProblemCode {
     ClockJumped,
     /// The clock of OM's leader is behind a time that it has seen.
     ClockBehind,
+    /// A node without data disks has been silent for `scm.dead_after`.
+    NodeDown,
+    /// A second process with a node's identity was rejected in the last ten minutes.
+    NodeDuplicate,
     /// A datanode has missed its latest heartbeats.
     DatanodeSilent,
     /// A datanode has been silent for `scm.stale_after`.
@@ -220,6 +224,8 @@ pub enum Reason {
     TargetInUse,
     /// Several datanodes have this name.
     AmbiguousDatanode,
+    /// Several nodes have this name or address.
+    AmbiguousNode,
     /// Three replicas need three datanodes in service.
     TooFewDatanodes,
     /// Without this member, its group would survive fewer failures.

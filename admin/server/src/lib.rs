@@ -54,6 +54,7 @@ mod lifecycle;
 mod locate;
 mod metrics;
 mod namespace;
+mod node;
 mod om;
 mod om_group;
 mod openapi;
@@ -100,6 +101,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         lifecycle::routes(),
         locate::routes(),
         namespace::routes(),
+        node::routes(),
         om::routes(),
         om_group::routes(),
         openapi::routes(),

@@ -17,11 +17,11 @@ use futures_util::join;
 use tokio::time::{Instant, sleep, timeout};
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::ids::OmGroupId;
+use wire::node::{ListNodes, Role};
 use wire::om::{ChangeOmGroups, GROUP_NODES_MAX, OmGroupInfo};
 use wire::operator::{GetOmOverview, ListDatanodes, OmOverview, OperationalInfo};
 use wire::recovery::SurveyNode;
 use wire::upgrade::ListProcesses;
-use wire::worker::{ListWorkers, OM_VOTERS_WORKER};
 
 use crate::api::{AdminContext, CALL_TIMEOUT, with_timeout};
 use crate::error::{ApiError, ApiResult};
@@ -143,11 +143,9 @@ async fn move_voters(context: &AdminContext, request: MoveOmGroup) -> ApiResult<
 
 /// Refuses nodes that run without the role `om`, which only group 0 needs.
 async fn check_role(context: &AdminContext, nodes: &[String]) -> ApiResult<()> {
-    let reports = context.scm(ListWorkers {}).await?;
+    let records = context.scm(ListNodes {}).await?;
     let lacks_role = |node: &&String| {
-        let own = reports.iter().filter(|report| node_of(&report.node) == *node);
-        let mut workers = own.flat_map(|report| &report.workers).peekable();
-        workers.peek().is_some() && workers.all(|worker| worker.name != OM_VOTERS_WORKER)
+        records.iter().any(|it| it.name == **node && it.is_live() && !it.roles.contains(&Role::Om))
     };
     nodes.iter().find(lacks_role).map_or(Ok(()), |node| {
         let message = format!("node {node} cannot take a voter of group 0: it needs the role om");

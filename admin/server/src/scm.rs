@@ -163,32 +163,38 @@ async fn maintenance(
     request: StartMaintenance,
 ) -> ApiResult<DatanodeChanged> {
     if !request.force {
-        check_quorums(context, &find_among(context, &request.id, |it| !is_removable(it)).await?)
-            .await?;
+        let disk = find_among(context, &request.id, |it| !is_removable(it)).await?;
+        if disk.datanode.address.is_some() {
+            check_quorums(context, node_of(&disk.node), &[disk.datanode.id]).await?;
+        }
     }
     let change = DatanodeChange::Maintenance { until_ms: request.until_ms };
     set(context, &request.id, change, request.force).await
 }
 
-/// Refuses maintenance for the last datanode of a node, if a Raft group would have no quorum
-/// without the nodes in maintenance. SCM checks only the replicas of containers.
-async fn check_quorums(context: &AdminContext, leaving: &DatanodeInfo) -> ApiResult<()> {
+/// Rejects maintenance for the last disks of a node, if a Raft group would have no quorum without the
+/// nodes in maintenance. SCM checks only the replicas of containers.
+pub(crate) async fn check_quorums(
+    context: &AdminContext,
+    node: &str,
+    leaving: &[DatanodeId],
+) -> ApiResult<()> {
     let all = context.scm(ListDatanodes {}).await?;
     let is_leaving = |it: &DatanodeInfo| {
         use OperationalInfo::{EnteringMaintenance, Maintenance};
-        it.datanode.id == leaving.datanode.id
+        leaving.contains(&it.datanode.id)
             || matches!(it.operational, EnteringMaintenance | Maintenance)
     };
-    let may_stop = |node: &str| {
-        let own = || all.iter().filter(|it| node_of(&it.node) == node);
-        own().any(is_leaving) && own().all(|it| is_leaving(it) || is_removable(it))
+    let may_stop = |name: &str| {
+        let own = || all.iter().filter(|it| node_of(&it.node) == name);
+        (name == node || own().any(is_leaving))
+            && own().all(|it| is_leaving(it) || is_removable(it))
     };
-    if leaving.datanode.address.is_none() || !may_stop(node_of(&leaving.node)) {
+    if !may_stop(node) {
         return Ok(());
     }
 
     // A group that is down must not prevent maintenance of the nodes that it does not use.
-    let node = node_of(&leaving.node);
     let may_use_node = |it: &OmGroupInfo| it.id.is_first() || it.record.members.contains_key(node);
     let om_groups = context.om_groups().await?.into_iter().filter(may_use_node);
     for service in om_groups.map(|it| Service::Om(it.id)).chain([Service::Scm]) {
@@ -273,7 +279,7 @@ pub(crate) async fn check_three_datanodes(context: &AdminContext) -> ApiResult<(
             Reason::TooFewDatanodes,
             format!(
                 "three replicas need three datanodes, but this cluster has {usable} in service, so \
-             nothing was changed. Add or start datanodes first: `ferrozone admin datanode list` \
+             nothing was changed. Add or start datanodes first: `ferrozone disk list` \
              shows them"
             ),
         )),

@@ -65,7 +65,8 @@ pub(crate) fn domain_sizes(status: &ClusterStatus, kind: FailureDomain) -> Vec<R
             && datanode.operational == OperationalInfo::InService
     };
     let disks = status.datanodes.iter().filter(takes_writes).flat_map(|info| {
-        let domain = kind.of(info.datanode.id, info.datanode.address.as_ref(), &info.rack);
+        let domain =
+            kind.of(info.datanode.id, info.owner, info.datanode.address.as_ref(), &info.rack);
         info.disks.iter().filter(|disk| !disk.is_failed).map(move |disk| (domain, disk))
     });
     let (domains, disks): (Vec<_>, Vec<_>) = disks.unzip();

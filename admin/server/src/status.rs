@@ -23,6 +23,7 @@ use wire::group::{GroupInfo, MemberRole};
 use wire::health::Health;
 use wire::ids::OmGroupId;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
+use wire::node::ListNodes;
 use wire::om::{ListTargets, OmGroupInfo, TargetInfo};
 use wire::operator::{
     DamagedRow, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
@@ -85,6 +86,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let datanodes = with_timeout(context.scm(ListDatanodes {}));
     let datanodes = join(datanodes, with_timeout(context.scm(ListProcesses {})));
     let repair = with_timeout(crate::scm::get_repair(context, GetRepair {}));
+    let repair = join(repair, with_timeout(context.scm(ListNodes {})));
     let damage = with_timeout(damage::find(context, KEYS_NAMED_MAX));
     let paused = with_timeout(context.scm(ListPausedWorkers {}));
     let lifecycle = with_timeout(context.om(GetLifecyclePaused {}));
@@ -94,6 +96,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let ((lifecycle, restore), (paused, upgrade), (coding, scm)) = (lifecycle, paused, scm);
     let ((targets, om), (datanodes, processes), (om_group, further)) = (om, datanodes, om_group);
+    let (repair, nodes) = repair;
 
     let mut problems = unresponsive_services(&[
         ("om", om_group.as_ref().err()),
@@ -106,6 +109,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         ("scm", processes.as_ref().err()),
         ("scm", repair.as_ref().err()),
         ("scm", workers.as_ref().err()),
+        ("scm", nodes.as_ref().err()),
     ]);
 
     let services_answer = problems.is_empty();
@@ -146,6 +150,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     }
     // If that is unknown, a service does not answer, which is a problem already.
     problems.extend(upgrade.unwrap_or_default());
+
+    problems.extend(crate::node::problems(&nodes.unwrap_or_default()));
 
     let processes = processes.unwrap_or_default();
     problems.extend(crate::key_rotation::problem(&processes));
@@ -209,8 +215,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
 fn advise_joining(problem: &mut Problem) {
     problem.action = String::from(match problem.code {
         ProblemCode::VoterSilent | ProblemCode::LearnerSilent => {
-            "start that node. If it is lost, run ferrozone admin datanode forget NODE, and then \
-             let another machine join: ferrozone cluster token"
+            "start that node. If it is lost: ferrozone node replace NODE NEW"
         }
         ProblemCode::TwoVoters | ProblemCode::VotersShareNode => {
             "voters spread by themselves once three nodes run: ferrozone cluster token"
@@ -422,7 +427,7 @@ pub(crate) fn diagnose(
                 critical(
                     ProblemCode::TooFewDatanodes,
                     format!("writes wait: {what}"),
-                    "start the datanodes that are missing: ferrozone admin datanode list",
+                    "start the datanodes that are missing: ferrozone disk list",
                 )
             })),
         }
@@ -905,10 +910,17 @@ fn check_datanode(
                 false => (ProblemCode::DatanodeStale, "stale"),
             };
             let action = if is_dead {
-                format!(
-                    "start it; if its data is gone for good: ferrozone admin datanode forget \
-                     {name}"
-                )
+                let disk = format!("ferrozone disk remove {name}");
+                match datanode.owner.map(|_| admin_api::node_of(&datanode.node)) {
+                    Some(node) if node == name => {
+                        format!("start it; if it is lost: ferrozone node replace {node} [NEW]")
+                    }
+                    Some(node) => format!(
+                        "start it; if its node is lost: ferrozone node replace {node} [NEW]; if only \
+                         this disk is: {disk}"
+                    ),
+                    None => format!("start it; if its data is lost: {disk}"),
+                }
             } else {
                 let promise = "if it stays away, its replicas are replaced on datanodes that have \
                                none of the same container";
@@ -1185,6 +1197,7 @@ pub(crate) mod tests {
         let failed = DiskReport { available_bytes: 1 << 30, is_failed: true, ..disk.clone() };
         let empty = DiskReport { available_bytes: 1 << 30, ..disk.clone() };
         let datanode = DatanodeInfo {
+            owner: None,
             datanode: wire::block::DatanodeAddress { id: Default::default(), address: None },
             node: "n".to_owned(),
             rack: String::new(),

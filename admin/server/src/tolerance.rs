@@ -378,6 +378,7 @@ pub(crate) mod tests {
         let address = |node: char| format!("{node}:1").parse().unwrap();
         let is_lone = disks.chars().all(|node| node == 'a');
         let datanode = |(node, number): (char, u128)| DatanodeInfo {
+            owner: None,
             datanode: DatanodeAddress {
                 id: DatanodeId(Uuid::from_u128(number)),
                 address: (!is_lone).then(|| address(node)),

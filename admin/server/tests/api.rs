@@ -59,8 +59,26 @@ struct FakeServices {
     is_group_1_founded: Mutex<bool>,
 }
 
+/// The dead node that owns the datanode d1.
+fn node_record() -> wire::node::NodeInfo {
+    wire::node::NodeInfo {
+        id: Some(wire::ids::NodeId(Uuid::from_u128(0xa1))),
+        name: "d1".to_owned(),
+        address: None,
+        roles: Vec::new(),
+        version: String::new(),
+        joined_ms: 0,
+        state: wire::node::NodeState::InService,
+        liveness: LivenessInfo::Dead,
+        silent_ms: None,
+        datanodes: vec![DatanodeId(Uuid::from_u128(0xd1))],
+        duplicate_at: None,
+    }
+}
+
 fn datanode(node: &str, liveness: LivenessInfo) -> DatanodeInfo {
     DatanodeInfo {
+        owner: None,
         datanode: DatanodeAddress { id: DatanodeId(Uuid::from_u128(0xd1)), address: None },
         node: node.to_owned(),
         rack: String::new(),
@@ -414,7 +432,8 @@ impl ScmService for FakeServices {
             Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
             Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::newest()),
             Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
-            Q::ListNodes(_) => ScmReply::ListNodes(Vec::new()),
+            Q::ListNodes(_) => ScmReply::ListNodes(vec![node_record()]),
+            Q::RemoveNode(_) => ScmReply::RemoveNode(()),
             Q::PauseWorker(_) => ScmReply::PauseWorker(()),
             Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
             Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
@@ -556,7 +575,12 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     let fake = Arc::new(FakeServices::default());
     let key = ClusterKey::new(ClusterId(Uuid::from_u128(1)), [7; 32]);
     let secret_key = wire::om::Secret(SECRET.into());
-    let root_key = wire::om::RootKey { access_key: "ROOTKEY".into(), secret_key, version: 1 };
+    let root_key = wire::om::RootKey {
+        access_key: "ROOTKEY".into(),
+        secret_key,
+        generation: 1,
+        former: Vec::new(),
+    };
     let root = RootCredentials {
         key: Arc::new(root_key.into()),
         region: "us-east-1".into(),
@@ -860,6 +884,18 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     // It is a part of the status, and makes the same calls.
     ("GET", "/api/v1/coding", "/api/v1/coding", "", "om ListContainerKeys"),
     ("PUT", "/api/v1/coding", "/api/v1/coding", r#"{"choice":"rs-4-2"}"#, "scm SetCoding"),
+    ("GET", "/api/v1/nodes", "/api/v1/nodes", "", "om ListOmGroups"),
+    ("GET", "/api/v1/nodes/{id}", "/api/v1/nodes/d1", "", "om ListOmGroups"),
+    ("POST", "/api/v1/nodes/{id}/drain", "/api/v1/nodes/d1/drain", "", "om ListOmGroups"),
+    (
+        "POST",
+        "/api/v1/nodes/{id}/maintenance",
+        "/api/v1/nodes/d1/maintenance",
+        "",
+        "om ListOmGroups",
+    ),
+    ("POST", "/api/v1/nodes/{id}/resume", "/api/v1/nodes/d1/resume", "", "om ListOmGroups"),
+    ("POST", "/api/v1/nodes/{id}/remove", "/api/v1/nodes/d1/remove", "", "scm RemoveNode"),
     ("GET", "/api/v1/datanodes", "/api/v1/datanodes", "", "scm ListDatanodes"),
     ("GET", "/api/v1/datanodes/{id}", "/api/v1/datanodes/d1", "", "scm ListDatanodes"),
     (

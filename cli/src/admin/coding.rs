@@ -8,7 +8,7 @@ use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::operator::CodingInfo;
 
 use super::CliContext;
-use super::datanode::call_retrying;
+use super::waiting::call_retrying;
 use crate::show::{count, fields, redundancy, size, table};
 
 /// How often `--wait` asks for the progress.

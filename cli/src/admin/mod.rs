@@ -3,13 +3,14 @@
 //!
 //! * `backup`: saving the metadata in a file.
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
-//!   `datanode`, `container`, `repair`, `locate`
+//!   `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
 //!   the built-in key service. `workers`: background jobs. `reconcile`: orphans.
 //!   `upgrade`: versions and the feature level. `coding`: the erasure code. `target`: where events
 //!   and replicas go.
 //!   `scrub`: verifying disks. `failure_domain`: what holds at most one replica. `iam`: accounts,
 //!   users, groups, policies and access keys. `om_group`: several OM groups.
+//! * `node`, `disk`: the top-level commands of these names. `waiting`: their `--wait`.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -27,7 +28,7 @@ mod backup;
 mod coding;
 pub(crate) mod container;
 mod damage;
-mod datanode;
+pub(crate) mod disk;
 mod encryption_key;
 mod failure_domain;
 mod group;
@@ -35,6 +36,7 @@ pub(crate) mod iam;
 mod lifecycle;
 mod limit;
 mod locate;
+pub(crate) mod node;
 mod om_group;
 pub(crate) mod reconcile;
 mod repair;
@@ -42,6 +44,7 @@ mod scrub;
 mod status;
 pub(crate) mod target;
 mod upgrade;
+mod waiting;
 mod workers;
 
 use std::path::PathBuf;
@@ -53,7 +56,7 @@ use serde::Serialize;
 use serde_json::Value;
 use wire::names::{BucketName, KeyName};
 
-pub(crate) use self::datanode::is_transient;
+pub(crate) use self::waiting::is_transient;
 use crate::address::parse_object;
 use crate::connection::ConnectionArgs;
 use crate::output::print_result;
@@ -81,8 +84,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run_status(
     StatusArgs { check, connection }: StatusArgs,
 ) -> anyhow::Result<ExitCode> {
-    let context = CliContext { api: connection.admin_client()?, is_json: connection.json };
-    status::run(&context, check).await
+    status::run(&CliContext::connect(&connection)?, check).await
 }
 
 #[derive(Debug, Subcommand)]
@@ -111,9 +113,6 @@ enum AdminCommand {
     /// Show and change the Storage Container Manager: its state, its Raft group, its members.
     #[command(subcommand)]
     Scm(group::GroupCommand),
-    /// List datanodes, decommission them, or take them out for maintenance.
-    #[command(subcommand)]
-    Datanode(datanode::DatanodeCommand),
     /// List and show containers and their objects, close them, or raise them to three replicas.
     #[command(subcommand)]
     Container(container::ContainerCommand),
@@ -202,7 +201,6 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Om(command) => group::run_om(&context, command).await?,
         AdminCommand::OmGroup(command) => om_group::run(&context, command).await?,
         AdminCommand::Scm(command) => group::run(&context, Service::Scm, command).await?,
-        AdminCommand::Datanode(command) => datanode::run(&context, command).await?,
         AdminCommand::Container(command) => container::run(&context, command).await?,
         AdminCommand::Pipeline(command) => repair::run_pipeline(&context, command).await?,
         AdminCommand::Repair => repair::run(&context).await?,
@@ -233,7 +231,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
 
 /// Describes the cluster: problems, then `news`, the whole in a few lines, and each datanode.
 pub(crate) fn overview_text(status: &ClusterStatus, news: &str) -> String {
-    format!("{}\n{}", status::text(status, news), datanode::list_text(&status.datanodes))
+    format!("{}\n{}", status::text(status, news), disk::list_text(&status.datanodes))
 }
 
 /// The API, and the format in which its answers are shown.
@@ -243,6 +241,10 @@ pub(crate) struct CliContext {
 }
 
 impl CliContext {
+    fn connect(connection: &ConnectionArgs) -> anyhow::Result<Self> {
+        Ok(Self { api: connection.admin_client()?, is_json: connection.json })
+    }
+
     /// Calls an endpoint and prints its response.
     pub(crate) async fn show<E: Endpoint>(
         &self,

@@ -16,7 +16,7 @@ use wire::ids::OmGroupId;
 use wire::names::VolumeName;
 
 use super::CliContext;
-use super::datanode::call_retrying;
+use super::waiting::call_retrying;
 use crate::output::usage;
 use crate::show::{count, printable, table};
 

@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
     };
 
     if start(context, wait).await? > 0 {
-        let message = "not all datanodes have answered: ferrozone admin datanode list";
+        let message = "not all datanodes have answered: ferrozone disk list";
         return Err(Refusal::new("unavailable", message).into());
     }
     Ok(())

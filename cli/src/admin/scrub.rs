@@ -18,7 +18,8 @@ use wire::reconcile::{GetReconciliation, StartReconciliation};
 use wire::scm::DiskReport;
 use wire::scrub::{ScrubPass, StartScrub};
 
-use super::datanode::{is_transient, name};
+use super::disk::name;
+use super::is_transient;
 use super::{CliContext, damage};
 use crate::output::Exit;
 use crate::show::{ago, count, or_dash, printable, size, table, time};
@@ -348,6 +349,7 @@ mod tests {
         let repairs = DiskRepairs { blocks: 2, bytes: 2048, last_ms: Some(5000) };
         let scrub = ScrubReport { completed: Some(pass), repairs, ..ScrubReport::default() };
         let datanode = DatanodeInfo {
+            owner: None,
             datanode: DatanodeAddress { id: Default::default(), address: None },
             node: "d1".to_owned(),
             rack: String::new(),

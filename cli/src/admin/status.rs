@@ -149,7 +149,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             let text = format!(
                 "{} of {} cannot punch holes, so containers are rewritten; deleted data takes {}",
                 disk.path,
-                super::datanode::name(datanode),
+                super::disk::name(datanode),
                 size(bytes)
             );
             lines.push(("disk", text));

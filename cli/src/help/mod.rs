@@ -22,7 +22,7 @@ const GROUPS: Groups = &[
     ("Connection", "server login logout env"),
     ("Object", "ls cp mv rm cat stat du sync share watch undelete restore"),
     ("Bucket", "mb rb bucket snapshot mirror provision sh"),
-    ("Operating", "status top doctor admin disk cluster recover"),
+    ("Operating", "status top doctor admin node disk cluster recover"),
     ("Other", "bench ready completions man version"),
 ];
 
@@ -30,7 +30,7 @@ const ADMIN_GROUPS: Groups = &[
     ("Access", "key user group policy account limit access encryption-key"),
     ("Bucket", "bucket lifecycle target"),
     ("Health", "damage repair scrub reconcile where delete-damaged backup"),
-    ("Cluster", "datanode coding failure-domain om-group upgrade"),
+    ("Cluster", "coding failure-domain om-group upgrade"),
     ("Low-level", "om scm container pipeline workers get"),
 ];
 

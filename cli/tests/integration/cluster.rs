@@ -80,10 +80,10 @@ fn lost_meta_node_is_replaced() {
     // The operator forgets the lost node and starts a new one. The voters follow.
     cluster.kill(&lost);
     wait_until("the lost datanode is dead", || {
-        let list = cluster.run(&first, "admin datanode list").out;
+        let list = cluster.run(&first, "disk list").out;
         list.lines().any(|line| line.contains(&lost) && line.contains("DEAD")).then_some(())
     });
-    cluster.run(&first, &format!("admin datanode forget {lost}")).good();
+    cluster.run(&first, &format!("node remove {lost}")).good();
     let new = cluster.add(Role::Meta).unwrap();
     cluster.start(&new).unwrap();
 
@@ -98,7 +98,7 @@ fn lost_meta_node_is_replaced() {
     let fresh = cluster.add(Role::Datanode).unwrap();
     cluster.start(&fresh).unwrap();
     wait_until("the fresh datanode", || {
-        let list = cluster.run(&new, "admin datanode list").out;
+        let list = cluster.run(&new, "disk list").out;
         list.lines().any(|line| line.contains(&fresh) && line.contains(" live ")).then_some(())
     });
     assert_eq!(cluster.run(&gateway, "cat s3://photos/a").good().len(), 1 << 20);
@@ -164,12 +164,10 @@ fn datanode_from_a_copied_directory_does_not_displace_the_first() {
     let [meta, datanode] = [Role::Meta, Role::Datanode].map(|role| cluster.names(role).remove(0));
 
     let twin = add_copy(&mut cluster, &datanode);
-    let server = cluster.start(&twin).unwrap();
-    wait_until("the twin's rejection", || {
-        server.read_log().contains("if disks were copied, wipe the copy").then_some(())
-    });
+    let output = rejected_start(&mut cluster, &twin);
+    assert!(output.contains("is already running at") && output.contains(&datanode), "{output}");
 
-    let list = cluster.run(&meta, "admin datanode list --json").good();
+    let list = cluster.run(&meta, "disk list --json").good();
     assert!(list.contains(&format!("{datanode}:9002")) && !list.contains(&twin), "{list}");
 }
 
@@ -200,10 +198,10 @@ fn meta_node_from_a_copied_directory_is_rejected_beside_the_first() {
         server.args([flag, "127.0.0.1:0"]);
     }
     let error = Output::of(&mut server).refused(SETUP_ERROR);
-    assert!(error.contains("a node answers at") && error.contains("Stop one of the"), "{error}");
+    assert!(error.contains("is already running at") && error.contains(&original), "{error}");
 
     let output = rejected_start(&mut cluster, &twin);
-    assert!(output.contains("already runs") && output.contains(&original), "{output}");
+    assert!(output.contains("is already running at") && output.contains(&original), "{output}");
 
     // The first node is unharmed and restarts immediately.
     cluster.kill(&original);

@@ -47,11 +47,11 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin scm show", "containers # open, # closing, # closed, # deleting\n"),
         ("admin scm members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n"),
         (
-            "admin datanode list",
-            "NODE ID RACK HEALTH STATE DISKS FREE OF CONTAINERS NEEDING IT\nnode1 # live in \
-             service # #",
+            "disk list",
+            "DISK ID RACK HEALTH STATE MEDIUM FREE OF CONTAINERS NEEDING IT\nnode1 # live in \
+             service good #",
         ),
-        ("admin datanode show node1", "node node1\nid #\naddress in process\n"),
+        ("node show node1", "name node1\nid -\naddress -\n"),
         ("admin container list", "ID STATE REPLICAS USED OPENED HEALTH DATANODES\n# open # of # #"),
         ("admin container show 1", "container #\nstate open\nhealth healthy\nreplicas # of #\n"),
         ("admin container keys 1", "BLOCK SIZE STATE BUCKET KEY\n# # MiB live photos a/b\n"),
@@ -161,10 +161,10 @@ fn what_would_lose_data_is_refused_and_says_what() {
     server.run("mb s3://photos").good();
     server.run("cp file s3://photos/only-here").good();
 
-    let error = server.run("admin datanode decommission node1").refused(3);
+    let error = server.run("disk drain node1").refused(3);
     assert!(error.contains("1 container (1)") && error.contains("0 other datanodes"), "{error}");
-    let error = server.run("admin datanode forget node1").refused(3);
-    assert!(error.contains("neither dead nor decommissioned"), "{error}");
+    let error = server.run("disk remove node1").refused(3);
+    assert!(error.contains("neither dead nor drained"), "{error}");
     assert!(
         error.contains("Nowhere else: 1 container (1), with 1 object:\n  photos/only-here"),
         "{error}"
@@ -179,7 +179,7 @@ fn what_would_lose_data_is_refused_and_says_what() {
         assert!(error.contains("it has replica 1 (1)"), "{error}");
     }
 
-    server.run("admin datanode show node9").refused(4);
+    server.run("node show node9").refused(4);
     server.run("admin container show 99").refused(4);
     server.run("admin container keys 99").refused(4);
     server.run("admin where s3://photos/none").refused(4);

@@ -269,6 +269,7 @@ impl PlayedCluster {
     async fn register(&self, disk: u64, held: Vec<u64>) -> Result<()> {
         let node = format!("node{}", disk / NODE_DISKS);
         let registration = RegisterDatanode {
+            owner: None,
             cluster: ClusterId::default(),
             datanode: DatanodeAddress {
                 id: datanode_id(disk),

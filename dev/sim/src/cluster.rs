@@ -19,12 +19,12 @@ use std::time::Duration;
 use admin_api::{ClientKey, Endpoint, Refusal};
 use http::{HeaderMap, Method};
 use http_client::CertificatePin;
-use node::Node;
 use node::config::{Config, Role, Size, Span};
 use node::hooks::SharedHooks;
 use node::identity::Credentials;
 use node::join::JoinOptions;
 use node::recovery::{Recovery, RecoveryOptions};
+use node::{Evicted, Node};
 use platform::machine::Machine;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use wire::cluster_key::ClusterKey;
-use wire::ids::ClusterId;
+use wire::ids::{ClusterId, NodeId};
 
 use self::joining::JoinState;
 use crate::disks::Disks;
@@ -101,6 +101,10 @@ pub(crate) struct Cluster {
     promoted: RefCell<BTreeSet<NodeIndex>>,
     /// The nodes that have been ready on their present disks.
     established: RefCell<BTreeSet<NodeIndex>>,
+    /// The id with which each machine's node has last started.
+    ids: RefCell<BTreeMap<NodeIndex, NodeId>>,
+    /// The machines whose node the operator removes while it runs, and whether it has stopped for that.
+    pub(crate) evictions: RefCell<BTreeMap<NodeIndex, bool>>,
     joins: JoinState,
     /// The cluster's id and root's credentials, once a node has started.
     identity: OnceCell<(ClusterId, Credentials)>,
@@ -136,6 +140,8 @@ impl Cluster {
             processes: RefCell::default(),
             promoted: RefCell::default(),
             established: RefCell::default(),
+            ids: RefCell::default(),
+            evictions: RefCell::default(),
             joins: JoinState::default(),
             identity: OnceCell::new(),
         })
@@ -166,6 +172,16 @@ impl Cluster {
     /// Returns whether the node on a machine runs and is ready.
     pub(crate) fn is_ready(&self, node: NodeIndex) -> bool {
         self.process(node).is_some_and(|process| process.key.borrow().is_some())
+    }
+
+    /// Returns whether the node on a machine has been ready on its present disks.
+    pub(crate) fn is_established(&self, node: NodeIndex) -> bool {
+        self.established.borrow().contains(&node)
+    }
+
+    /// Returns the id with which the node on a machine has last started.
+    pub(crate) fn id_of(&self, node: NodeIndex) -> Option<NodeId> {
+        self.ids.borrow().get(&node).copied()
     }
 
     /// Returns the settings of the nodes.
@@ -265,6 +281,7 @@ impl Cluster {
         self.hold(node);
         self.discard_token(node);
         self.established.borrow_mut().remove(&node);
+        self.joins.hints.borrow_mut().remove(&node);
         self.trace.line(format!("node {node} has lost its disks"));
         for disk in self.shape.disks_of(node) {
             self.disks.replace(disk);
@@ -365,6 +382,12 @@ impl Cluster {
         let is_new = !self.established.borrow().contains(&node);
         match outcome {
             Ok(Ok(())) => return self.end(node, kind),
+            Ok(Err(error))
+                if error.is::<Evicted>() && self.evictions.borrow().contains_key(&node) =>
+            {
+                self.evictions.borrow_mut().insert(node, true);
+                return self.end(node, kind);
+            }
             Ok(Err(error)) if self.may_need_recovery.get() && asks_for_recovery(&error) => {
                 self.trace.line(format!("node {node} refuses its start: {error:#}"));
                 self.refusals.borrow_mut().insert(node);
@@ -403,6 +426,7 @@ impl Cluster {
         };
         let mut node = Node::start(config, identity, process.machine.clone()).await?;
         let key = node.cluster_key();
+        self.ids.borrow_mut().extend(node.id().map(|id| (index, id)));
         if self.identity.get_or_init(|| (key.id, node.root_credentials().0)).0 != key.id {
             self.trace.violation(format!("node {index} has founded a second cluster"));
         }
@@ -415,7 +439,11 @@ impl Cluster {
                 self.trace.line(format!("node {index} is ready"));
                 self.established.borrow_mut().insert(index);
                 process.key.replace(Some(key));
-                process.stop.notified().await;
+                tokio::select! {
+                    biased;
+                    () = process.stop.notified() => {}
+                    error = node.evicted() => return Err(error),
+                }
             }
         }
         process.key.take();

@@ -64,6 +64,13 @@ impl Disks {
         self.set_fault(slot, None);
     }
 
+    /// Exchanges the disks in two slots.
+    pub(crate) fn swap(&self, slots: [DiskSlot; 2]) {
+        let [first, second] = slots.map(|slot| self.mounts.disk(slot));
+        self.mount(slots[0], second);
+        self.mount(slots[1], first);
+    }
+
     /// Pulls a disk out, and puts an empty one in its place.
     pub(crate) fn replace(&self, slot: DiskSlot) {
         self.mounts.disk(slot).set_gone(true);

@@ -228,6 +228,8 @@ async fn inject_fault(run: &Rc<Run>, kind: FaultKind, rng: &mut ChaCha8Rng) {
         FaultKind::DrainNode => nodes::begin(run, datanode, nodes::drain, rng),
         FaultKind::LoseNode => nodes::begin(run, node, nodes::lose, rng),
         FaultKind::RotateKey => nodes::begin(run, node, nodes::rotate_key, rng),
+        FaultKind::MoveNodes => nodes::begin(run, node, nodes::change_addresses, rng),
+        FaultKind::MisplaceDisk => nodes::misplace_disk(run, data_disk, rng).await,
         FaultKind::RevokedToken => nodes::try_revoked_token(run).await,
     }
 }

@@ -101,11 +101,7 @@ pub(crate) async fn swap_disks(run: &Rc<Run>, case: u64) {
     let cluster = &run.cluster;
     let slots = [(1, case % 3), (2, case / 3)];
     let slots = slots.map(|(node, index)| DiskSlot { node, number: 1 + index as u32 });
-    let swap = || {
-        let [first, second] = slots.map(|slot| cluster.disks.mounts.disk(slot));
-        cluster.disks.mount(slots[0], second);
-        cluster.disks.mount(slots[1], first);
-    };
+    let swap = || cluster.disks.swap(slots);
     upload(run, 3, 100_000).await;
 
     run.note_fault(&format!("{slots:?} are swapped"));

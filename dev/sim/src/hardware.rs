@@ -18,7 +18,7 @@ use platform::hardware::{ByteStream, FileSystem, Hardware, Metadata, Port};
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 
-use crate::network::{Network, address_of};
+use crate::network::Network;
 use crate::shape::{DiskSlot, NodeIndex};
 
 /// The disks that are mounted. Clones share them.
@@ -77,7 +77,7 @@ impl Hardware for Host {
     }
 
     fn ip(&self) -> IpAddr {
-        address_of(self.node, 0).ip()
+        self.network.internal_ip(self.node)
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Port>> {

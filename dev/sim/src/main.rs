@@ -45,6 +45,7 @@ mod growth;
 mod hardware;
 mod hooks;
 mod logs;
+mod maintenance;
 mod network;
 mod plan;
 mod planted;
@@ -77,7 +78,8 @@ use crate::scenarios::Scenario;
 /// What the summary of a run counts of erasure coding.
 const CODING_COUNTS: [&str; 3] = ["conversions", "rebuilds", "coded writes"];
 /// What it counts of the operator's procedures.
-const PROCEDURE_COUNTS: [&str; 3] = ["drains", "wipes", "key rotations"];
+const PROCEDURE_COUNTS: [&str; 5] =
+    ["drains", "wipes", "key rotations", "address changes", "misplaced disks"];
 /// So many ordinary seeds must complete each procedure at least once.
 const SEEDS_FOR_ALL_PROCEDURES: usize = 200;
 
@@ -183,19 +185,19 @@ fn run_one(seed: u64, args: &Args) -> Result<bool> {
         verdict.violations.iter().for_each(|violation| println!("violation: {violation}"));
     }
     let CodingCounts { conversions, rebuilds, coded_writes } = verdict.coding;
-    let ProcedureCounts { drains, wipes, rotations } = verdict.procedures;
+    let ProcedureCounts { drains, wipes, rotations, moves, swaps } = verdict.procedures;
     println!(
         "seed {seed}: {}, {}, {}, trace {:016x}, {}",
         verdict.summary,
         describe(CODING_COUNTS, [conversions, rebuilds, coded_writes]),
-        describe(PROCEDURE_COUNTS, [drains, wipes, rotations]),
+        describe(PROCEDURE_COUNTS, [drains, wipes, rotations, moves, swaps]),
         verdict.digest,
         if has_passed { "passed" } else { "FAILED" },
     );
     Ok(has_passed)
 }
 
-fn describe(names: [&str; 3], counts: [u64; 3]) -> String {
+fn describe<const N: usize>(names: [&str; N], counts: [u64; N]) -> String {
     let parts = counts.iter().zip(names).map(|(count, name)| format!("{count} {name}"));
     parts.collect::<Vec<_>>().join(", ")
 }

@@ -6,14 +6,14 @@
 //!
 //! Bytes arrive in order or not at all. A link that is blocked loses all segments, also those under
 //! way. They are sent again after pauses that double, so a connection recovers later than its link.
-//! Machine N has the address 10.0.0.N.
+//! Machine N has the address 10.0.0.N. Only its internal port can move, so that clients find it anyway.
 //!
 //! Not here: when the network misbehaves (`faults`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -87,6 +87,9 @@ pub(crate) fn address_of(node: NodeIndex, port: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, node as u8], port))
 }
 
+/// The port on which nodes call each other.
+pub(crate) const INTERNAL_PORT: u16 = 9002;
+
 /// All links and connections. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Network(Arc<Mutex<NetworkState>>);
@@ -96,6 +99,21 @@ struct NetworkState {
     ports: BTreeMap<(NodeIndex, u16), mpsc::Sender<Accepted>>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
+    /// The addresses of the internal ports that have moved.
+    moved: BTreeMap<NodeIndex, IpAddr>,
+}
+
+impl NetworkState {
+    /// Returns the machine that has a port at an address.
+    fn machine_at(&self, ip: Ipv4Addr, port: u16) -> Option<NodeIndex> {
+        let original = NodeIndex::from(ip.octets()[3]);
+        if port != INTERNAL_PORT {
+            return Some(original);
+        }
+        let moved = self.moved.iter().find(|(_, at)| **at == ip).map(|(node, _)| *node);
+        let is_in_place = address_of(original, 0).ip() == ip && !self.moved.contains_key(&original);
+        moved.or(is_in_place.then_some(original))
+    }
 }
 
 struct Links {
@@ -173,9 +191,20 @@ impl Network {
             ports,
             connections,
             next_connection: 0,
+            moved: BTreeMap::new(),
         })));
         tokio::spawn(network.clone().time_out_connections());
         network
+    }
+
+    /// Returns the address at which other nodes reach a machine.
+    pub(crate) fn internal_ip(&self, node: NodeIndex) -> IpAddr {
+        self.0.lock().moved.get(&node).copied().unwrap_or(address_of(node, 0).ip())
+    }
+
+    /// Gives a machine another address for its internal port.
+    pub(crate) fn move_machine(&self, node: NodeIndex, ip: IpAddr) {
+        self.0.lock().moved.insert(node, ip);
     }
 
     /// Sets how links behave from now on.
@@ -272,7 +301,10 @@ impl Network {
         port: u16,
         user_timeout: Option<Duration>,
     ) -> io::Result<Box<dyn ByteStream>> {
-        let to = host.parse::<Ipv4Addr>().map_err(|_| ErrorKind::NotFound)?.octets()[3].into();
+        let ip = host.parse::<Ipv4Addr>().map_err(|_| ErrorKind::NotFound)?;
+        let found = self.0.lock().machine_at(ip, port);
+        // Nothing answers at an address that no machine has.
+        let Some(to) = found else { return std::future::pending().await };
         let mut pause = CONNECT_RETRY;
         loop {
             let round_trip = 2 * self.0.lock().links.delay((from, to));

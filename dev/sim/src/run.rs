@@ -88,6 +88,8 @@ pub(crate) struct ProcedureCounts {
     pub(crate) drains: u64,
     pub(crate) wipes: u64,
     pub(crate) rotations: u64,
+    pub(crate) moves: u64,
+    pub(crate) swaps: u64,
 }
 
 /// A run's verdict.

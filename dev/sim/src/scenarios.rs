@@ -25,9 +25,9 @@ use crate::disks::DiskFault;
 use crate::faults::{FaultSwarm, close_all, comes_back, disturb_disks};
 use crate::plan::Plan;
 use crate::run::{self, Run, RunResult};
-use crate::shape::{DiskSlot, METADATA_ROLES, NodeShape, SSD, Shape, StoreKind};
+use crate::shape::{DiskSlot, Formation, METADATA_ROLES, NodeShape, SSD, Shape, StoreKind};
 use crate::workload::{WorkloadPlan, audit_buckets, try_perform};
-use crate::{group_scenarios, growth, seed, slowness};
+use crate::{group_scenarios, growth, maintenance, seed, slowness};
 
 /// Length of a long upload in bytes. It has two blocks.
 pub(crate) const LONG_BYTES: u64 = 16 << 20;
@@ -81,6 +81,16 @@ pub(crate) enum Scenario {
     NodeLeaves,
     /// Two of three nodes are started with each other's disks.
     DisksSwapped,
+    /// One of three nodes is replaced under uploads, live or dead.
+    NodeReplaced,
+    /// All three machines restart with new addresses, or with each other's.
+    NodesMove,
+    /// The founder's machine is reinstalled, and runs its first command line again.
+    FounderReinstalled,
+    /// The disk of one of three nodes is full.
+    NodeFull,
+    /// A cluster starts after eleven years.
+    YearsPass,
     /// Two of three disks are destroyed.
     TwoOfThreeLost,
     /// Two of four disks are destroyed.
@@ -97,6 +107,8 @@ pub(crate) enum Scenario {
     MetaNodesLost,
     /// The founder of a cluster loses its replicas, but keeps its keys and its data.
     FounderMetadataLost,
+    /// One of two nodes is lost, and removed after a recovery.
+    SecondOfTwoLost,
     /// Voters return that were declared lost.
     VotersReturn,
     /// One, two or all of the three nodes of one of two OM groups lose their disks.
@@ -123,6 +135,7 @@ impl Scenario {
     pub(crate) fn cases(self) -> u64 {
         let variants = match self {
             Self::RolledBack | Self::MetadataDirsLost | Self::GroupVotersReturn => 2,
+            Self::NodeReplaced | Self::NodesMove => 2,
             Self::GroupRolledBack => 4,
             Self::GroupNodesLost => 6,
             Self::MetaNodesLost => 3,
@@ -165,9 +178,15 @@ impl Scenario {
             Self::SlowDisk => (StoreKind::Disks, 3, 16_000_000),
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 4, 100_000_000),
-            Self::StoreGrows | Self::NodeLeaves | Self::DisksSwapped => {
-                (StoreKind::Cluster, 3, 100_000_000)
-            }
+            Self::StoreGrows
+            | Self::NodeLeaves
+            | Self::DisksSwapped
+            | Self::NodeReplaced
+            | Self::NodesMove
+            | Self::FounderReinstalled
+            | Self::NodeFull
+            | Self::YearsPass
+            | Self::SecondOfTwoLost => (StoreKind::Cluster, 3, 100_000_000),
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
             Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
@@ -197,6 +216,19 @@ impl Scenario {
             shape.nodes = (1..=4).map(|node| (node, NodeShape::new(&Role::ALL, 1))).collect();
         } else if self == Self::DisksSwapped {
             shape.nodes = (1..=3).map(|node| (node, NodeShape::new(&Role::ALL, 3))).collect();
+        } else if kind == StoreKind::Cluster {
+            // The nodes that come and go serve no clients.
+            let count = match self {
+                Self::NodeReplaced => 4,
+                Self::SecondOfTwoLost => 2,
+                _ => 3,
+            };
+            let roles = |node| if node <= 2.min(count - 1) { &Role::ALL } else { METADATA_ROLES };
+            shape.nodes = (1..=count).map(|node| (node, NodeShape::new(roles(node), 1))).collect();
+            shape.late_nodes = (4..=count).collect();
+        }
+        if self == Self::FounderReinstalled {
+            shape.formation = Formation::Tokens;
         }
         (1..self.om_groups()).for_each(|_| shape.add_group(3));
         let settings = &mut shape.settings;
@@ -232,7 +264,11 @@ impl Scenario {
 
         run::run(seed, self.plan(seed, variant), is_verbose, async |run| {
             run.found().await;
-            within(run, "the store is not whole", Duration::from_secs(60), audit::redundancy).await;
+            // Two nodes cannot hold three replicas.
+            if self != Self::SecondOfTwoLost {
+                let timeout = Duration::from_secs(60);
+                within(run, "the store is not whole", timeout, audit::redundancy).await;
+            }
             if self != Self::StoreGrows {
                 if !run.plan.adds_groups_late {
                     within(run, "voters are missing", Duration::from_secs(60), audit::converged)
@@ -268,6 +304,12 @@ impl Scenario {
                 Self::StoreGrows => growth::grow_and_lose_first_disk(run).await,
                 Self::NodeLeaves => growth::decommission_founder(run).await,
                 Self::DisksSwapped => growth::swap_disks(run, case).await,
+                Self::NodeReplaced => maintenance::replace_node(run, case == 1).await,
+                Self::NodesMove => maintenance::move_all(run, case == 1).await,
+                Self::FounderReinstalled => maintenance::reinstall_founder(run).await,
+                Self::NodeFull => maintenance::fill_node(run).await,
+                Self::YearsPass => maintenance::let_years_pass(run).await,
+                Self::SecondOfTwoLost => maintenance::lose_second_of_two(run).await,
                 Self::TwoOfThreeLost | Self::TwoOfFourLost | Self::ThreeOfTenLost => {
                     accidents::lose_disks(run, subset).await;
                 }

@@ -292,6 +292,7 @@ impl<R: Send + 'static> Driver<R> {
             self.handle_input(input);
         }
         if self.shared.stop_wanted.load(Ordering::Acquire) && self.stop_deadline.is_none() {
+            self.note_activity();
             self.begin_stop();
         }
         self.make_progress();
@@ -324,7 +325,11 @@ impl<R: Send + 'static> Driver<R> {
             DriverInput::AnswerProbe(member, number) => self.send_empty(&member, 0, number),
             DriverInput::PeerBusy { from, term, for_ms } => self.note_busy_peer(from, term, for_ms),
             DriverInput::Ticks(count, _pending) if !is_closing => self.tick(count),
-            DriverInput::Packet(_) | DriverInput::Ticks(..) | DriverInput::Wake => {}
+            DriverInput::Upkeep(skipped, _pending) if !is_closing => self.upkeep(skipped),
+            DriverInput::Packet(_)
+            | DriverInput::Ticks(..)
+            | DriverInput::Upkeep(..)
+            | DriverInput::Wake => {}
             DriverInput::Stop => self.shared.stop_wanted.store(true, Ordering::Release),
         }
     }

@@ -410,7 +410,9 @@ impl<M: StateMachine> Group<M> {
 
     /// Returns a member, to turn a hint into an address.
     pub fn member(&self, raft_id: u64) -> Option<Member> {
-        self.handle.shared.membership.lock().members.get(&raft_id).cloned()
+        // These have the addresses at which the members were last seen.
+        let infos = self.handle.shared.member_infos.lock();
+        infos.iter().map(|info| &info.member).find(|member| member.raft_id == raft_id).cloned()
     }
 
     /// Returns the group as this replica sees it.

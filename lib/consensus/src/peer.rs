@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::Stream;
 use wire::group::Member;
+use wire::host::HostPort;
 use wire::status::Failure;
 use wire::upgrade::FeatureLevel;
 
@@ -40,6 +41,12 @@ pub trait PeerTransport: Send + Sync + 'static {
     /// member's queue is full or it cannot be reached. Batches for one member and lane usually
     /// arrive in order.
     fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes);
+
+    /// Returns where the node of a member was last seen, if the network knows that. It is only a hint
+    /// for sending, because the receiver of a packet checks its sender.
+    fn locate(&self, _member: &Member) -> Option<HostPort> {
+        None
+    }
 
     /// Streams a snapshot to a member. Returns `Ok` once the member has installed it.
     async fn send_snapshot(

@@ -69,6 +69,8 @@ pub(crate) enum DriverInput<R> {
     },
     /// So many ticks have passed. Their sender learns from the drop of the value that they were taken.
     Ticks(u64, Arc<()>),
+    /// Like `Ticks` for a dormant replica, whose timers do not advance.
+    Upkeep(u64, Arc<()>),
     /// Something that the raft thread looks at has changed: apply has room again, or made a
     /// checkpoint.
     Wake,
@@ -138,6 +140,10 @@ pub(crate) struct GroupShared {
     pub(crate) is_stalled: AtomicBool,
     /// Whether the raft thread accepts its ticks in batches.
     pub(crate) is_idle: AtomicBool,
+    /// Whether it needs no ticks at all.
+    pub(crate) is_dormant: AtomicBool,
+    /// Signals that it is no longer dormant.
+    pub(crate) resume_ticks: Arc<tokio::sync::Notify>,
     /// This replica's state hashes at the indices where all replicas note theirs.
     marks: Mutex<Vec<StateHashMark>>,
     /// This replica has no peers, so no other one could lead.
@@ -197,6 +203,8 @@ impl GroupShared {
             term_checks: TermChecks::default(),
             is_stalled: AtomicBool::new(false),
             is_idle: AtomicBool::new(false),
+            is_dormant: AtomicBool::new(false),
+            resume_ticks: Arc::default(),
             marks: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),

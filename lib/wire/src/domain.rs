@@ -1,6 +1,7 @@
 //! Failure domains: the parts of a cluster that may fail as a whole.
 //!
-//! Datanodes that register with the same address, or all with none, are the disks of one node.
+//! A datanode belongs to the node whose id it registers with. Those of a single server, and those that
+//! have been down since before nodes had ids, are grouped by their address.
 //!
 //! Not here: how replicas are placed in domains (`scm`).
 
@@ -10,7 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::host::HostPort;
-use crate::ids::DatanodeId;
+use crate::ids::{DatanodeId, NodeId};
 
 /// The kind of failure domain of which each holds at most one replica of a container. Narrower
 /// kinds sort first.
@@ -21,7 +22,7 @@ pub enum FailureDomain {
     /// One datanode.
     #[default]
     Disk,
-    /// All datanodes with the same address.
+    /// All datanodes of one node.
     Node,
     /// All datanodes with the same `node.rack`.
     Rack,
@@ -32,8 +33,10 @@ pub enum FailureDomain {
 pub enum DomainId<'a> {
     /// A datanode.
     Disk(DatanodeId),
-    /// The node with this address.
-    Node(Option<&'a HostPort>),
+    /// The node with this id.
+    Node(NodeId),
+    /// The node without an id that has this address.
+    Host(Option<&'a HostPort>),
     /// The rack with this name.
     Rack(&'a str),
 }
@@ -47,13 +50,14 @@ impl FailureDomain {
     pub fn of<'a>(
         self,
         datanode: DatanodeId,
+        owner: Option<NodeId>,
         address: Option<&'a HostPort>,
         rack: &'a str,
     ) -> DomainId<'a> {
         match self {
             Self::Disk => DomainId::Disk(datanode),
             Self::Rack if !rack.is_empty() => DomainId::Rack(rack),
-            Self::Node | Self::Rack => DomainId::Node(address),
+            Self::Node | Self::Rack => owner.map_or(DomainId::Host(address), DomainId::Node),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::ids::{
 };
 use crate::lifecycle::Lifecycle;
 use crate::names::{BucketName, KeyName};
+pub use crate::node::LivenessInfo;
 pub use crate::om::{
     ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
     PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
@@ -42,23 +43,6 @@ pub struct TransferLeadership {
 }
 
 // SCM.
-
-/// How long ago SCM's leader heard from a datanode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum LivenessInfo {
-    /// Recently. New blocks can be written to it.
-    Live,
-    /// A moment ago. No new blocks are written to it.
-    Silent,
-    /// Long ago.
-    Stale,
-    /// So long ago that its replicas are replaced.
-    Dead,
-    /// Not since this leader was elected.
-    Unknown,
-}
 
 /// The operational state of a datanode, in Ozone's terms. Operators choose it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +72,8 @@ pub struct ListDatanodes {}
 pub struct DatanodeInfo {
     /// Its id and address.
     pub datanode: DatanodeAddress,
+    /// The id of its node. `None` on a single server, and if it has been down since before 0.5.0.
+    pub owner: Option<crate::ids::NodeId>,
     /// Its name in the configuration.
     pub node: String,
     /// Its rack, or an empty string if it has none.

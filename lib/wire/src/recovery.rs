@@ -15,6 +15,7 @@ use crate::host::HostPort;
 use crate::ids::{ClusterId, OmGroupId};
 use crate::key_rotation::{AdvanceKey, GetKeyState, KeyState};
 use crate::load::{MeasureNode, NodeLoad};
+use crate::node::ProcessIdentity;
 use crate::status::{Failure, Status};
 
 /// A part of a store's life. One begins with the founding, and another with each recovery.
@@ -275,8 +276,8 @@ service_calls! {
 /// Asks a node what it holds of the metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurveyNode {
-    /// Where the caller listens. A recovery finds the nodes without a voter by their calls.
-    pub caller: Option<HostPort>,
+    /// Who asks, if it is a node. Others find a node that has moved, or has no voter, by its calls.
+    pub caller: Option<ProcessIdentity>,
 }
 
 /// The answer to [`SurveyNode`].
@@ -284,6 +285,10 @@ pub struct SurveyNode {
 pub struct NodeSurvey {
     /// The node's name.
     pub node: String,
+    /// The process that answers. A single server has no identity.
+    pub identity: Option<ProcessIdentity>,
+    /// Addresses at which other nodes may be found.
+    pub leads: Vec<HostPort>,
     /// The newest stamp of its disks.
     pub stamp: Stamp,
     /// What it holds of each group that it knows, by the group's name.

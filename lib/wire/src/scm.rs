@@ -20,7 +20,7 @@ use crate::health::{DiskFigures, ProbeTargets, ReportLinks};
 use crate::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId,
 };
-use crate::node::{ListNodes, NodeInfo, RegisterNode, RemoveNode};
+use crate::node::{ListNodes, NodeInfo, RegisterNode, RemoveNode, UnregisterNode};
 use crate::operator::{
     CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
     GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
@@ -33,6 +33,7 @@ use crate::recovery::{GroupReply, GroupRequest, OmEra};
 use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 use crate::upgrade::{
     FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
+    ReportReply,
 };
 use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker};
 
@@ -316,7 +317,7 @@ service_calls! {
     change PauseWorker => (),
     change SetFailureDomain => (),
     once ReportLinks => ProbeTargets,
-    once ReportProcess => BTreeSet<String>,
+    once ReportProcess => ReportReply,
     read ListProcesses => Vec<ProcessInfo>,
     read GetFeatureLevel => FeatureLevel,
     once RaiseFeatureLevel => (),
@@ -326,6 +327,7 @@ service_calls! {
     once CallInEra => Box<ScmReply>,
     change RegisterNode => (),
     change RemoveNode => (),
+    change UnregisterNode => (),
     read ListNodes => Vec<NodeInfo>,
 }
 
@@ -360,6 +362,8 @@ pub struct RegisterDatanode {
     pub cluster: ClusterId,
     /// Its id and address.
     pub datanode: DatanodeAddress,
+    /// The node that it belongs to. A single server has no id.
+    pub owner: Option<crate::ids::NodeId>,
     /// A random number that the datanode draws at each start. Late messages from
     /// before the start are ignored.
     pub incarnation: u64,

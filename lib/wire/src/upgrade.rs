@@ -5,6 +5,7 @@
 //!
 //! Not here: the reasons (docs/design/0041), how a level is logged (`consensus`).
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::NodeHardware;
 use crate::host::HostPort;
-use crate::ids::NodeId;
+use crate::node::{ProcessIdentity, Standing};
 use crate::worker::ReportWorkers;
 
 /// See [`FeatureLevel::add_test_level`].
@@ -81,7 +82,7 @@ impl ProgramVersion {
     }
 }
 
-/// A process reports its workers and its program. The answer has the names of the paused workers.
+/// A process reports its workers and its program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportProcess {
     /// Its name, its address and its workers.
@@ -92,8 +93,19 @@ pub struct ReportProcess {
     pub hardware: NodeHardware,
     /// Whether it accepts two cluster keys, because a rotation has not ended.
     pub is_rotating_key: bool,
-    /// The id of its node, if that has an address. SCM keeps the node's record up to date.
-    pub id: Option<NodeId>,
+    /// Absent for a single server, and in the report of one disk. SCM updates the node's record from it.
+    pub identity: Option<ProcessIdentity>,
+    /// See [`crate::node::NodeInfo::duplicate_at`].
+    pub duplicate_at: Option<HostPort>,
+}
+
+/// The answer to [`ReportProcess`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportReply {
+    /// The names of the paused workers.
+    pub paused: BTreeSet<String>,
+    /// Whether the process may continue.
+    pub standing: Standing,
 }
 
 /// Asks SCM for the processes that have reported in the last seconds.

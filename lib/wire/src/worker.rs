@@ -17,9 +17,6 @@ pub const ACCESS_LOG_WORKER: &str = "access-log";
 pub const ALERT_WORKER: &str = "alerts";
 /// The name of the worker that scrubs OM's state file.
 pub const OM_STATE_WORKER: &str = "om-state";
-
-/// The name of the worker that keeps the voters of OM group 0 on a node with the role `om`.
-pub const OM_VOTERS_WORKER: &str = "om-voters";
 /// The name of the worker that scrubs SCM's state file.
 pub const SCM_STATE_WORKER: &str = "scm-state";
 /// Milliseconds between two reports of a process.

@@ -22,6 +22,7 @@ mod om_groups;
 mod operations;
 mod operator;
 mod reconcile;
+mod root_key;
 mod snapshot;
 mod user;
 mod validate;

@@ -5,8 +5,8 @@
 use client::service::CallError;
 use consensus::ReadView;
 use wire::om::{
-    CheckRootKey, FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys,
-    RootKey, RootKeyState, Secret, SignV2, SignedV2, SigningKey, UserInfo, UserName, account_id,
+    FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, SignV2,
+    SignedV2, SigningKey, UserInfo, UserName, account_id,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -18,40 +18,17 @@ use crate::server::Om;
 use crate::state::command;
 use crate::state::iam::principal::{self, Signer, TokenOrigin};
 use crate::state::iam::{account, rows};
-use crate::state::schema::AccessKeyRow;
 use crate::state::{RowsExt, StateError, access};
 
 impl Handle for PutUser {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         let view = om.view().await?;
-        match access::get(view.as_ref(), &self.access_key) {
-            Ok((row, _)) if row.details.is_some() => {
-                let message = format!(
-                    "the access key {} was created by a call, so the configuration cannot have it",
-                    self.access_key
-                );
-                return Err(Rejection::Invalid(message).into());
-            }
-            Ok((row, user)) => {
-                let secret = om.sealer().open(&self.access_key, &row);
-                // The root user is sent again at every start. If nothing has changed, the
-                // version stays the same.
-                let is_same_key =
-                    secret.as_deref() == Some(&self.secret.0) && row.origin == self.origin;
-                if user.into_info() == self.user && is_same_key && !om.is_from_backup(&row) {
-                    return Ok(());
-                }
-            }
-            Err(StateError::Reject(_)) => {}
-            Err(error) => return Err(om.state_error(error)),
-        }
+        let command = om.put_user_command(&view, self)?;
         drop(view);
-
-        let nonce = wire::random::array();
-        let sealed = om.sealer().seal(&self.access_key, &self.secret.0, &nonce);
-        let Self { user, access_key, origin, secret: _ } = self;
-        let command = command::PutUser { user, access_key, nonce, sealed, origin };
-        om.propose(command).await
+        match command {
+            Some(command) => om.propose(command).await,
+            None => Ok(()),
+        }
     }
 }
 
@@ -62,26 +39,6 @@ impl Handle for RetainAccessKeys {
             om.propose(command::RetainAccessKeys { access_keys: self.access_keys.clone() }).await?;
         }
         Ok(())
-    }
-}
-
-impl Handle for CheckRootKey {
-    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<RootKeyState, CallError> {
-        om.read(|view| {
-            let known = access::get(view, &self.access_key);
-            if known.is_ok_and(|(row, _)| row.access_version == self.version) {
-                return Ok(RootKeyState::Current);
-            }
-
-            let newest = access::newest_configured_key(view)?;
-            let key =
-                newest.filter(|(_, row)| !om.is_from_backup(row)).and_then(|(access_key, row)| {
-                    let secret_key = Secret(om.sealer().open(&access_key, &row)?.to_string());
-                    Some(RootKey { access_key, secret_key, version: row.access_version })
-                });
-            Ok(key.map_or(RootKeyState::Missing, RootKeyState::Replaced))
-        })
-        .await
     }
 }
 
@@ -129,9 +86,35 @@ impl Handle for SignV2 {
 }
 
 impl Om {
-    /// Returns whether a key was not stored again since the last recovery, which sets its version.
-    fn is_from_backup(&self, key: &AccessKeyRow) -> bool {
-        key.access_version == self.group().info().recovery.era_floor
+    /// Returns the command that stores a user with its access key, or `None` if both are unchanged.
+    pub(super) fn put_user_command(
+        &self,
+        view: &ReadView,
+        request: PutUser,
+    ) -> Result<Option<command::PutUser>, CallError> {
+        let PutUser { user, access_key, origin, secret } = request;
+        match access::get(view, &access_key) {
+            Ok((row, _)) if row.details.is_some() => {
+                let message = format!(
+                    "the access key {access_key} was created by a call, so the configuration cannot \
+                     have it"
+                );
+                return Err(Rejection::Invalid(message).into());
+            }
+            Ok((row, known)) => {
+                let stored = self.sealer().open(&access_key, &row);
+                let is_same_key = stored.as_deref() == Some(&secret.0) && row.origin == origin;
+                if known.into_info() == user && is_same_key {
+                    return Ok(None);
+                }
+            }
+            Err(StateError::Reject(_)) => {}
+            Err(error) => return Err(self.state_error(error)),
+        }
+
+        let nonce = wire::random::array();
+        let sealed = self.sealer().seal(&access_key, &secret.0, &nonce);
+        Ok(Some(command::PutUser { user, access_key, nonce, sealed, origin }))
     }
 
     /// Returns the secret of an access key, who has it, and the access version at which they were

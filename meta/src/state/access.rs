@@ -13,10 +13,10 @@ use consensus::{Priority, Rows, StoreError};
 use wire::om::{KeyOrigin, Rejection, UserId, UserInfo, UserName, account_id};
 use wire::upgrade::FeatureLevel;
 
-use crate::state::command::{Apply, PutUser, RetainAccessKeys};
+use crate::state::command::{Apply, PutUser, RetainAccessKeys, SetRootKey};
 use crate::state::schema::{
     ACCESS, ACCESS_ID, ACCESS_KEY, ACCESS_USER, AccessKeyRow, IdRow, META, META_ACCESS_VERSION,
-    META_JOIN_TOKENS, UserRow, access_row_key, decode,
+    META_JOIN_TOKENS, META_ROOT_KEY, RootKeyRow, UserRow, access_row_key, decode,
 };
 use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of};
 
@@ -255,6 +255,26 @@ impl Apply for PutUser {
             txn.delete(META, META_JOIN_TOKENS)?;
         }
         Ok(())
+    }
+}
+
+/// Replaces root's credentials in one step. Returns false if they have changed since the leader's view.
+impl Apply for SetRootKey {
+    type Output = bool;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
+        let generation = txn.row::<RootKeyRow>(META, META_ROOT_KEY)?.map_or(0, |it| it.generation);
+        if self.replaces.is_some_and(|seen| seen != generation) {
+            return Ok(false);
+        }
+
+        if let Some(key) = self.key {
+            key.apply(txn)?;
+        }
+        txn.put(META, META_ROOT_KEY, &self.row)?;
+        RetainAccessKeys { access_keys: vec![self.row.access_key] }.apply(txn)?;
+        Ok(true)
     }
 }
 

@@ -310,6 +310,16 @@ pub(crate) struct PutUser {
     pub(crate) origin: KeyOrigin,
 }
 
+/// Set root's credentials and their history, and drop the configuration's other access keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetRootKey {
+    /// The generation that the leader saw. `None` if it found no usable credentials.
+    pub(crate) replaces: Option<u64>,
+    pub(crate) row: super::schema::RootKeyRow,
+    /// `None` if only the history changes.
+    pub(crate) key: Option<PutUser>,
+}
+
 /// Drop the configuration's access keys that are not in this list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetainAccessKeys {
@@ -603,6 +613,7 @@ commands! {
     78 => CorrectDirectory,
     79 => GiveUpName,
     80 => Refuse,
+    81 => SetRootKey,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written

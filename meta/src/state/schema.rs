@@ -229,6 +229,17 @@ pub(crate) const META_RATE_LIMITS: &[u8] = b"rate_limits";
 pub(crate) const META_ALERTS: &[u8] = b"alerts";
 /// Row of `meta`: the [`JoinTokens`](wire::om::JoinTokens).
 pub(crate) const META_JOIN_TOKENS: &[u8] = b"join_tokens";
+/// A [`RootKeyRow`].
+pub(crate) const META_ROOT_KEY: &[u8] = b"root_key";
+
+/// Which access key is root's, and its history. The fields are those of [`wire::om::RootKey`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RootKeyRow {
+    pub(crate) access_key: String,
+    pub(crate) generation: u64,
+    pub(crate) former: Vec<String>,
+}
+
 /// In group 0: the [`OmGroupRecord`](wire::om::OmGroupRecord) of each group, once one was changed.
 pub(crate) const META_GROUPS: &[u8] = b"groups";
 /// In group 0: the Raft index of the last change of a setting that further groups copy.

@@ -19,12 +19,15 @@ use client::failover::{OmClient, ScmClient};
 use client::router::OmRouter;
 use client::service::{ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
+use tokio::time::timeout;
 use wire::group::GroupInfo;
 use wire::host::HostPort;
-use wire::operator::{GetGroup, GetLifecyclePaused, ListDatanodes, LivenessInfo};
-use wire::status::Failure;
+use wire::node::{ListNodes, NodeInfo, NodeState, Role};
+use wire::operator::{GetGroup, GetLifecyclePaused, LivenessInfo};
+use wire::status::{Failure, Status};
 use wire::worker::ListPausedWorkers;
 
+use super::peers::OtherNodes;
 use crate::config::Group;
 use crate::identity::NodeIdentity;
 
@@ -33,7 +36,14 @@ use crate::identity::NodeIdentity;
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time between two requests for the members.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of unanswered requests between two warnings. This makes one warning an hour.
+/// The same while there is no leader, or a node is down. It must be well below the time for which an
+/// empty node listens before it founds a store.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a request may take. It covers an election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of nodes that are down and are called at a time.
+const DOWN_CALLS_MAX: usize = 16;
+/// Maximum number of unanswered requests between two warnings. This makes about one warning an hour.
 const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
 /// Maximum number of remembered datanodes.
 const DATANODES_MAX: usize = 10;
@@ -58,26 +68,58 @@ pub(crate) async fn leader_info(
     }
 }
 
-/// Regularly asks for the members, tells the clients, and saves them. If no node answers, it logs
-/// which ones were asked.
+/// Regularly asks for the members, tells the clients, and saves them. Without a leader it searches for
+/// the other nodes instead.
 pub(crate) struct Contacts {
     /// The client of group 0, which knows the members of the other groups.
     om: Arc<OmClient>,
     node: Arc<NodeIdentity>,
-    /// Whether the node has the roles OM and SCM.
-    has_metadata: bool,
+    others: Arc<OtherNodes>,
     backoff: WarningBackoff,
     interval: Duration,
 }
 
 impl Contacts {
-    pub(crate) fn new(om: Arc<OmClient>, node: Arc<NodeIdentity>, has_metadata: bool) -> Self {
-        Self {
-            om,
-            node,
-            has_metadata,
-            backoff: WarningBackoff::default(),
-            interval: POLL_INTERVAL_MIN,
+    pub(crate) fn new(om: Arc<OmClient>, node: Arc<NodeIdentity>, others: Arc<OtherNodes>) -> Self {
+        Self { om, node, others, backoff: WarningBackoff::default(), interval: POLL_INTERVAL_MIN }
+    }
+
+    fn tell_clients(&self, scm: &ScmClient, addresses: impl IntoIterator<Item = HostPort>) {
+        for address in addresses {
+            self.om.learn(&address);
+            scm.learn(&address);
+        }
+    }
+
+    /// Takes the addresses from SCM's records. A node with a voter also calls those that are down.
+    /// They may have lost track of the cluster, or be about to found a new one on empty disks.
+    async fn follow_records(&mut self, mut all: Vec<NodeInfo>) {
+        all.retain(|node| node.state != NodeState::Removed);
+        let own = &self.others.own;
+        // Of two nodes with the same name, the one with storage comes last and gets the entry.
+        all.sort_by_key(NodeInfo::may_store);
+        let live = all.iter().filter(|node| node.is_live() && node.name != own.name);
+        let live = live.filter_map(|node| Some((node.name.clone(), node.address.clone()?)));
+        self.node.addresses.lock().reset(live);
+
+        if own.roles.contains(&Role::Om) {
+            let with_data = all
+                .iter()
+                .filter(|it| it.liveness != LivenessInfo::Dead && !it.datanodes.is_empty());
+            let found = BTreeSet::from_iter(with_data.filter_map(|node| node.address.clone()));
+            self.node.update(|it| it.datanodes = found.into_iter().take(DATANODES_MAX).collect());
+        }
+
+        let addresses = |is_live| {
+            let nodes = all.iter().filter(|node| node.is_live() == is_live);
+            BTreeSet::from_iter(nodes.filter_map(|node| node.address.clone()))
+        };
+        let mut down = Vec::from_iter(&addresses(false) - &addresses(true));
+        if !down.is_empty() && self.node.voters().values().any(|name| *name == own.name) {
+            let first = wire::random::u64() as usize % down.len();
+            down.rotate_left(first);
+            self.others.ask(down.into_iter().take(DOWN_CALLS_MAX)).await;
+            self.interval = self.interval.min(SEARCH_INTERVAL);
         }
     }
 }
@@ -91,34 +133,31 @@ impl Worker for Contacts {
     }
 
     async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
-        let Self { om, node, has_metadata, backoff, interval } = self;
-        *interval = POLL_INTERVAL.min(2 * *interval);
+        self.interval = POLL_INTERVAL.min(2 * self.interval);
 
-        // The voter keepers add to the record too.
-        let known = node.voters();
-        for address in known.keys() {
-            om.learn(address);
-            scm.learn(address);
-        }
-        let of_om = call_om(&**om, GetGroup {}).await;
-        let of_scm = call_scm(&**scm, GetGroup {}).await;
-
-        if let Some(error) = backoff.error_to_log(&of_om, &of_scm) {
+        // The voter keepers and the surveys add to the record too.
+        let known = self.node.voters();
+        self.tell_clients(scm, known.keys().cloned());
+        let (of_om, of_scm) = tokio::join!(
+            in_time(async {
+                call_om(&*self.om, GetGroup {})
+                    .await
+                    .map_err(|error| Failure::new(Status::Retry, error.to_string()))
+            }),
+            in_time(call_scm(&**scm, GetGroup {})),
+        );
+        if let Some(error) = self.backoff.error_to_log(&of_om, &of_scm) {
             let asked = Vec::from_iter(known.keys().map(ToString::to_string));
             tracing::warn!(
                 asked = asked.join(", "),
                 %error,
-                "no node with a voter answers: start them. If all were replaced while this node \
-                 was away, start it with a new join token"
+                "no node with a voter answers: start them. If they have moved or were replaced, start \
+                 this node with --peers and the address of any other node"
             );
         }
 
         let groups = [of_om.ok(), of_scm.clone().ok()];
-        let found: BTreeSet<HostPort> = groups.iter().flatten().flat_map(addresses).collect();
-        for address in &found {
-            om.learn(address);
-            scm.learn(address);
-        }
+        self.tell_clients(scm, groups.iter().flatten().flat_map(addresses));
 
         // If only one group answered, saving would forget the other. A replica that waits to be
         // added knows no members.
@@ -126,20 +165,29 @@ impl Worker for Contacts {
             groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
         if is_whole {
             let voters = groups.iter().flatten().flat_map(voters_of);
-            node.update(|record| record.voters = voters.collect());
-            if node.voters() != known {
-                *interval = POLL_INTERVAL_MIN;
+            self.node.update(|record| record.voters = voters.collect());
+            if self.node.voters() != known {
+                self.interval = POLL_INTERVAL_MIN;
             }
         }
 
-        if is_whole && *has_metadata {
-            let mut all = call_scm(&**scm, ListDatanodes {}).await?;
-            all.retain(|info| info.liveness != LivenessInfo::Dead);
-            let found = BTreeSet::from_iter(all.into_iter().filter_map(|it| it.datanode.address));
-            node.update(|it| it.datanodes = found.into_iter().take(DATANODES_MAX).collect());
+        let records = async || in_time(call_scm(&**scm, ListNodes {})).await.ok();
+        match if is_whole { records().await } else { None } {
+            Some(records) => self.follow_records(records).await,
+            None => {
+                self.others.survey().await;
+                self.tell_clients(scm, self.node.voters().into_keys());
+                self.interval = self.interval.min(SEARCH_INTERVAL);
+            }
         }
         of_scm.map(|_| Progress::done(1))
     }
+}
+
+/// Limits a call that would otherwise search for a leader at addresses that may all be outdated.
+async fn in_time<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Err(Failure::new(Status::Retry, "no answer in time"));
+    timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late)
 }
 
 /// Counts requests in a row that were not answered.

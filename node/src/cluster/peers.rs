@@ -1,4 +1,5 @@
-//! Asks the other nodes of a cluster what they hold of the metadata. This needs no leader.
+//! Asks the other nodes of a cluster who they are, and what they hold of the metadata. This needs no
+//! leader, so it is also how nodes find each other after a move (`identity::addresses`).
 //!
 //! Not here: their answers (`supervisor::service`), and what follows from those (`recovery`).
 
@@ -13,9 +14,10 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
+use wire::node::ProcessIdentity;
 use wire::recovery::{NodeSurvey, SurveyNode};
 
-use crate::config::Config;
+use crate::config::{Config, Group};
 use crate::identity::NodeIdentity;
 
 /// How long a node gets to answer. There are two rounds.
@@ -31,8 +33,8 @@ pub(crate) type NodeSurveys = BTreeMap<HostPort, NodeSurvey>;
 
 /// The other nodes of a cluster.
 pub(crate) struct OtherNodes {
-    identity: Arc<NodeIdentity>,
-    pub(crate) own: HostPort,
+    pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) own: ProcessIdentity,
     pub(crate) transport: Arc<Transport>,
 }
 
@@ -44,7 +46,7 @@ impl OtherNodes {
         key: &ClusterKey,
         tls: Option<Arc<Tls>>,
     ) -> Option<Arc<Self>> {
-        let own = config.advertise.clone()?;
+        let own = identity.process(config)?;
         let transport =
             TransportConfig { tls, ..TransportConfig::new(key.clone(), &config.node.name) };
         let transport = Transport::of_node(transport);
@@ -65,28 +67,65 @@ impl OtherNodes {
         &self,
         more: impl IntoIterator<Item = HostPort>,
     ) -> NodeSurveys {
-        let others = self.identity.known_addresses().into_iter().filter(|it| *it != self.own);
+        let others =
+            self.identity.known_addresses().into_iter().filter(|it| *it != self.own.address);
         let mut round: BTreeSet<HostPort> = others.chain(more).collect();
-        let (mut asked, mut surveys) = (BTreeSet::from([self.own.clone()]), NodeSurveys::new());
+        let (mut asked, mut surveys) =
+            (BTreeSet::from([self.own.address.clone()]), NodeSurveys::new());
 
         for _ in 0..2 {
             asked.extend(round.clone());
-            let ask = async |address: HostPort| {
-                let (stub, request) =
-                    (self.stub(&address), SurveyNode { caller: Some(self.own.clone()) });
-                Some((
-                    address,
-                    timeout(SURVEY_TIMEOUT, call_node(&stub, request)).await.ok()?.ok()?,
-                ))
-            };
-            surveys.extend(join_all(round.into_iter().map(ask)).await.into_iter().flatten());
+            surveys.extend(self.ask(round).await);
 
             let replicas =
                 surveys.values().flat_map(|it| it.groups.values()).flat_map(|it| &it.replicas);
             let members = replicas.flat_map(|info| &info.members).map(|info| &info.member);
             let named = members.filter(|it| !it.has_no_address()).map(|it| it.address.clone());
-            round = named.filter(|address| !asked.contains(address)).collect();
+            let leads = surveys.values().flat_map(|survey| survey.leads.clone());
+            round = named.chain(leads).filter(|address| !asked.contains(address)).collect();
         }
         surveys
+    }
+
+    /// Asks at these addresses concurrently, and remembers which node answers where.
+    pub(crate) async fn ask(&self, addresses: impl IntoIterator<Item = HostPort>) -> NodeSurveys {
+        let ask = async |address: HostPort| {
+            let (stub, request) =
+                (self.stub(&address), SurveyNode { caller: Some(self.own.clone()) });
+            let survey = timeout(SURVEY_TIMEOUT, call_node(&stub, request)).await.ok()?.ok()?;
+            // A gateway may share its name with a node that has voters.
+            let stores = |it: &ProcessIdentity| it.roles.iter().any(|role| role.stores());
+            let has_replica = survey.groups.values().any(|group| !group.replicas.is_empty());
+            let is_wanted = has_replica || survey.identity.as_ref().is_none_or(stores);
+            if survey.node != self.own.name && is_wanted {
+                let replicas = Group::ALL.iter().flat_map(|it| &survey.of(it.name()).replicas);
+                let has_voter = replicas.into_iter().any(|replica| replica.is_member());
+                self.identity.confirm_address(&survey.node, &address, has_voter);
+            }
+            Some((address, survey))
+        };
+        join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns why this process must not run, if another one with its identity has answered.
+    pub(crate) fn find_rival(&self, surveys: &NodeSurveys) -> Option<String> {
+        let mut others = surveys.values().filter_map(|survey| survey.identity.as_ref());
+        others.find(|it| self.own.yields_to(it)).map(|rival| self.explain_rival(rival))
+    }
+
+    /// Returns the message with which this process stops in favour of another.
+    pub(crate) fn explain_rival(&self, rival: &ProcessIdentity) -> String {
+        let ProcessIdentity { id, name, address, .. } = rival;
+        match *id == self.own.id {
+            true => format!(
+                "node {name} is already running at {address}, and this process has a copy of its \
+                 disks, as in a cloned virtual machine. To add this machine, wipe its disks and join \
+                 with a token. To move the node here, stop it at {address} first"
+            ),
+            false => format!(
+                "another node named {name} is running at {address}, and has replaced this one. Wipe \
+                 these disks, or keep their objects with `ferrozone disk adopt DIR`"
+            ),
+        }
     }
 }

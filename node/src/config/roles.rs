@@ -4,46 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use clap::ValueEnum;
 use platform::fs;
-use serde::{Deserialize, Serialize};
-use wire::host::HostPort;
 use wire::ids::OmGroupId;
+pub use wire::node::Role;
 
 use super::sections::Config;
 use crate::files::{check_private, is_in_read_only_directory};
-
-/// A part of the service that a process can run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Role {
-    /// The Ozone Manager.
-    Om,
-    /// The Storage Container Manager.
-    Scm,
-    /// Stores blocks.
-    Datanode,
-    /// Serves S3.
-    Gateway,
-    /// Serves the admin API.
-    Admin,
-}
-
-impl Role {
-    /// All roles, which is the default.
-    pub const ALL: [Self; 5] = [Self::Om, Self::Scm, Self::Datanode, Self::Gateway, Self::Admin];
-
-    /// Returns the name that the configuration uses.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Om => "om",
-            Self::Scm => "scm",
-            Self::Datanode => "datanode",
-            Self::Gateway => "gateway",
-            Self::Admin => "admin",
-        }
-    }
-}
 
 /// A Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,12 +65,6 @@ impl Config {
         let is_named = self.node.name != super::sections::Node::default().name;
         let host = platform::machine::host_name();
         host.filter(|_| !is_named).unwrap_or_else(|| self.node.name.clone())
-    }
-
-    /// Returns a file outside the disks that exists once the node at an address has had peers.
-    pub(crate) fn peers_marker(&self, address: &HostPort) -> Option<std::path::PathBuf> {
-        let dir = self.cluster.marker_dir.as_ref().or(self.state_dir.as_ref())?;
-        Some(dir.join(format!("{address}.has-peers")))
     }
 
     /// Returns the groups that the roles of this process name. Added OM groups need no role.

@@ -137,6 +137,7 @@ impl Disk {
                 address: None,
                 hardware: Box::new(NodeHardware::default),
                 keys: None,
+                nodes: None,
             };
             report = Some(AbortOnDropHandle::new(workers.start(scm, worker)));
         }

@@ -11,6 +11,7 @@
 //!   DIR/replaced-N/         metadata that a recovery has set aside
 //!   DIR/write-test          exists for a moment, before the disk returns into service
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
+//!   DIR/adopt               an operator has allowed another node to take this disk
 //! ```
 //!
 //! A node with one directory has no list. Apart from that its directory is the same, so it can become
@@ -35,10 +36,9 @@ use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
 
 use crate::config::{Group, STORE_NAMES};
+pub(crate) use crate::files::LIST_NAME;
 use crate::files::{read_json, write_json, write_unless_disk_full};
 
-/// The name of the list.
-pub(crate) const LIST_NAME: &str = "disks.json";
 /// The name of the operator's permission to format.
 pub(crate) const REPLACE_NAME: &str = "replace";
 /// The name of the file with which a disk is tested before it returns.

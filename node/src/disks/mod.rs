@@ -14,12 +14,14 @@
 //! Code map:
 //! * `survey`: which directories are used at a start. `data_dir`, `foreign_data`, `note` and
 //!   `only_copy` reject those of other stores, and disks that are not mounted;
+//! * `adoption`: moves a disk to another node;
 //! * `list`, `holdings`, `shared_files`: the files on each disk;
 //! * `disk`: a disk in service, and its datanode. `set`: all of them;
 //! * `stamps`: how far the metadata has come, according to the disks.
 //!
 //! Not here: taking disks out of service and back (`supervisor`), the reasons (docs/design/0032).
 
+pub(crate) mod adoption;
 pub(crate) mod blocking;
 pub(crate) mod data_dir;
 pub(crate) mod disk;
@@ -33,5 +35,6 @@ pub(crate) mod shared_files;
 pub(crate) mod stamps;
 pub(crate) mod survey;
 
+pub use self::adoption::allow_adoption;
 pub use self::holdings::newest_page as newest_stamp_page;
 pub use self::list::allow_replacement;

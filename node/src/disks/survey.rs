@@ -30,10 +30,10 @@ use wire::recovery::Stamp;
 
 use super::blocking::{on_disk, on_each};
 use super::holdings::{Holdings, is_empty};
-use super::list::{self, DiskList, ListFile, REPLACE_NAME};
+use super::list::{self, DiskList, LIST_NAME, ListFile, REPLACE_NAME};
 use super::note::{self, FoundNote, refuse_unmounted};
 use super::only_copy::refuse_missing_part;
-use super::{data_dir, foreign_data};
+use super::{adoption, data_dir, foreign_data};
 use crate::config::{CLUSTER_FROM_FILES_ADVICE, Config, DATANODE_NAME, Group, STORE_NAMES};
 use crate::files::{NODE_NAME, read_json};
 use crate::identity::endpoints::Endpoints;
@@ -41,7 +41,8 @@ use crate::identity::record::{NodeRecord, cluster_of_data};
 use crate::identity::{ClusterIdentity, Credentials, NodeIdentity};
 
 /// What to do about another node's disk. A node that replaces another one may have the same name.
-const FOREIGN_DISK_ADVICE: &str = "Return each disk to its node, or omit that of a replaced node";
+const FOREIGN_DISK_ADVICE: &str = "Return each disk to its node. To move a disk on purpose, run \
+                                   `ferrozone disk adopt DIR`";
 
 /// What a directory holds.
 #[derive(Clone, Default)]
@@ -55,19 +56,21 @@ pub(crate) struct Findings {
     /// The store that its files belong to.
     pub(crate) cluster: Option<ClusterId>,
     /// The id and name of the node that it belongs to. The id is nil in a legacy record.
-    node: Option<(NodeId, String)>,
+    pub(super) node: Option<(NodeId, String)>,
     /// Its `cluster.json`, if that is of this store.
     key: Option<ClusterIdentity>,
     /// Whether it has a `cluster.json`, even a corrupt one.
     pub(crate) has_key_file: bool,
     has_credentials: bool,
-    has_datanode: bool,
+    pub(super) has_datanode: bool,
     /// The directories of replicas, also incomplete ones.
     replicas: Vec<(Group, u64)>,
     /// The complete ones among them.
     complete: Vec<(Group, u64)>,
     /// Whether the operator has allowed it to be formatted.
     pub(crate) is_replacement: bool,
+    /// Whether the operator has allowed any node of its cluster to take it.
+    pub(super) is_released: bool,
     /// Why this program cannot use it.
     foreign: Option<String>,
     /// Why one of its replicas needs an older or a newer program.
@@ -107,13 +110,20 @@ impl Findings {
             fs::exists(&list::replica_dir(path, *group, *raft_id).join(consensus::IDENTITY))
         };
         let list = ListFile::read(path)?;
+        let has_datanode = fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME));
         let key: Option<ClusterIdentity> = read_json(&config.cluster_file()).unwrap_or_default();
 
         let of_list = list.as_ref().map(|file| file.list.cluster);
         let of_key = key.as_ref().map(|key| key.id);
         let listed_node = list.as_ref().and_then(|file| file.list.node.clone());
         let record = read_json::<NodeRecord>(&path.join(NODE_NAME)).unwrap_or_default();
-        let cluster = of_list.or(of_key).or_else(|| cluster_of_data(&config));
+        let released = crate::files::released_by(path);
+        let of_record = record.as_ref().map(|record| record.cluster);
+        let cluster = of_list
+            .or(of_key)
+            .or(released)
+            .or_else(|| cluster_of_data(&config))
+            .or(of_record.filter(|_| has_datanode));
         let credentials = read_json::<Credentials>(&config.credentials_file());
         let usable = foreign_data::check(&config).and_then(|()| list::reject_part_of_store(path));
         let usable = usable.and_then(|()| reject_cluster_from_files(path));
@@ -126,7 +136,8 @@ impl Findings {
             node: listed_node.or(record.map(|record| (record.id, record.name))),
             has_key_file: fs::exists(&config.cluster_file()),
             has_credentials: credentials.is_ok_and(|credentials| credentials.is_some()),
-            has_datanode: fs::exists(&path.join(DATANODE_NAME).join(IDENTITY_NAME)),
+            has_datanode,
+            is_released: released.is_some() && complete.is_empty(),
             wrong_level: check_levels(path, &complete).err().map(|error| error.to_string()),
             is_replacement: fs::exists(&path.join(REPLACE_NAME)),
             foreign: usable.err().map(|error| error.to_string()),
@@ -140,6 +151,11 @@ impl Findings {
     /// Whether nothing of a store is there.
     pub(crate) fn is_empty(&self) -> bool {
         self.cluster.is_none() && !self.has_datanode && self.replicas.is_empty()
+    }
+
+    /// Whether it has data but no list, like the only directory of a node.
+    fn is_only_directory(&self) -> bool {
+        self.list.is_none() && !self.is_empty() && !self.is_released
     }
 
     pub(crate) fn id(&self) -> Option<Uuid> {
@@ -222,12 +238,23 @@ pub(crate) async fn survey(
     continue_alone: impl AsyncFnOnce(&Config) -> anyhow::Result<()>,
 ) -> anyhow::Result<(Survey, ClusterIdentity)> {
     let is_alone = node.is_alone() || (node.is_founder() && wire::planted::wiped_voter_returns());
+    // A node of a cluster may have given its other disks away.
+    if !is_alone && config.has_one_directory() && fs::exists(&config.data_dir.join(LIST_NAME)) {
+        config.disks = vec![std::path::absolute(&config.data_dir)?.components().collect()];
+    }
+
     let mut survey = match config.has_one_directory() {
         true => survey_directory(config, node, is_alone).await?,
         false => survey_disks(config, node, is_alone, continue_alone).await?,
     };
     let cluster = node.establish_keys(config)?;
     survey.read_holdings(config, cluster.id).await?;
+    let complete = |path: &PathBuf| {
+        let dir = path.clone();
+        (path.clone(), move || adoption::complete(&dir))
+    };
+    // A marker beside a list or the node's keys has no effect, so a failure does no harm.
+    on_each(survey.holdings.keys().map(complete), &mut BTreeMap::new()).await;
     survey.warn_of_secrets(config).await;
     Ok((survey, cluster))
 }
@@ -277,10 +304,11 @@ async fn survey_disks(
     let mut found = on_each(config.all_disks().cloned().map(examine), &mut left_out).await;
     refuse_mistakes(&found)?;
     refuse_wrong_roles(config, &found)?;
+    refuse_other_identity(node, &found)?;
 
     // A copy from the time of one disk would elect itself.
     let has_lists = found.iter().any(|findings| findings.list.is_some());
-    for findings in found.extract_if(.., |at| has_lists && at.list.is_none() && !at.is_empty()) {
+    for findings in found.extract_if(.., |at| has_lists && at.is_only_directory()) {
         left_out.insert(findings.path, "it holds data, but no list of disks".to_owned());
     }
     let latest = found.iter().filter_map(Findings::generation).max();
@@ -336,7 +364,8 @@ async fn survey_disks(
     }
 
     // With one data disk, new objects would get one replica, and the metadata one voter.
-    if config.data_disk_count() == 1
+    if is_alone
+        && config.data_disk_count() == 1
         && newest.as_ref().is_some_and(|file| file.list.has_several_data_disks)
     {
         bail!("this store has several data disks, but only one is named. Nothing was changed");
@@ -399,9 +428,23 @@ async fn refuse_missing_objects(
     }
 
     // A disk without a list has been a server's only one until now.
-    for at in data_disks().filter(|at| config.data_disk_count() == 1 || at.list.is_none()) {
+    for at in data_disks().filter(|at| config.data_disk_count() == 1 || at.is_only_directory()) {
         let (config, path) = (config.clone(), at.path.clone());
         on_disk(move || refuse_missing_part(&config, &path)).await?;
+    }
+    Ok(())
+}
+
+/// Fails if the node has taken its identity from another node's disk, which has stopped answering since.
+fn refuse_other_identity(node: &NodeIdentity, found: &[Findings]) -> anyhow::Result<()> {
+    let owners =
+        Vec::from_iter(found.iter().filter_map(|at| Some((&at.path, &at.node.as_ref()?.1))));
+    let own = node.record().map(|record| record.name);
+    if let Some((own, (path, other))) = own.zip(owners.first())
+        && owners.iter().all(|(_, name)| **name != own)
+    {
+        let path = path.display();
+        bail!("{path} belongs to node {other}, and another disk to {own}. {FOREIGN_DISK_ADVICE}");
     }
     Ok(())
 }
@@ -473,18 +516,12 @@ impl Survey {
         self.holdings.values().any(|holdings| !holdings.replicas.is_empty())
     }
 
-    /// Returns the group of each replica on the disks that belongs to an added OM group.
-    pub(crate) fn added_groups(&self) -> impl Iterator<Item = Group> {
-        let replicas = self.holdings.values().flat_map(|holdings| &holdings.replicas);
-        replicas.map(|found| found.group).filter(|group| group.added().is_some())
-    }
-
     /// Takes in the disks, and gives each the new list.
     async fn adopt_all(&mut self, config: &Config, found: Vec<Findings>) {
         // A new disk is named in the others' lists only when it has its own. Otherwise it would look
         // unmounted after a crash. Disks with data come first for the same reason.
         let (mut empty, mut first): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(Findings::is_empty);
+            found.into_iter().partition(|it| it.is_empty() || it.is_released);
         // So does one disk of a new store, or a crash could leave nothing but empty directories.
         if first.is_empty() && !empty.is_empty() {
             first.push(empty.remove(0));
@@ -514,7 +551,7 @@ impl Survey {
 impl DiskList {
     /// Records where a disk is. A replacement takes the place of the disk that was there.
     pub(crate) fn place(&mut self, disk: &AdoptedDisk) {
-        if disk.findings.is_replacement {
+        if disk.findings.is_replacement || disk.findings.is_released {
             self.paths.retain(|_, path| *path != disk.findings.path);
         }
         self.paths.insert(disk.id, disk.findings.path.clone());
@@ -596,7 +633,7 @@ pub(crate) fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
                 "belong to different stores. Leave one of them out"
             } else if let Some([a, b]) = other.different_nodes(one) {
                 &format!("belong to different nodes, {a} and {b}. {FOREIGN_DISK_ADVICE}")
-            } else if !has_lists && !one.is_empty() && !other.is_empty() {
+            } else if !has_lists && one.is_only_directory() && other.is_only_directory() {
                 "both hold data of a server with one disk. All disks that are added must be empty"
             } else {
                 continue;

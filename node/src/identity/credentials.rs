@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
 use wire::cluster_key::body_digest;
-use wire::om::{RootKey, Secret};
+use wire::om::{RootKey, RootKeyIntent, Secret};
 
 use crate::config::Config;
 use crate::files::{
@@ -23,8 +23,6 @@ const ACCESS_KEY_LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// Letters of generated secrets.
 const SECRET_LETTERS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
-/// The version of a copy that only stands in until the node has fetched OM's.
-const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// An access key with its secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +113,7 @@ impl Credentials {
 }
 
 /// The contents of `credentials.json` on a node that has joined.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RootKeyFile {
     #[serde(flatten)]
     pub(crate) key: RootKey,
@@ -133,7 +131,6 @@ impl RootKeyFile {
     /// Returns the file of a node that joins now. Its environment does not replace the cluster's
     /// credentials.
     pub(crate) fn of_new_node(config: &Config, key: RootKey) -> anyhow::Result<Self> {
-        let key = RootKey { version: UNKNOWN_VERSION, ..key };
         Ok(Self { key, given_digest: given_digest(config)? })
     }
 
@@ -142,25 +139,31 @@ impl RootKeyFile {
         config: &Config,
         is_alone: bool,
         has_store: bool,
-    ) -> anyhow::Result<(Self, CredentialsOrigin)> {
+    ) -> anyhow::Result<(Self, RootKeyIntent, CredentialsOrigin)> {
         let (file, given_digest) = (config.credentials_file(), given_digest(config)?);
         let environment = |name: &str| config.credential_variable(name);
-        let of = |Credentials { access_key, secret_key }, version| Self {
-            key: RootKey { access_key, secret_key: Secret(secret_key), version },
+        let of = |Credentials { access_key, secret_key }| Self {
+            key: RootKey::new(access_key, Secret(secret_key)),
             given_digest: given_digest.clone(),
         };
 
         // In a cluster the file changes only when OM has agreed. A single server applies its
         // environment at every start.
         if config.advertise.is_some() {
-            match (read_json::<Self>(&file)?, Credentials::given(environment)?) {
-                (Some(kept), Some(given)) if kept.given_digest != given_digest => {
-                    return Ok((of(given, 0), CredentialsOrigin::Given));
+            match (read_json::<Self>(&file)?, Credentials::given(environment)?.map(of)) {
+                (Some(kept), Some(mut given))
+                    if kept.given_digest != given_digest && !kept.key.supersedes(&given.key) =>
+                {
+                    // OM may have lost this history in a recovery.
+                    (given.key.generation, given.key.former) =
+                        (kept.key.generation, kept.key.former);
+                    return Ok((given, RootKeyIntent::Change, CredentialsOrigin::Given));
                 }
-                (Some(kept), _) => return Ok((kept, CredentialsOrigin::Kept)),
+                (Some(kept), _) => return Ok((kept, RootKeyIntent::Copy, CredentialsOrigin::Kept)),
+                // Without a generation, this copy only stands in until the node has fetched OM's.
                 (None, given) if !is_alone => {
-                    let placeholder = given.unwrap_or_else(Credentials::random);
-                    return Ok((of(placeholder, UNKNOWN_VERSION), CredentialsOrigin::Kept));
+                    let placeholder = given.unwrap_or_else(|| of(Credentials::random()));
+                    return Ok((placeholder, RootKeyIntent::Copy, CredentialsOrigin::Kept));
                 }
                 // New credentials would revoke the real ones.
                 (None, None) if has_store && config.cluster.credentials_file.is_some() => bail!(
@@ -172,7 +175,7 @@ impl RootKeyFile {
             }
         }
         let (credentials, origin) = Credentials::establish(&file, environment)?;
-        Ok((of(credentials, 0), origin))
+        Ok((of(credentials), RootKeyIntent::Force, origin))
     }
 }
 

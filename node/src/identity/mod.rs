@@ -5,16 +5,19 @@
 //!
 //! Code map:
 //! * `record`: the node's name, address, certificates and known peers;
+//! * `addresses`: where the other nodes are. `marker`: which node this machine was;
 //! * `cluster_keys`: `cluster.json`. `rotation`: the keys of a running node, and their rotation;
 //! * `authority`: the cluster's CA. `tls`: the certificates of the ports;
 //! * `credentials`: root's access key. `endpoints`: how commands find the node and that key.
 //!
 //! Not here: how a node gets its identity from a cluster (`cluster::join`).
 
+pub(crate) mod addresses;
 pub(crate) mod authority;
 pub(crate) mod cluster_keys;
 pub(crate) mod credentials;
 pub(crate) mod endpoints;
+pub(crate) mod marker;
 pub(crate) mod record;
 pub(crate) mod rotation;
 pub(crate) mod tls;

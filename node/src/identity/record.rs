@@ -8,22 +8,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use client::http::tls::{ClusterCertificates, Tls};
 use parking_lot::Mutex;
-use platform::fs;
+use platform::{fs, watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
 use wire::join::Fingerprint;
+use wire::node::{ProcessIdentity, legacy_id};
 use wire::om::Secret;
 
+use super::addresses::AddressBook;
 use super::authority::{CertificateAuthority, fingerprint_of};
 use super::cluster_keys::ClusterIdentity;
 use crate::config::{Config, Group};
+use crate::error::Evicted;
 use crate::files::{NODE_NAME, check_private, read_json, write_json};
+
+/// How long a second process with this node's identity is reported after its last call.
+const DUPLICATE_TTL: Duration = Duration::from_secs(600);
 
 /// A certificate and its key, both in PEM.
 pub(crate) type KeyedCertificate = (String, String);
@@ -37,6 +45,9 @@ pub(crate) struct NodeRecord {
     /// Nil in a legacy record, until [`Self::upgrade`].
     #[serde(default)]
     pub(crate) id: NodeId,
+    /// It is 0 in a legacy record.
+    #[serde(default)]
+    joined_ms: u64,
     pub(crate) name: String,
     pub(crate) address: HostPort,
     /// Whether the store began here. Its first replicas have the raft id 1.
@@ -63,6 +74,7 @@ impl NodeRecord {
             revision: 0,
             cluster,
             id: NodeId::random(),
+            joined_ms: wire::clock::now_ms(),
             name,
             address: address.clone(),
             is_founder: false,
@@ -96,7 +108,7 @@ impl NodeRecord {
             return Ok(());
         }
         // The id is derived, so that an interrupted start cannot leave different ids on the disks.
-        self.id = NodeId::derive(&format!("{} {} {}", self.cluster, self.name, self.address));
+        self.id = legacy_id(self.cluster, &self.name, &self.address);
         self.move_to(self.address.clone())
     }
 
@@ -174,12 +186,32 @@ pub struct NodeIdentity {
     /// The number of nodes that this one starts with for the first time, or 0.
     pub(crate) new_peers: usize,
     new_keys: Option<NewKeys>,
+    /// Distinguishes this process from others with the same record.
+    run: u64,
+    pub(crate) addresses: Mutex<AddressBook>,
+    /// The address that a second process with this identity has claimed, and when it called.
+    duplicate: Mutex<Option<(HostPort, Instant)>>,
+    eviction: Eviction,
+}
+
+/// Carries the reason why the node must stop.
+struct Eviction(watch::Sender<Option<Evicted>>);
+
+impl Default for Eviction {
+    fn default() -> Self {
+        Self(watch::Sender::new(None))
+    }
 }
 
 impl NodeIdentity {
     pub(crate) fn new(record: NodeRecord, new_keys: Option<NewKeys>) -> anyhow::Result<Self> {
         fingerprint_of(&record.authority.0)?;
-        Ok(Self { record: Some(record).into(), new_keys, ..Self::default() })
+        Ok(Self {
+            record: Some(record).into(),
+            new_keys,
+            run: wire::random::u64(),
+            ..Self::default()
+        })
     }
 
     /// Returns a copy of the record, if the node has an address.
@@ -208,6 +240,64 @@ impl NodeIdentity {
         self.read(|record| record.id)
     }
 
+    /// Describes this process to SCM and to other nodes, if it has an address.
+    pub(crate) fn process(&self, config: &Config) -> Option<ProcessIdentity> {
+        self.read(|record| ProcessIdentity {
+            id: record.id,
+            joined_ms: record.joined_ms,
+            run: self.run,
+            name: record.name.clone(),
+            address: record.address.clone(),
+            roles: config.node.roles.clone(),
+        })
+    }
+
+    /// Records that a process with this node's identity has called. Returns whether that is news.
+    pub(crate) fn note_duplicate(&self, address: HostPort) -> bool {
+        let is_new = self.duplicate_at().as_ref() != Some(&address);
+        *self.duplicate.lock() = Some((address, Instant::now()));
+        is_new
+    }
+
+    pub(crate) fn duplicate_at(&self) -> Option<HostPort> {
+        let recent = self.duplicate.lock().clone().filter(|(_, at)| at.elapsed() < DUPLICATE_TTL);
+        recent.map(|(address, _)| address)
+    }
+
+    /// Asks the node to stop.
+    pub(crate) fn evict(&self, why: String) {
+        self.eviction.0.send_replace(Some(Evicted(why)));
+    }
+
+    /// Resolves when the node must stop.
+    pub(crate) async fn evicted(&self) -> Evicted {
+        let mut eviction = self.eviction.0.subscribe();
+        let why = eviction.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        why.expect("`self` holds the sender")
+    }
+
+    /// Records that another node has answered at an address.
+    pub(crate) fn confirm_address(&self, node: &str, address: &HostPort, has_voter: bool) {
+        self.addresses.lock().confirm(node, address);
+        self.update(|record| {
+            if has_voter || record.voters.values().any(|name| name == node) {
+                record.voters.retain(|_, name| name != node);
+                record.voters.insert(address.clone(), node.to_owned());
+            }
+        });
+    }
+
+    /// Returns where another node was last seen.
+    pub(crate) fn address_of(&self, node: &str) -> Option<HostPort> {
+        let confirmed = self.addresses.lock().confirmed(node).cloned();
+        confirmed.or_else(|| {
+            self.read(|record| {
+                let mut remembered = record.voters.iter().filter(|(_, name)| *name == node);
+                remembered.next().filter(|_| remembered.next().is_none()).map(|it| it.0.clone())
+            })?
+        })
+    }
+
     /// Returns whether the store began on this node.
     pub(crate) fn is_founder(&self) -> bool {
         self.read(|record| record.is_founder).unwrap_or(true)
@@ -232,10 +322,13 @@ impl NodeIdentity {
         self.read(|record| record.voters.clone()).unwrap_or_default()
     }
 
-    /// Returns the addresses of all nodes that this one remembers, which may include its own.
+    /// Returns the addresses of all nodes that this one remembers or has a lead to, which may include
+    /// its own.
     pub(crate) fn known_addresses(&self) -> BTreeSet<HostPort> {
         let all = |it: &NodeRecord| it.voters.keys().chain(&it.datanodes).cloned().collect();
-        self.read(all).unwrap_or_default()
+        let mut addresses: BTreeSet<_> = self.read(all).unwrap_or_default();
+        addresses.extend(self.addresses.lock().leads().cloned());
+        addresses
     }
 
     /// Returns the certificate with which the node calls others. A single server has none.

@@ -35,8 +35,10 @@ use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
+use crate::cluster::contacts::node_of;
 use crate::config::Group;
 use crate::disks::disk::{CLOSE_TIMEOUT, Disk};
+use crate::identity::NodeIdentity;
 
 /// How long a replica that has handed over its leadership gets to say so. It waits until it hears of
 /// the new leader, and its disk may hang meanwhile.
@@ -88,6 +90,8 @@ pub(crate) struct Voters {
     pub(crate) group: Group,
     /// The network to the other nodes of a cluster.
     pub(crate) peers: Option<Arc<HttpPeers>>,
+    /// Knows where they are.
+    identity: Option<Arc<NodeIdentity>>,
     /// By raft id.
     replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     leader: watch::Sender<Option<Arc<Replica>>>,
@@ -163,10 +167,15 @@ impl Replica {
 }
 
 impl Voters {
-    pub(crate) fn new(group: Group, peers: Option<Arc<HttpPeers>>) -> Arc<Self> {
+    pub(crate) fn new(
+        group: Group,
+        peers: Option<Arc<HttpPeers>>,
+        identity: Option<Arc<NodeIdentity>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             group,
             peers,
+            identity,
             replicas: RwLock::default(),
             leader: watch::Sender::new(None),
             grants_leases: watch::Sender::new(false),
@@ -504,6 +513,13 @@ impl PeerTransport for ReplicaTransport {
             // The endpoint only queues the batch. Raft sends again what it refuses.
             drop(endpoint.receive(batch).now_or_never());
         }
+    }
+
+    fn locate(&self, member: &Member) -> Option<HostPort> {
+        let (voters, sender) = self.sender()?;
+        let node = node_of(&member.node);
+        let is_remote = !node.is_empty() && !sender.member.is_on(node);
+        voters.identity.as_ref().filter(|_| is_remote)?.address_of(node)
     }
 
     async fn send_snapshot(

@@ -204,8 +204,8 @@ impl Supervisor {
         if disk.is_for_metadata {
             return Ok(());
         }
-        let NodeContext { config, keys, links, .. } = &*self.node;
-        let settings = role_config::datanode_config(config, &keys.key);
+        let NodeContext { config, identity, keys, links, .. } = &*self.node;
+        let settings = role_config::datanode_config(config, identity, &keys.key);
         let (scm, guard) = (links.scm.clone(), Arc::downgrade(&self.guard));
         let scm = Arc::new(GuardedScm { scm, guard, disk: Arc::downgrade(disk) });
         disk.start_datanode(settings, (links.datanodes.clone(), scm), config.hooks.0.clone())

@@ -8,12 +8,11 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 use wire::status::Failure;
 
-use crate::config::Role;
 use crate::context::NodeContext;
 use crate::disks::blocking::on_disk;
 use crate::files::{NODE_NAME, write_if_changed};
 use crate::identity::NodeIdentity;
-use crate::voters::RECORD_WORKER;
+use crate::identity::marker::PeersMarker;
 
 /// How often the record is compared with what was last written.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,7 +35,7 @@ impl Worker for RecordKeeper {
 
     fn spec(&self, _: &NodeContext) -> Spec {
         let essential = Some("the node may not find its cluster again");
-        Spec { essential, ..Spec::new(RECORD_WORKER, "checks", CHECK_INTERVAL) }
+        Spec { essential, ..Spec::new("node-record", "checks", CHECK_INTERVAL) }
     }
 
     async fn turn(&mut self, node: &Arc<NodeContext>) -> Result<Progress, Failure> {
@@ -45,16 +44,15 @@ impl Worker for RecordKeeper {
         let Some(record) = record else { return Ok(Progress::done(1)) };
 
         // Like the note of the disks, this marker stops nothing if it cannot be written.
-        let cluster = record.cluster;
-        let could_found = node.config.has_role(Role::Om) && !node.identity.is_alone();
-        let marker = node.config.peers_marker(&record.address).filter(|_| could_found);
-        if let Some(file) = marker
-            && let Err(error) = on_disk(move || write_if_changed(&file, &cluster)).await
+        let marker = PeersMarker::new(&node.config, &record);
+        let file = PeersMarker::file(&node.config, &record.address);
+        if let Some(file) = file.filter(|_| !node.identity.is_alone())
+            && let Err(error) = on_disk(move || write_if_changed(&file, &marker)).await
         {
             tracing::warn!(
                 %error,
                 "this machine could not note its cluster. If it loses all its disks, start it with \
-                 --join, or it founds a new store"
+                 --join"
             );
         }
 

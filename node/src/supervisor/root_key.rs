@@ -1,12 +1,8 @@
 //! Keeps root's credentials the same on all nodes.
 //!
-//! OM has the ones that count. Each node has a copy, with which operators get in while OM has no
-//! leader. A node gives its copy to OM if the operator has set it, or after a recovery. Otherwise
-//! it takes OM's.
-//!
-//! Invariant: a node of a cluster applies each value of the environment once. So one that still
-//! starts with an old password does not bring it back. A single server applies its
-//! environment at every start.
+//! OM has the ones that count, and decides which are newer. Each node has a copy, with which operators
+//! sign in while OM has no leader. A node of a cluster asks for a change only when its environment has
+//! changed. A single server applies its environment at every start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,9 +12,7 @@ use client::router::OmRouter;
 use client::service::{CallError, call_om};
 use parking_lot::RwLock;
 use platform::worker::{Progress, Spec, Worker};
-use wire::om::{
-    CheckRootKey, KeyOrigin, PutUser, RetainAccessKeys, RootKey, RootKeyState, UserInfo,
-};
+use wire::om::{RootKey, RootKeyIntent, SyncRootKey, UserInfo};
 use wire::status::{Failure, Status};
 
 use crate::context::NodeContext;
@@ -37,14 +31,30 @@ pub(crate) struct RootKeyKeeper {
     user: UserInfo,
     key: Arc<RwLock<RootKey>>,
     has_synced: Arc<AtomicBool>,
-    /// What the node's file has.
-    saved: RootKeyFile,
+    /// Why the node started with its credentials.
+    intent: RootKeyIntent,
+    /// What the node's file has, or should have unless `is_saved`.
+    file: RootKeyFile,
+    is_saved: bool,
 }
 
 impl RootKeyKeeper {
-    pub(crate) fn new(om: Arc<OmRouter>, user: UserInfo, file: RootKeyFile) -> Self {
+    pub(crate) fn new(
+        om: Arc<OmRouter>,
+        user: UserInfo,
+        file: RootKeyFile,
+        intent: RootKeyIntent,
+    ) -> Self {
         let key = Arc::new(RwLock::new(file.key.clone()));
-        Self { om, user, key, has_synced: Arc::default(), saved: file }
+        Self {
+            om,
+            user,
+            key,
+            has_synced: Arc::default(),
+            intent,
+            file,
+            is_saved: intent == RootKeyIntent::Copy,
+        }
     }
 
     /// Returns a handle that always has the node's current copy.
@@ -68,22 +78,11 @@ impl RootKeyKeeper {
     }
 
     async fn exchange(&self) -> Result<bool, CallError> {
-        let RootKey { access_key, secret_key: secret, version } = self.key.read().clone();
-        let check = CheckRootKey { access_key: access_key.clone(), version };
-        let mut state = match version {
-            0 => RootKeyState::Missing,
-            _ => call_om(&*self.om, check.clone()).await?,
-        };
+        // What the operator has asked for applies only once.
+        let intent = if self.has_synced() { RootKeyIntent::Copy } else { self.intent };
+        let request = SyncRootKey { user: self.user.clone(), key: self.key.read().clone(), intent };
+        let Some(key) = call_om(&*self.om, request).await? else { return Ok(false) };
 
-        if state == RootKeyState::Missing {
-            let (user, origin) = (self.user.clone(), KeyOrigin::Configuration);
-            let access_keys = vec![access_key.clone()];
-            call_om(&*self.om, PutUser { user, access_key, secret, origin }).await?;
-            call_om(&*self.om, RetainAccessKeys { access_keys }).await?;
-            state = call_om(&*self.om, check).await?;
-        }
-
-        let RootKeyState::Replaced(key) = state else { return Ok(false) };
         let former = std::mem::replace(&mut *self.key.write(), key.clone());
         if former.secret_key != key.secret_key {
             tracing::warn!(
@@ -95,9 +94,9 @@ impl RootKeyKeeper {
 
     /// Writes the copy to the node's file, if it has changed. After a failure the next call retries.
     pub(crate) async fn save(&mut self, node: &NodeContext) -> anyhow::Result<()> {
-        let mut file = self.saved.clone();
+        let mut file = self.file.clone();
         file.key = self.key.read().clone();
-        if file.key == self.saved.key {
+        if !self.has_synced() || (self.is_saved && file == self.file) {
             return Ok(());
         }
 
@@ -107,7 +106,7 @@ impl RootKeyKeeper {
             None => node.files.set("credentials.json", value).await,
         };
         if is_saved {
-            self.saved = file;
+            (self.file, self.is_saved) = (file, true);
         }
         Ok(())
     }

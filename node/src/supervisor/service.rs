@@ -13,6 +13,7 @@ use platform::disk::{DiskIo, OpenMode};
 use platform::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
+use wire::node::ProcessIdentity;
 use wire::recovery::{
     FenceNode, GroupHoldings, ListBackupFiles, NodeReply, NodeRequest, NodeSurvey, ReadBackupFile,
 };
@@ -43,14 +44,9 @@ impl NodeService for NodeEndpoint {
         let is_replica =
             |it: &ListBackupFiles| it.disk == replica_as_backup(&supervisor.node.config.node.name);
         Ok(match request {
-            NodeRequest::SurveyNode(_) => NodeReply::SurveyNode(NodeSurvey {
-                node: supervisor.node.config.node.name.clone(),
-                groups: Group::possible()
-                    .map(|group| (group.name().to_owned(), supervisor.holdings(group)))
-                    .filter(|(_, it)| !it.is_unused || !it.replicas.is_empty())
-                    .collect(),
-                stamp: supervisor.node.stamps.newest.lock().clone(),
-            }),
+            NodeRequest::SurveyNode(request) => {
+                NodeReply::SurveyNode(supervisor.survey(request.caller))
+            }
             NodeRequest::FenceNode(FenceNode { stamp }) => {
                 let groups = Vec::from_iter(stamp.groups.keys().cloned()).join(", ");
                 tracing::warn!(
@@ -108,6 +104,32 @@ impl NodeService for NodeEndpoint {
 }
 
 impl Supervisor {
+    /// Describes this node, and notes where the caller is.
+    fn survey(&self, caller: Option<ProcessIdentity>) -> NodeSurvey {
+        let (config, identity) = (&self.node.config, &self.node.identity);
+        let own = identity.process(config);
+        let mut leads = identity.known_addresses();
+
+        if let Some((caller, own)) = caller.zip(own.as_ref()) {
+            // The caller may be a copy of a node that still runs.
+            leads.extend(identity.address_of(&caller.name));
+            if !caller.yields_to(own) {
+                identity.addresses.lock().add_lead(caller.address);
+            } else if identity.note_duplicate(caller.address.clone()) {
+                tracing::warn!(address = %caller.address, "another process claims to be this node");
+            }
+        }
+
+        let groups = Group::possible().map(|group| (group.name().to_owned(), self.holdings(group)));
+        NodeSurvey {
+            node: config.node.name.clone(),
+            identity: own,
+            leads: leads.into_iter().collect(),
+            groups: groups.filter(|(_, it)| !it.is_unused || !it.replicas.is_empty()).collect(),
+            stamp: self.node.stamps.newest.lock().clone(),
+        }
+    }
+
     /// Returns what this node holds of a group.
     fn holdings(&self, group: Group) -> GroupHoldings {
         let (all, stamps) = (self.replicas.of(group).all(), self.node.stamps.known(group).own());

@@ -1,45 +1,55 @@
 //! Which nodes a cluster has, according to SCM.
 //!
 //! A node *serves* while SCM lists a datanode of it that is not being decommissioned, even if it is
-//! down. So operators only join, decommission and forget datanodes, and the voters follow.
+//! down. So operators only join, drain and remove nodes, and the voters follow.
 //!
 //! Not here: what follows for the voters (`plan`).
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::service::{ScmService, call_scm};
 use tokio::time::timeout;
 use wire::group::GroupInfo;
+use wire::node::{ListNodes, NodeInfo, NodeState, Role};
 use wire::operator::{DatanodeInfo, ListDatanodes, LivenessInfo, OperationalInfo};
-use wire::worker::{ListWorkers, OM_VOTERS_WORKER};
 
 use super::plan::EligibleNode;
 use crate::cluster::contacts::node_of;
 
-/// The name of the worker that every node of a cluster starts after its voter keepers. So a report
-/// that includes it shows the node's roles.
-pub(crate) const RECORD_WORKER: &str = "node-record";
 /// How long SCM may take for an answer.
 const SCM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// SCM's list of the datanodes, and the roles of the nodes.
+/// SCM's list of the datanodes, and the records of the nodes.
 pub(super) struct Census {
     pub(super) datanodes: Vec<DatanodeInfo>,
-    /// Whether each node has the roles OM and SCM, if its report shows that.
-    has_metadata: BTreeMap<String, bool>,
+    /// By name. Of a dead node and a successor with the same name, only the successor is here.
+    nodes: BTreeMap<String, NodeInfo>,
 }
 
 impl Census {
     /// Returns `None` if SCM does not answer soon.
     pub(super) async fn fetch(scm: &dyn ScmService) -> Option<Self> {
-        let datanodes = timeout(SCM_TIMEOUT, call_scm(scm, ListDatanodes {})).await.ok()?.ok()?;
-        let reports = timeout(SCM_TIMEOUT, call_scm(scm, ListWorkers {})).await.ok()?.ok()?;
-        let roles = reports.into_iter().filter_map(|report| {
-            let runs = |name| report.workers.iter().any(|worker| worker.name == name);
-            runs(RECORD_WORKER).then(|| (report.node.clone(), runs(OM_VOTERS_WORKER)))
+        let mut datanodes =
+            timeout(SCM_TIMEOUT, call_scm(scm, ListDatanodes {})).await.ok()?.ok()?;
+        let mut records = timeout(SCM_TIMEOUT, call_scm(scm, ListNodes {})).await.ok()?.ok()?;
+
+        // Of the nodes with storage, the one that has reported last gets a name. Among silent ones it is
+        // the one in service.
+        records.sort_by_key(|it| {
+            let silent_ms = it.silent_ms.unwrap_or(u64::MAX);
+            let is_member = it.state != NodeState::Removed;
+            (it.may_store(), is_member, Reverse(silent_ms), it.state == NodeState::InService)
         });
-        Some(Self { datanodes, has_metadata: roles.collect() })
+        let mut nodes = BTreeMap::from_iter(records.into_iter().map(|it| (it.name.clone(), it)));
+        datanodes.retain(|info| match nodes.get(node_of(&info.node)) {
+            Some(node) if node.state == NodeState::Removed => false,
+            Some(node) if node.is_live() => info.owner.is_none() || info.owner == node.id,
+            _ => true,
+        });
+        nodes.retain(|_, node| node.state != NodeState::Removed);
+        Some(Self { datanodes, nodes })
     }
 
     /// Returns the nodes that serve, by name.
@@ -73,12 +83,14 @@ impl Census {
         nodes
     }
 
+    /// Returns whether a node has the roles OM and SCM, if its roles are known.
     pub(super) fn has_metadata(&self, node: &str) -> Option<bool> {
-        self.has_metadata.get(node).copied()
+        let roles = &self.nodes.get(node)?.roles;
+        (!roles.is_empty()).then(|| roles.contains(&Role::Om))
     }
 
     /// Returns the number of nodes that are known to lack the roles OM and SCM.
     pub(super) fn count_without_metadata(&self) -> usize {
-        self.has_metadata.values().filter(|has_metadata| !**has_metadata).count()
+        self.nodes.keys().filter(|node| self.has_metadata(node) == Some(false)).count()
     }
 }

@@ -21,10 +21,10 @@ use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 use wire::failpoint;
-use wire::group::{GroupInfo, MemberRole, MembershipChange};
+use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
-use wire::worker::OM_VOTERS_WORKER;
 
+use super::assignment::Assignment;
 use super::manager::{CENSUS_AGE_MAX, VoterManager};
 use super::plan::{
     EligibleNodes, LocalNode, LocalReplica, ReplicaState, Step, VOTERS, VOTERS_MAX, is_reliable,
@@ -41,6 +41,10 @@ use crate::replicas::group::{CALL_TIMEOUT, Replica, Voters};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while the group has no leader, or a replica here is catching up.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a complete group's leader and SCM are asked, as long as nothing changes on this node.
+const CALM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a group must have been complete and unchanged to count as calm.
+const CALM_AFTER: Duration = Duration::from_secs(10);
 /// A disk gets at most one new replica in this time, in case they keep failing there.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
@@ -57,6 +61,16 @@ async fn size_of_replica(replica: &Replica) -> anyhow::Result<u64> {
         Ok(io.list()?.iter().filter_map(length).sum())
     })
     .await
+}
+
+/// What a node knows about a group without asking another. Any change is a reason for a check.
+#[derive(Default, PartialEq)]
+struct LocalView {
+    disks: Vec<Uuid>,
+    replicas: Vec<(u64, ReplicaState)>,
+    /// The term and the members, as each running replica sees them.
+    groups: Vec<(u64, Vec<MemberInfo>)>,
+    assignment: Option<Assignment>,
 }
 
 /// The worker that looks after one group.
@@ -79,6 +93,11 @@ pub(super) struct VoterKeeper {
     is_founding: bool,
     /// Since when each named node has had no member that answers the leader here.
     silent_since: BTreeMap<String, Instant>,
+    /// The view at the last check.
+    view: LocalView,
+    checked_at: Instant,
+    /// Since when all checks have found the same view, and a complete group with nothing to do.
+    settled_since: Option<Instant>,
 }
 
 impl VoterKeeper {
@@ -93,12 +112,38 @@ impl VoterKeeper {
             reassign_at: Instant::now(),
             is_founding: false,
             silent_since: BTreeMap::new(),
+            view: LocalView::default(),
+            checked_at: Instant::now(),
+            settled_since: None,
         }
+    }
+
+    /// Returns whether a check is due. Every node checks, so their calls add up at the leaders.
+    fn is_due(&mut self, manager: &VoterManager) -> bool {
+        let (local, replicas) = (self.local_node(manager), self.voters.all());
+        let without_progress = |info: GroupInfo| {
+            let members = info.members.into_iter().map(|it| MemberInfo { match_index: None, ..it });
+            (info.term, members.collect())
+        };
+        let view = LocalView {
+            disks: local.disks.iter().map(|disk| disk.id).collect(),
+            replicas: local.replicas.iter().map(|(id, replica)| (*id, replica.state)).collect(),
+            groups: replicas.values().filter_map(|it| it.info()).map(without_progress).collect(),
+            assignment: manager.assignment(self.voters.group),
+        };
+        if view != self.view {
+            (self.view, self.settled_since) = (view, None);
+        }
+
+        let is_calm = self.settled_since.is_some_and(|since| since.elapsed() >= CALM_AFTER);
+        !is_calm || self.checked_at.elapsed() + CHECK_INTERVAL / 2 >= CALM_CHECK_INTERVAL
     }
 
     /// Takes the next step, and returns whether there was one.
     async fn step(&mut self, manager: &VoterManager) -> anyhow::Result<bool> {
         let (group, replicas) = (self.voters.group, self.voters.all());
+        let settled_since = self.settled_since.take();
+        self.checked_at = Instant::now();
         if replicas.values().any(|replica| replica.bulkhead.is_stopped()) {
             manager.replicas.restart_without_majority(&self.voters).await;
         }
@@ -123,10 +168,16 @@ impl VoterKeeper {
             return Ok(false);
         }
 
-        match self.plan(manager, &info).await {
-            Some(step) => self.take_step(manager, &info, step).await,
-            None => self.reassign(manager, &info).await,
+        if let Some(step) = self.plan(manager, &info).await {
+            return self.take_step(manager, &info, step).await;
         }
+        let has_changed = self.reassign(manager, &info).await?;
+        let is_working =
+            |it: &MemberInfo| it.role == MemberRole::Voter && it.is_active == Some(true);
+        if !has_changed && !self.is_founding && info.members.iter().all(is_working) {
+            self.settled_since = settled_since.or(Some(self.checked_at));
+        }
+        Ok(has_changed)
     }
 
     /// Records what the leader's view shows. Returns false if it is that of an abandoned founding.
@@ -455,7 +506,7 @@ impl Worker for VoterKeeper {
 
     fn spec(&self, _: &VoterManager) -> Spec {
         let name = match self.voters.group {
-            Group::OM => OM_VOTERS_WORKER,
+            Group::OM => "om-voters",
             Group::Om(_) => "om-group-voters",
             Group::Scm => "scm-voters",
         };
@@ -464,6 +515,9 @@ impl Worker for VoterKeeper {
     }
 
     async fn turn(&mut self, manager: &Arc<VoterManager>) -> Result<Progress, Failure> {
+        if !self.is_due(manager) {
+            return Ok(Progress::done(0));
+        }
         let step = self.step(manager).await;
         let has_more = step.map_err(|error| Failure::new(Status::Retry, format!("{error:#}")))?;
         Ok(Progress { has_more, ..Progress::done(has_more.into()) })

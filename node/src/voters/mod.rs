@@ -22,7 +22,6 @@ use std::sync::Arc;
 
 use wire::om::OmGroupInfo;
 
-pub(crate) use self::census::RECORD_WORKER;
 use self::keeper::VoterKeeper;
 pub(crate) use self::manager::VoterManager;
 pub(crate) use self::plan::VOTERS;

@@ -13,6 +13,8 @@ pub struct DatanodeConfig {
     /// Address of the internal listener, as SCM learns it. None if the datanode serves only its own
     /// process.
     pub address: Option<wire::host::HostPort>,
+    /// The id of its node. None on a single server.
+    pub owner: Option<wire::ids::NodeId>,
     /// Name of this machine, shown to people.
     pub node: String,
     /// The rack of this machine, for placement. Empty if racks do not matter.
@@ -58,6 +60,7 @@ impl DatanodeConfig {
         Self {
             cluster,
             address: None,
+            owner: None,
             node: String::new(),
             rack: String::new(),
             container_bytes_max: 5 << 30,

@@ -151,6 +151,7 @@ async fn register(
     let request = RegisterDatanode {
         cluster: node.config.cluster,
         datanode: DatanodeAddress { id: node.id, address: node.config.address.clone() },
+        owner: node.config.owner,
         incarnation: node.incarnation,
         disks,
         replicas,

@@ -89,10 +89,12 @@ pub(crate) enum Command {
     BeginOmEra(BeginOmEra),
     /// Creates or updates the record of a node.
     RegisterNode(RegisterNode),
-    /// Deletes the record of a node.
+    /// Marks a node as removed.
     RemoveNode(NodeId),
     /// Records the next phase of the store's formation.
     AdvanceFormation(AdvanceFormation),
+    /// Deletes the record of a node that owns no datanode.
+    UnregisterNode(NodeId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,6 +217,9 @@ pub(crate) struct RegisterDatanode {
     /// Its rack; empty if none was named.
     #[serde(default)]
     pub(crate) rack: String,
+    /// Its node. `None` on a single server, and below feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -227,13 +227,21 @@ pub(crate) struct DatanodeRow {
     /// When a maintenance ends by itself.
     #[serde(default)]
     pub(crate) maintenance_until_ms: Option<UnixMs>,
+    /// The node that it belongs to. A single server and a legacy row have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<NodeId>,
 }
 
-/// A node of the cluster.
+/// A node of the cluster. Its disks are the datanodes that name it as their owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRow {
     pub(crate) name: String,
     pub(crate) address: wire::host::HostPort,
+    pub(crate) roles: Vec<wire::node::Role>,
+    pub(crate) version: String,
+    pub(crate) joined_ms: UnixMs,
+    /// The row of a removed node stays, so that the node cannot register again.
+    pub(crate) is_removed: bool,
 }
 
 /// The members of a pipeline.

@@ -87,7 +87,8 @@ impl<'a> Topology<'a> {
     /// Returns the domain of one kind that contains a datanode.
     pub(crate) fn domain_of(self, kind: FailureDomain, id: DatanodeId) -> DomainId<'a> {
         let row = self.nodes.get(&id);
-        kind.of(id, row.and_then(|row| row.address.as_ref()), row.map_or("", |row| &row.rack))
+        let (owner, address) = row.map_or((None, None), |row| (row.owner, row.address.as_ref()));
+        kind.of(id, owner, address, row.map_or("", |row| &row.rack))
     }
 
     /// Counts the domains of each kind that contain these datanodes.
@@ -216,6 +217,7 @@ pub(crate) mod tests {
                 node: String::new(),
                 rack: rack.to_owned(),
                 maintenance_until_ms: None,
+                owner: None,
             }
         };
         (1..).map(id).zip(places.split(' ').map(row)).collect()
@@ -235,6 +237,16 @@ pub(crate) mod tests {
 
         nodes.values_mut().for_each(|row| (row.address, row.rack) = (None, String::new()));
         assert_eq!(spread(&nodes), Spread { racks: 1, nodes: 1, disks: 6 });
+    }
+
+    #[test]
+    fn the_owner_counts_and_not_the_address() {
+        let mut nodes = rows("old new new");
+        for (row, owner) in nodes.values_mut().zip([1, 1, 2]) {
+            row.owner = Some(wire::ids::NodeId(uuid::Uuid::from_u128(owner)));
+        }
+        let topology = Topology { domain: Node, nodes: &nodes };
+        assert_eq!([[1, 2], [2, 3]].map(|pair| topology.domains(pair.map(id))), [1, 2]);
     }
 
     #[test]

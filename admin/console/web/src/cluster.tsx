@@ -81,7 +81,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
     <div class="page">
       <h1 class={headline ? "warning" : ""}>{headline || "All datanodes answer."}</h1>
       <p class="quiet">
-        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone admin datanode list" />
+        As of <Time at={asOf} />. In a terminal: <Command text="ferrozone disk list" />
       </p>
       {!mayChange && (
         <p class="quiet">

@@ -31,6 +31,8 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   clock_behind: ["metadata", "operations#a-clock-that-jumped"],
   datanode_silent: ["datanodes", "operations#restart-a-node"],
   datanode_stale: ["datanodes", "operations#restart-a-node"],
+  node_down: ["datanodes", "cluster#remove-a-machine"],
+  node_duplicate: ["datanodes", "cluster#service-a-machine"],
   datanode_dead: ["datanodes", "cluster#replace-a-machine"],
   datanode_unknown: ["datanodes", "operations#restart-a-node"],
   too_few_datanodes: ["datanodes", "operations#restart-a-node"],

@@ -15,7 +15,7 @@ use std::fmt;
 use admin_api::{Reason, Service};
 use wire::group::MemberRole;
 use wire::host::HostPort;
-use wire::node::{ListNodes, NodeInfo, RemoveNode};
+use wire::node::{ListNodes, NodeInfo, NodeState, UnregisterNode};
 use wire::om::OmGroupInfo;
 use wire::recovery::SurveyNode;
 use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses};
@@ -85,6 +85,7 @@ impl Selection {
             return Err(stopped("the nodes have no records until the metadata is upgraded"));
         }
         let (groups, mut records) = (context.om_groups().await?, context.scm(ListNodes {}).await?);
+        records.retain(|record| record.state != NodeState::Removed);
         let with_state = upgrade::nodes_with_state(context, &groups).await?;
         let with_state = Nodes::from_iter(with_state.into_iter().map(|it| Node::new(&it.1, it.0)));
         let processes = context.scm(ListProcesses {}).await?.into_iter();
@@ -117,15 +118,15 @@ impl Selection {
     /// Deletes the records of the locked-out nodes that hold nothing, so that later rotations do not
     /// wait for them.
     pub(super) async fn forget_obsolete(&self, context: &AdminContext) -> ApiResult<()> {
-        for record in &self.obsolete {
-            context.scm(RemoveNode { id: record.id }).await?;
+        for id in self.obsolete.iter().filter_map(|record| record.id) {
+            context.scm(UnregisterNode { id }).await?;
         }
         Ok(())
     }
 }
 
 fn node_of(record: &NodeInfo) -> Node {
-    Node::new(&record.name, record.address.clone())
+    Node { name: record.name.clone(), address: record.address.clone() }
 }
 
 /// Returns the nodes that the words of `--without` specify. Each must match exactly one.

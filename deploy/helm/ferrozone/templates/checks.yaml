@@ -49,8 +49,8 @@
 {{- range $numbers }}
 {{- if and $isCluster (ge (int .) (int $cluster.replicas)) (not (has . $decommissioned)) }}
 {{- fail (print "cluster.replicas leaves out " $setName "-" . ", whose volume may have the last "
-  "replica of an object. Raise the value. To remove the pod, run `ferrozone admin datanode "
-  "decommission` for it, and add " . " to cluster.decommissioned") }}
+  "replica of an object. Raise the value. To remove the pod, run `ferrozone node "
+  "drain` for it, and add " . " to cluster.decommissioned") }}
 {{- end }}
 {{- end }}
 

@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use admin_api::CreateJoinToken;
@@ -16,10 +17,9 @@ use tokio::time::sleep;
 use wire::host::HostPort;
 
 use super::Cluster;
-use crate::network::address_of;
+use crate::network::INTERNAL_PORT;
 use crate::shape::{Formation, NodeIndex};
 
-const INTERNAL_PORT: u16 = 9002;
 const FOUNDER: NodeIndex = 1;
 /// A machine without disks that never belongs to the cluster.
 const INTRUDER: NodeIndex = 99;
@@ -27,17 +27,17 @@ const SHARED_SECRET: &str = "the secret that all simulated peers share";
 /// Pause between two attempts to create a token.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The token in each node's command line.
-pub(super) struct JoinState(RefCell<BTreeMap<NodeIndex, Option<Secret>>>);
+/// What differs between the command lines of the nodes.
+pub(super) struct JoinState {
+    tokens: RefCell<BTreeMap<NodeIndex, Option<Secret>>>,
+    /// The peer whose new address each node was given in the last move.
+    pub(super) hints: RefCell<BTreeMap<NodeIndex, NodeIndex>>,
+}
 
 impl Default for JoinState {
     fn default() -> Self {
-        Self(RefCell::new([(FOUNDER, None)].into()))
+        Self { tokens: RefCell::new([(FOUNDER, None)].into()), hints: RefCell::default() }
     }
-}
-
-fn internal_address(node: NodeIndex) -> HostPort {
-    address_of(node, INTERNAL_PORT).into()
 }
 
 /// Returns whether a join has failed for a reason that faults or the operator can cause: a timeout,
@@ -54,6 +54,26 @@ pub(super) fn may_be_repeated(error: &anyhow::Error) -> bool {
 }
 
 impl Cluster {
+    fn internal_address(&self, node: NodeIndex) -> HostPort {
+        SocketAddr::new(self.network.internal_ip(node), INTERNAL_PORT).into()
+    }
+
+    /// Switches machines off and gives them new addresses. From their next start on, all nodes are told
+    /// the address of `hint`.
+    pub(crate) fn move_machines(&self, moves: &[(NodeIndex, IpAddr)], hint: NodeIndex) {
+        for (node, ip) in moves {
+            self.hold(*node);
+            self.network.move_machine(*node, *ip);
+        }
+        let members = self.established.borrow();
+        self.joins.hints.replace(members.iter().map(|node| (*node, hint)).collect());
+    }
+
+    /// Makes a node's next start use the founder's command line.
+    pub(crate) fn use_founding_line(&self, node: NodeIndex) {
+        self.joins.tokens.borrow_mut().insert(node, None);
+    }
+
     /// Returns a node's options. If it needs a token, this waits until the cluster creates one.
     pub(super) async fn join_options(&self, node: NodeIndex) -> JoinOptions {
         let mut options = JoinOptions::default();
@@ -61,34 +81,36 @@ impl Cluster {
             return options;
         }
 
-        options.advertise = Some(internal_address(node));
+        options.advertise = Some(self.internal_address(node));
         if self.shape.formation == Formation::Peers {
             let first = self.nodes().into_iter().filter(|it| !self.shape.late_nodes.contains(it));
-            options.peers = first.map(internal_address).collect();
+            options.peers = first.map(|it| self.internal_address(it)).collect();
             options.secret = Some(Secret(SHARED_SECRET.to_owned()));
             return options;
         }
 
-        while !self.joins.0.borrow().contains_key(&node) {
+        while !self.joins.tokens.borrow().contains_key(&node) {
             match self.create_token().await {
-                Some(token) => drop(self.joins.0.borrow_mut().insert(node, Some(token))),
+                Some(token) => drop(self.joins.tokens.borrow_mut().insert(node, Some(token))),
                 None => sleep(RETRY_INTERVAL).await,
             }
         }
-        options.secret.clone_from(&self.joins.0.borrow()[&node]);
+        options.secret.clone_from(&self.joins.tokens.borrow()[&node]);
         // The other nodes find their address when they connect to a sponsor.
-        options.advertise.take_if(|_| node.is_multiple_of(2));
+        let hint = self.joins.hints.borrow().get(&node).copied();
+        options.advertise.take_if(|_| node.is_multiple_of(2) && hint.is_none());
+        options.peers.extend(hint.map(|peer| self.internal_address(peer)));
         options
     }
 
     /// Makes a node's next start use a new token.
     pub(crate) fn discard_token(&self, node: NodeIndex) {
-        self.joins.0.borrow_mut().remove(&node);
+        self.joins.tokens.borrow_mut().remove(&node);
     }
 
     /// Like [`Self::discard_token`], but a founder without a token keeps its line.
     pub(super) fn discard_used_token(&self, node: NodeIndex) {
-        self.joins.0.borrow_mut().retain(|other, token| *other != node || token.is_none());
+        self.joins.tokens.borrow_mut().retain(|other, token| *other != node || token.is_none());
     }
 
     /// Returns a new join token, or `None` if the cluster cannot create one now.

@@ -2,8 +2,9 @@
 //! faults continue meanwhile.
 //!
 //! ```text
-//!   drain        decommission -> its voters move -> wipe -> forget -> join again
-//!   lose         wipe -> forget -> join again, or wipe -> join again -> forget
+//!   drain        drain -> its voters move -> wipe -> remove -> join again
+//!   lose         wipe -> remove -> join again, or wipe -> join again -> remove
+//!   change_addresses   stop some or all -> start them elsewhere, with the address of one peer
 //!   rotate_key   [stop a node] -> rotate, until it succeeds -> [that node fetches the new key]
 //! ```
 //!
@@ -16,11 +17,13 @@
 //!
 //! Not here: the check that the voters are complete in the end (`audit`).
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use admin_api::{DecommissionDatanode, ForgetDatanode, RevokeJoinTokens, RotateClusterKey};
+use admin_api::{DrainNode, ForgetDatanode, RemoveNode, RevokeJoinTokens, RotateClusterKey};
 use client::service::call_scm;
+use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
@@ -30,8 +33,8 @@ use super::disks::{groups_survive, survives};
 use super::recommission;
 use crate::cluster::CrashKind;
 use crate::run::Run;
-use crate::seed::millis;
-use crate::shape::{NodeIndex, name_of_node};
+use crate::seed::{millis, pick};
+use crate::shape::{DiskSlot, NodeIndex, name_of_node};
 
 /// Pause between two attempts of the operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,17 +73,14 @@ pub(super) fn begin(
 pub(super) async fn drain(run: &Run, node: NodeIndex, _: &mut ChaCha8Rng) {
     let (cluster, deadline) = (&run.cluster, Instant::now() + DRAIN_TIMEOUT);
     let datanodes = cluster.registry().datanodes_on(node);
-    let mut is_accepted = true;
-    for id in &datanodes {
-        let request = DecommissionDatanode { id: id.to_string(), force: false };
-        is_accepted &= cluster.admin(request).await.is_ok();
-    }
+    let Some(id) = cluster.id_of(node) else { return };
+    let is_accepted = cluster.admin(DrainNode { id: id.to_string(), force: false }).await.is_ok();
 
     while is_accepted && Instant::now() < deadline {
         sleep(RETRY_INTERVAL).await;
         if is_drained(run, node).await && survives(run, &cluster.shape.disks_of(node)).await {
             cluster.wipe(node);
-            forget_lost_datanodes(run).await;
+            remove(run, Some(id)).await;
             run.procedures.borrow_mut().drains += 1;
             return join_again(run, node).await;
         }
@@ -111,14 +111,94 @@ pub(super) async fn lose(run: &Run, node: NodeIndex, rng: &mut ChaCha8Rng) {
     if !survives(run, &run.cluster.shape.disks_of(node)).await {
         return;
     }
+    let id = run.cluster.id_of(node);
     run.cluster.wipe(node);
     sleep(millis(rng, 0..8000)).await;
     if rng.random() {
-        forget_lost_datanodes(run).await;
+        remove(run, id).await;
     }
     join_again(run, node).await;
-    forget_lost_datanodes(run).await;
+    remove(run, id).await;
     run.procedures.borrow_mut().wipes += 1;
+}
+
+/// Removes a node whose disks were wiped. A successor may have replaced the record of one without data.
+async fn remove(run: &Run, id: Option<wire::ids::NodeId>) {
+    while let Some(id) = id
+        && let Err(why) = run.cluster.admin(RemoveNode { id: id.to_string(), force: true }).await
+        && why.code != "not_found"
+    {
+        run.trace.line(format!("the node is not removed yet: {why}"));
+        sleep(RETRY_INTERVAL).await;
+    }
+    forget_lost_datanodes(run).await;
+}
+
+/// Moves `node` and usually all others, to new addresses or to each other's.
+pub(super) async fn change_addresses(run: &Run, node: NodeIndex, rng: &mut ChaCha8Rng) {
+    let cluster = &run.cluster;
+    let mut moved = cluster.nodes();
+    moved.retain(|it| !cluster.is_held(*it));
+    if !moved.iter().all(|it| cluster.is_established(*it)) {
+        return;
+    }
+    if rng.random_ratio(1, 3) {
+        moved.retain(|it| *it == node || rng.random());
+    }
+
+    let number = run.procedures.borrow().moves + 1;
+    let mut addresses = Vec::from_iter(moved.iter().map(|it| cluster.network.internal_ip(*it)));
+    match rng.random() {
+        true => addresses.shuffle(rng),
+        false => {
+            addresses =
+                moved.iter().map(|it| IpAddr::from([10, 0, number as u8, *it as u8])).collect()
+        }
+    }
+    run.trace.line(format!("the machines {moved:?} move to {addresses:?}"));
+    cluster.move_machines(&Vec::from_iter(moved.iter().copied().zip(addresses)), node);
+    run.procedures.borrow_mut().moves = number;
+
+    moved.shuffle(rng);
+    for node in &moved {
+        sleep(millis(rng, 0..1500)).await;
+        cluster.release(*node);
+    }
+    let deadline = Instant::now() + START_TIMEOUT;
+    while !moved.iter().all(|it| cluster.is_ready(*it)) && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Puts another node's disk in place of `slot`, checks that the node does not start, and swaps back.
+pub(super) async fn misplace_disk(run: &Run, slot: DiskSlot, rng: &mut ChaCha8Rng) {
+    let cluster = &run.cluster;
+    let works = |disk: &DiskSlot| {
+        cluster.is_ready(disk.node)
+            && !cluster.disks.has_had_fault(disk.node)
+            && cluster.registry().datanode(*disk).is_some()
+    };
+    let mut disks = cluster.shape.data_disks();
+    disks.retain(|disk| works(disk) && *disk != slot);
+    let (own, foreign): (Vec<_>, Vec<_>) =
+        disks.into_iter().partition(|disk| disk.node == slot.node);
+    if !works(&slot) || own.is_empty() || foreign.is_empty() || run.has_procedure.get() {
+        return;
+    }
+
+    let slots = [slot, pick(rng, foreign)];
+    slots.iter().for_each(|slot| cluster.hold(slot.node));
+    cluster.disks.swap(slots);
+    let outcome = cluster.try_start(slot.node).await.map_err(|error| format!("{error:#}"));
+    if !outcome
+        .as_ref()
+        .is_err_and(|error| slots.iter().all(|it| error.contains(&name_of_node(it.node))))
+    {
+        run.violation(format!("{slots:?} are swapped, but: {outcome:?}"));
+    }
+    cluster.disks.swap(slots);
+    slots.iter().for_each(|slot| cluster.release(slot.node));
+    run.procedures.borrow_mut().swaps += 1;
 }
 
 /// Has SCM forget the datanodes whose disks were replaced.

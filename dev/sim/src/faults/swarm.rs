@@ -96,6 +96,10 @@ pub(crate) enum FaultKind {
     LoseNode,
     /// The cluster key is rotated, sometimes without a node that is down.
     RotateKey,
+    /// Some or all machines restart with new addresses, or with each other's.
+    MoveNodes,
+    /// A machine is started with another node's disk, which is then returned.
+    MisplaceDisk,
     /// A machine tries to join with a revoked token.
     RevokedToken,
     /// OM carries out requests, but many of its answers are lost.
@@ -130,9 +134,10 @@ impl FaultKind {
             }
             AddNode | DrainNode | LoseNode | RevokedToken | CutLeader | DieAtSnapshot | Isolate
             | LongDeath | LostCommitIndex | OneWay | ReadAtOldLeader | RotOfCopies | Slow
-            | Split => {
+            | Split | MoveNodes => {
                 matches!(store, StoreKind::Roles | StoreKind::Cluster)
             }
+            MisplaceDisk => store == StoreKind::Cluster,
             DiskFails | DiskHangs => matches!(store, StoreKind::Disks | StoreKind::Cluster),
             Decommission | Rot | RotOfReplicas | Transfer | WrongHealth => {
                 store != StoreKind::Server
@@ -148,7 +153,8 @@ impl FaultKind {
         use FaultKind::*;
         match self {
             DieAtSnapshot | LostCommitIndex | ReadAtOldLeader | ResponsesLost => Some(0.15),
-            AddNode | DrainNode | LoseNode | RotateKey => Some(0.2),
+            AddNode | DrainNode | LoseNode | MoveNodes | RotateKey => Some(0.2),
+            MisplaceDisk => Some(0.3),
             CutUnderWriters | RotOfReplicas => Some(0.25),
             DiskHangs => Some(0.4),
             DiskFails | RotOfShards => Some(0.65),

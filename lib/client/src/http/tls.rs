@@ -21,6 +21,7 @@
 //! Not here: making certificates (node), the signatures made with the cluster key (`auth`).
 
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -38,12 +39,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::{Acceptor, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
     self, CipherSuite, ClientConfig, ProtocolVersion, RootCertStore, ServerConfig, crypto,
 };
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use wire::status::{Failure, Status};
 
 /// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client
@@ -53,6 +54,8 @@ pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The only protocol offered. A client that also offers HTTP/2 then uses HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
+/// The protocol that a node offers to another. No server selects it. It only shows who is calling.
+const NODE_ALPN: &[u8] = b"ferrozone-node";
 
 /// The paths of the certificate and the key of a public port, in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,6 +140,8 @@ pub struct Tls {
     /// `None` for a certificate that the cluster has made itself.
     files: Option<TlsFiles>,
     guests: OnceLock<GuestHandler>,
+    /// See [`Self::calling_node`].
+    calling_node: OnceLock<Option<IpAddr>>,
     current: RwLock<TlsConfigs>,
     stamps: Mutex<FileStamps>,
     /// Why the present files are not in use.
@@ -161,8 +166,15 @@ impl Tls {
         // Taken before the files are read, so that the next check notices a change in between.
         let stamps = Mutex::new(stamps(&files));
         let current = RwLock::new(load(&files)?);
-        let (guests, reload_failure) = Default::default();
-        Ok(Arc::new(Self { files: Some(files), guests, current, stamps, reload_failure }))
+        let (guests, calling_node, reload_failure) = Default::default();
+        Ok(Arc::new(Self {
+            files: Some(files),
+            guests,
+            calling_node,
+            current,
+            stamps,
+            reload_failure,
+        }))
     }
 
     /// Takes the certificates that a cluster has made itself. The authority is sent along, so that
@@ -175,8 +187,8 @@ impl Tls {
         is_internal: bool,
     ) -> Result<Arc<Self>, TlsError> {
         let current = RwLock::new(certificates.configure(is_internal)?);
-        let (guests, stamps, reload_failure) = Default::default();
-        Ok(Arc::new(Self { files: None, guests, current, stamps, reload_failure }))
+        let (guests, calling_node, stamps, reload_failure) = Default::default();
+        Ok(Arc::new(Self { files: None, guests, calling_node, current, stamps, reload_failure }))
     }
 
     /// Replaces the certificates of [`Self::of_cluster`]. Those from files stay.
@@ -192,6 +204,12 @@ impl Tls {
     /// call counts.
     pub fn admit_guests(&self, handler: GuestHandler) {
         self.guests.get_or_init(|| handler);
+    }
+
+    /// Returns `Some` once a client has introduced itself as a node of any cluster, with its address if
+    /// that is known. This precedes authentication, so anyone can claim it.
+    pub fn calling_node(&self) -> Option<Option<IpAddr>> {
+        self.calling_node.get().copied()
     }
 
     /// Returns whether clients on loopback may do without TLS.
@@ -242,12 +260,21 @@ impl Tls {
         if self.is_optional_on_loopback() && is_plain_on_loopback(&stream).await? {
             return Ok(MaybeTlsStream::Plain(stream));
         }
-        let acceptor = TlsAcceptor::from(self.current.read().server.clone());
-        let stream = BatchedReads::new(stream);
-        let stream =
-            timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
-
         let is_internal = self.current.read().client.is_some();
+        let socket = socket_of(&stream).filter(|_| is_internal && self.calling_node().is_none());
+        let peer = socket.and_then(|socket| Some(socket.peer_addr().ok()?.ip()));
+
+        let handshake = async {
+            let start =
+                LazyConfigAcceptor::new(Acceptor::default(), BatchedReads::new(stream)).await?;
+            if start.client_hello().alpn().is_some_and(|mut all| all.any(|it| it == NODE_ALPN)) {
+                self.calling_node.get_or_init(|| peer);
+            }
+            let config = self.current.read().server.clone();
+            start.into_stream(config).await
+        };
+        let stream = timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| late())??;
+
         if is_internal && stream.get_ref().1.peer_certificates().is_none() {
             if let Some(serve) = self.guests.get() {
                 serve(stream).await;
@@ -387,7 +414,8 @@ fn configure(
     let builder = ClientConfig::builder_with_details(provider.into(), Arc::new(WallClock))
         .with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
-    let client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
+    let mut client = builder.with_client_auth_cert(certificates.clone(), key).map_err(unusable)?;
+    client.alpn_protocols = vec![ALPN.to_vec(), NODE_ALPN.to_vec()];
     Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)), certificates })
 }
 

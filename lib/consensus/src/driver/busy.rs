@@ -21,7 +21,7 @@ use std::time::Duration;
 use platform::task;
 use platform::timer_grid::TimerGrid;
 use tokio::sync::mpsc::WeakSender;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use wire::health::SLOWDOWN_FACTOR;
 
 use super::Driver;
@@ -33,8 +33,11 @@ const BUSY_MAX: Duration = Duration::from_secs(5);
 /// A thread that is busy for this long makes [`Group::is_stalled`](crate::Group::is_stalled) true.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
+/// The number of ticks that one upkeep of a dormant replica stands for.
+const UPKEEP_TICKS: u32 = 20;
+
 /// Sends a tick to the raft thread at every `interval` unless it is busy, until it has ended. An idle
-/// thread gets them in batches of two or three (see `idle`).
+/// thread gets them in batches of two or three and a dormant one gets none (see `idle`).
 pub(crate) fn start_ticks<R: Send + 'static>(
     inbox: WeakSender<DriverInput<R>>,
     shared: &Arc<GroupShared>,
@@ -42,12 +45,17 @@ pub(crate) fn start_ticks<R: Send + 'static>(
     grid: TimerGrid,
     interval: Duration,
 ) {
-    let shared = Arc::downgrade(shared);
+    let (resume, shared) = (shared.resume_ticks.clone(), Arc::downgrade(shared));
     task::spawn(async move {
         let (pending, mut busy_for) = (Arc::new(()), Duration::ZERO);
         let (mut is_idle, mut was_idle, mut carry) = (false, false, Duration::ZERO);
+        let mut is_dormant = false;
         loop {
-            let count = if is_idle {
+            let count = if is_dormant {
+                let start = Instant::now();
+                let _ = timeout_at(grid.deadline(interval * UPKEEP_TICKS), resume.notified()).await;
+                start.elapsed().div_duration_f64(interval).round().min(UPKEEP_TICKS.into()) as u64
+            } else if is_idle {
                 sleep_for_batch(grid, interval, &mut carry).await
             } else {
                 // Idle voters on one machine tick in lockstep, which would cause split votes.
@@ -62,12 +70,14 @@ pub(crate) fn start_ticks<R: Send + 'static>(
             }
 
             let is_last_taken = Arc::strong_count(&pending) == 1;
-            if is_last_taken && inbox.try_send(DriverInput::Ticks(count, pending.clone())).is_ok() {
+            let input = if is_dormant { DriverInput::Upkeep } else { DriverInput::Ticks };
+            if is_last_taken && inbox.try_send(input(count, pending.clone())).is_ok() {
                 busy_for = Duration::ZERO;
             } else {
                 busy_for += interval;
             }
             is_idle = busy_for.is_zero() && shared.is_idle.load(Ordering::Relaxed);
+            is_dormant = is_idle && shared.is_dormant.load(Ordering::Relaxed);
 
             shared.is_stalled.store(busy_for >= STALLED_AFTER, Ordering::Relaxed);
             if !busy_for.is_zero() && busy_for <= BUSY_MAX {

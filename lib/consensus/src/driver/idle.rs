@@ -10,6 +10,9 @@
 //! older, and the follower starts to count 75 ms later. The price is that a pause of an idle leader can
 //! cause an election after 650 ms instead of 800 ms.
 //!
+//! An idle group with one member is *dormant*, and gets no ticks at all. It has no peer to time out,
+//! so only its disk and its stamps are checked, every two seconds.
+//!
 //! Safety does not depend on this, because no read and no commit relies on time.
 //!
 //! Not here: the task that sends ticks (`busy`).
@@ -30,6 +33,24 @@ impl<R: Send + 'static> Driver<R> {
     pub(super) fn note_activity(&mut self) {
         self.active_until = self.now + IDLE_AFTER_TICKS;
         self.shared.is_idle.store(false, Ordering::Relaxed);
+        self.set_dormant(false);
+    }
+
+    fn set_dormant(&self, is_dormant: bool) {
+        if self.shared.is_dormant.swap(is_dormant, Ordering::Relaxed) && !is_dormant {
+            self.shared.resume_ticks.notify_one();
+        }
+    }
+
+    /// Does what a dormant replica needs in place of `skipped` ticks.
+    pub(super) fn upkeep(&mut self, skipped: u64) {
+        self.log_scrub.advance(skipped);
+        self.scrub_log();
+        self.update_admission();
+        self.check_stamps();
+        self.compare_clocks();
+        self.publish_members();
+        self.publish_idleness(self.now);
     }
 
     /// Returns how many ticks of a batch count for Raft's timers.
@@ -70,5 +91,8 @@ impl<R: Send + 'static> Driver<R> {
             && self.leader_transfer.is_none()
             && self.stop_deadline.is_none();
         self.shared.is_idle.store(is_idle, Ordering::Relaxed);
+
+        let is_sole = self.is_leader() && self.membership.members.len() == 1;
+        self.set_dormant(is_idle && is_sole && !self.log_scrub.is_busy());
     }
 }

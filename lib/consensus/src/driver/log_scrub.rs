@@ -38,6 +38,16 @@ impl LogScrub {
         let due = interval_ticks.min(FIRST_PASS_TICKS_MAX);
         Self { interval_ticks, due, pass: None, has_warned: false, drop_through: None }
     }
+
+    /// Counts ticks that a dormant replica did not get.
+    pub(super) fn advance(&mut self, ticks: u64) {
+        self.due = self.due.saturating_sub(ticks);
+    }
+
+    /// Returns whether a pass or its consequences are in progress.
+    pub(super) fn is_busy(&self) -> bool {
+        self.pass.is_some() || self.drop_through.is_some()
+    }
 }
 
 impl<R: Send + 'static> Driver<R> {

@@ -18,10 +18,17 @@ use crate::peer::Lane;
 const ANNOUNCE_TICKS: u64 = 20;
 /// Ticks between two announcements.
 const ANNOUNCE_INTERVAL_TICKS: u64 = 2;
+/// Ticks of silence after which a peer is looked for at another address.
+const MOVED_AFTER_TICKS: u64 = 10;
 
 impl<R: Send + 'static> Driver<R> {
     /// Repeats the probes that were not answered, and announces this process if it is new.
     pub(super) fn tick_probes(&mut self) {
+        if let Some(transport) = &self.config.transport {
+            let silent_since = self.now.saturating_sub(MOVED_AFTER_TICKS);
+            self.routes.follow_hints(&self.membership, silent_since, |it| transport.locate(it));
+        }
+
         let probes = self.shared.fencing.lock().tick();
         for probe in probes {
             self.send_probe(probe);

@@ -1,13 +1,15 @@
 //! Where peers are, and when each was last heard.
 //!
 //! A peer that moved says so in its next packet, before any entry changes the membership. So the
-//! address in its packets has priority.
+//! address in its packets has priority. If all peers move at once, no packet arrives anywhere. Then the
+//! network's hints say where to send the first ones.
 //!
 //! Not here: who belongs to the group (see `members`), sending (the driver).
 
 use std::collections::BTreeMap;
 
 use wire::group::Member;
+use wire::host::HostPort;
 
 use crate::members::Membership;
 
@@ -22,6 +24,8 @@ pub(super) struct PeerRoutes {
     peers: BTreeMap<u64, Member>,
     /// The tick at which the last packet of each peer arrived.
     last_contact: BTreeMap<u64, u64>,
+    /// The network's latest hint for each peer.
+    hints: BTreeMap<u64, HostPort>,
 }
 
 impl PeerRoutes {
@@ -37,8 +41,32 @@ impl PeerRoutes {
         }
     }
 
+    /// Follows the network's hints for the members that have not been heard since a tick. Each hint is
+    /// used once, so that an outdated one cannot override what a peer says later.
+    pub(super) fn follow_hints(
+        &mut self,
+        membership: &Membership,
+        silent_since: u64,
+        locate: impl Fn(&Member) -> Option<HostPort>,
+    ) {
+        for (raft_id, recorded) in &membership.members {
+            let member = self.peers.get(raft_id).unwrap_or(recorded);
+            let is_new = |address: &HostPort| self.hints.get(raft_id) != Some(address);
+            let Some(address) = locate(member).filter(is_new) else { continue };
+
+            if address == member.address {
+                self.hints.insert(*raft_id, address);
+            } else if !self.has_contact_since(*raft_id, silent_since) {
+                let moved = Member { address: address.clone(), ..member.clone() };
+                self.note_peer(moved);
+                self.hints.insert(*raft_id, address);
+            }
+        }
+    }
+
     /// Forgets replicas that left the group.
     pub(super) fn forget(&mut self, former: &[u64]) {
+        self.hints.retain(|id, _| !former.contains(id));
         self.peers.retain(|id, _| !former.contains(id));
     }
 

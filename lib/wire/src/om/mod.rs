@@ -94,6 +94,7 @@ service_calls! {
     read RefreshLocations => Vec<ContainerLocation>,
     once PutUser => (),
     once RetainAccessKeys => (),
+    change SyncRootKey => Option<RootKey>,
     read GetSigningKey => SigningKey,
     read SignV2 => SignedV2,
     write CreateBucket => BucketInfo,
@@ -193,7 +194,6 @@ service_calls! {
     once NoteAlerts => (),
     read ListJoinTokens => JoinTokens,
     change PutJoinTokens => (),
-    read CheckRootKey => RootKeyState,
 
     write RenameKey => KeyCommitted,
     write ChangeSnapshots => Option<SnapshotInfo>,

@@ -80,36 +80,61 @@ pub struct RetainAccessKeys {
     pub access_keys: Vec<String>,
 }
 
-/// The root user's credentials.
+/// The root user's credentials, with their place in the history of all that the store has had.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKey {
     /// The access key id.
     pub access_key: String,
     /// The secret access key.
     pub secret_key: Secret,
-    /// The access version at which OM stored them, or 0 if it has not yet.
+    /// Rises with each change, at least to the time in milliseconds. 0 if OM has not assigned one.
     #[serde(default)]
-    pub version: u64,
+    pub generation: u64,
+    /// The [digests](Self::digest) of up to 64 credentials that these have superseded, oldest first.
+    #[serde(default)]
+    pub former: Vec<String>,
 }
 
-/// Asks whether OM has other root credentials than the caller.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckRootKey {
-    /// The caller's [`RootKey::access_key`].
-    pub access_key: String,
-    /// The caller's [`RootKey::version`].
-    pub version: u64,
+impl RootKey {
+    /// Returns credentials without a history.
+    pub fn new(access_key: String, secret_key: Secret) -> Self {
+        Self { access_key, secret_key, generation: 0, former: Vec::new() }
+    }
+
+    /// Returns 16 hexadecimal digits that identify the access key and the secret.
+    pub fn digest(&self) -> String {
+        let text = ["former root key", &self.access_key, &self.secret_key.0].join("\0");
+        let digest = crate::cluster_key::body_digest(text.as_bytes());
+        digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Returns whether these credentials have superseded `other`.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        self.former.contains(&other.digest())
+    }
 }
 
-/// The answer to [`CheckRootKey`].
+/// Why a node presents root credentials to OM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RootKeyIntent {
+    /// They are the node's copy. It replaces OM's only if it is newer, as after a recovery.
+    Copy,
+    /// The operator has set them on a node of a cluster. They apply unless they were superseded before.
+    Change,
+    /// They are those of a single server, whose configuration always applies.
+    Force,
+}
+
+/// Compares a node's root credentials with OM's, and keeps the newer ones. The answer is what OM has
+/// afterwards, or `None` if that is exactly what the node sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RootKeyState {
-    /// The caller has the current ones.
-    Current,
-    /// These are the current ones.
-    Replaced(RootKey),
-    /// OM has none, or only those of a backup, which may have been replaced since.
-    Missing,
+pub struct SyncRootKey {
+    /// The root user.
+    pub user: UserInfo,
+    /// The node's credentials.
+    pub key: RootKey,
+    /// Where they come from.
+    pub intent: RootKeyIntent,
 }
 
 /// Asks for the SigV4 signing key of an access key, day, region and service.

@@ -455,7 +455,12 @@ fn all_commands() -> Vec<Command> {
     let of_journal = super::journal::apply_samples(&mut core);
     let last = [last, of_replicas(&core)].concat();
     last.iter().for_each(|command| drop(core.apply(command.clone())));
-    [commands(), of_journal, last, super::snapshots::apply_samples(&mut core)].concat()
+    let of_snapshots = super::snapshots::apply_samples(&mut core);
+
+    let former = vec!["0123456789abcdef".into()];
+    let row = schema::RootKeyRow { access_key: "AK".into(), generation: 7, former };
+    let root_key = command::SetRootKey { replaces: Some(0), row, key: None }.into();
+    [commands(), of_journal, last, of_snapshots, vec![root_key]].concat()
 }
 
 /// Returns [`all_commands`], and those of a store with several OM groups.

@@ -4,15 +4,16 @@ use consensus::Rows;
 use serde_bytes::ByteBuf;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
-    EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeySecret,
-    NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, TokenSession, UserId,
+    EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeyOrigin,
+    KeySecret, NoteKeyUse, PolicyDocument, PolicyRef, PrincipalLookup, Rejection, TokenSession,
+    UserId,
 };
 
 use super::model::Workload;
 use super::{TestState, commit_key, user};
-use crate::state::command::{Command, EditEntities, EditReview};
+use crate::state::command::{Command, EditEntities, EditReview, PutUser, SetRootKey};
 use crate::state::iam::{admin, names, principal, rows};
-use crate::state::schema::{ACCESS, EntityRow, FOOTPRINT, FootprintRow, encode};
+use crate::state::schema::{ACCESS, EntityRow, FOOTPRINT, FootprintRow, RootKeyRow, encode};
 use crate::state::usage::{self, account_usage_key};
 use crate::state::{Reply, RowsExt, access};
 
@@ -321,4 +322,35 @@ fn the_holder_of_an_arn_at_the_upgrade_never_changes() {
         assert!(!matches!(reply, Reply::Rejected(_)), "{reply:?}");
         assert_eq!(holders(&core, PrincipalLookup::ArnAtUpgrade), before, "{step:?}");
     }
+}
+
+#[test]
+fn root_credentials_change_in_one_step_and_only_from_the_generation_that_was_seen() {
+    let set = |replaces, access_key: &str, generation| SetRootKey {
+        replaces,
+        row: RootKeyRow { access_key: access_key.into(), generation, former: Vec::new() },
+        key: Some(PutUser {
+            user: user("root"),
+            access_key: access_key.into(),
+            nonce: [0; 12],
+            sealed: ByteBuf::new(),
+            origin: KeyOrigin::Configuration,
+        }),
+    };
+    let valid_keys = |core: &TestState| {
+        let view = core.view();
+        ["A", "B", "C"]
+            .into_iter()
+            .filter(|key| access::get(&view, key).is_ok())
+            .collect::<Vec<_>>()
+    };
+    let mut core = TestState::new();
+
+    core.apply(set(None, "A", 1));
+    core.apply(set(Some(1), "B", 2));
+    assert_eq!(valid_keys(&core), ["B"]);
+
+    // A second change that was also based on generation 1 loses.
+    core.apply(set(Some(1), "C", 2));
+    assert_eq!(valid_keys(&core), ["B"]);
 }

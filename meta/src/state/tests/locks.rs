@@ -153,6 +153,16 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         }
         .into(),
         command::RetainAccessKeys { access_keys: Vec::new() }.into(),
+        command::SetRootKey {
+            replaces: None,
+            row: crate::state::schema::RootKeyRow {
+                access_key: "AK".into(),
+                generation: 1,
+                former: Vec::new(),
+            },
+            key: None,
+        }
+        .into(),
         command::ExpireUploads {
             rows: completed_uploads(harness),
             completed_before_ms: UnixMs::MAX,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -21,7 +22,7 @@ use super::protocol::{
     APPLICANT, Application, Decision, Grant, Prover, Reply, Request, SPONSOR, answer, call_back,
     connect, receive, send,
 };
-use super::settings::{INTERNAL_PORT, common_settings, internal_address, name_of};
+use super::settings::{Found, INTERNAL_PORT, common_settings, internal_address, name_of};
 use crate::cluster::network::bind;
 use crate::config::Config;
 use crate::error::SetupError;
@@ -33,11 +34,14 @@ use crate::identity::record::{NewKeys, NodeRecord};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two rounds over the nodes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an empty node listens for members of an existing cluster before it founds one.
+const FOUNDING_DELAY: Duration = Duration::from_secs(4);
 
 /// The internal port of a node that has no keys yet.
 struct WaitingPort {
     address: HostPort,
     nonce: u64,
+    tls: Arc<Tls>,
     task: AbortOnDropHandle<std::io::Result<()>>,
 }
 
@@ -57,9 +61,28 @@ impl WaitingPort {
         }));
 
         let listener = bind("--advertise", internal_address(config, &address)).await?;
-        let serve =
-            client::http::serve(listener, Some(tls), axum::Router::new(), std::future::pending());
-        Ok(Self { address, nonce, task: AbortOnDropHandle::new(platform::task::spawn(serve)) })
+        let serve = client::http::serve(
+            listener,
+            Some(tls.clone()),
+            axum::Router::new(),
+            std::future::pending(),
+        );
+        Ok(Self { address, nonce, tls, task: AbortOnDropHandle::new(platform::task::spawn(serve)) })
+    }
+
+    /// Fails if a node of an existing cluster has called, so that this machine was probably a member.
+    ///
+    /// Without keys the caller cannot be authenticated. So it can only make this one start fail, and
+    /// `--new-cluster` ignores it.
+    fn check_not_called(&self) -> anyhow::Result<()> {
+        let Some(caller) = self.tls.calling_node() else { return Ok(()) };
+        bail!(
+            "this node's disks are empty, but a node of an existing cluster{} is calling it at {}. \
+             Nothing was changed. Mount its disks, or let it join again with `ferrozone cluster token` \
+             from another node. To found a new store anyway, add --new-cluster",
+            caller.map(|ip| format!(" ({})", ip.to_canonical())).unwrap_or_default(),
+            self.address
+        )
     }
 
     /// Returns when the port is free again.
@@ -70,14 +93,23 @@ impl WaitingPort {
     }
 }
 
-/// Fails unless this machine reaches itself at the address that it is to advertise.
-pub(super) async fn check_own_address(config: &Config, address: &HostPort) -> anyhow::Result<()> {
+/// Fails unless this machine reaches itself at the address that it is to advertise. With
+/// `must_be_unknown`, it also fails if a cluster expects a member there.
+pub(super) async fn check_own_address(
+    config: &Config,
+    address: &HostPort,
+    must_be_unknown: bool,
+) -> anyhow::Result<()> {
     let port = WaitingPort::open(config, address.clone(), None).await?;
-    let outcome = call_back(address, port.nonce).await;
-    port.close().await;
-    outcome.with_context(|| {
+    let mut outcome = call_back(address, port.nonce).await.with_context(|| {
         format!("--advertise {address} does not lead to this machine, and nothing was changed")
-    })
+    });
+    if outcome.is_ok() && must_be_unknown {
+        sleep(FOUNDING_DELAY).await;
+        outcome = port.check_not_called();
+    }
+    port.close().await;
+    outcome
 }
 
 struct Applicant<'a> {
@@ -90,6 +122,8 @@ struct Applicant<'a> {
     port: Option<WaitingPort>,
     /// What its disks say about it, if it is a node already.
     record: Option<&'a NodeRecord>,
+    /// The cluster of its disks, unless they are empty.
+    cluster: Option<ClusterId>,
 }
 
 /// Returns the keys of the cluster for a node that has missed their rotation, by a new token.
@@ -102,7 +136,8 @@ pub(super) async fn renew_by_token(
     let pin = CertificatePin::Authority(Fingerprint(fingerprint));
     let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
     let (id, claim) = (record.id, Some(claim));
-    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: Some(record) };
+    let (cluster, record) = (Some(record.cluster), Some(record));
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record, cluster };
     let grant = applicant.ask_all(&addresses, false).await;
     applicant.close().await;
     Ok(grant?.map(|grant| grant.cluster))
@@ -130,7 +165,8 @@ pub(super) async fn renew_by_peers(
     // Without the secret, the port tells nobody that this node is empty.
     let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
     let (id, pin, claim) = (record.id, CertificatePin::Any, None);
-    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: Some(record) };
+    let (cluster, record) = (Some(record.cluster), Some(record));
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record, cluster };
     let mut renewed = None;
     for peer in &unknown {
         let why = match applicant.ask(peer).await {
@@ -156,6 +192,7 @@ pub(super) async fn apply(
     text: &str,
     shared_secret: Option<[u8; 32]>,
     is_first: bool,
+    found: &Found,
 ) -> anyhow::Result<Option<(NodeRecord, NewKeys)>> {
     let (mut nodes, pin, claim, secret) = match (shared_secret, JoinToken::decode(text)) {
         (Some(secret), _) => (options.peers.clone(), CertificatePin::Any, None, secret),
@@ -172,10 +209,14 @@ pub(super) async fn apply(
         None => None,
     };
 
-    let id = NodeId::random();
-    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: None };
+    let (id, cluster) = (NodeId::random(), found.released);
+    let mut applicant = Applicant { config, id, pin, claim, secret, port, record: None, cluster };
     let grant = applicant.ask_all(&nodes, is_first).await?;
-    let address = applicant.port.context("no node was asked")?.close().await;
+    let port = applicant.port.context("no node was asked")?;
+    let would_found = grant.is_none() && found.used_dir.is_none() && !options.is_new_cluster;
+    let check = if would_found { port.check_not_called() } else { Ok(()) };
+    let address = port.close().await;
+    check?;
     let Some(Grant { cluster, root, authority, voters }) = grant else { return Ok(None) };
 
     tracing::info!(cluster = %cluster.id, %address, "the cluster has admitted this node");
@@ -252,7 +293,9 @@ impl Applicant<'_> {
             name: self
                 .record
                 .map_or_else(|| name_of(self.config, &port.address), |it| it.name.clone()),
-            cluster: self.record.map(|record| record.cluster),
+            cluster: self.cluster,
+            is_new: self.record.is_none(),
+            roles: self.config.node.roles.clone(),
             id: self.id,
             address: port.address.clone(),
             nonce: port.nonce,

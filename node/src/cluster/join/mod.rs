@@ -2,9 +2,11 @@
 //!
 //! ```text
 //!   the disks have a node's file  ->  it is that node. A token counts only if the node has missed
-//!                                     a rotation of the cluster key
+//!                                     a rotation of the cluster key. --peers says where to look for
+//!                                     nodes that have moved
 //!   no option                     ->  it is a single server, which has no address yet
-//!   --advertise                   ->  it founds a cluster, with the store that is there
+//!   --advertise                   ->  it founds a cluster, with the store that is there. On empty
+//!                                     disks it first makes sure that it does not belong to one
 //!   --join TOKEN                  ->  it asks the nodes that the token names
 //!   --join SECRET --peers A,B,C   ->  it asks these; A founds if all others are empty
 //! ```
@@ -28,7 +30,7 @@ mod sponsor;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use platform::fs;
 use wire::host::HostPort;
 use wire::join::{Fingerprint, JoinToken};
@@ -39,6 +41,7 @@ use self::settings::{Found, INTERNAL_PORT, configure};
 pub(crate) use self::sponsor::Sponsor;
 use crate::config::{Config, Secret};
 use crate::error::SetupError;
+use crate::identity::marker::PeersMarker;
 use crate::identity::record::{NewKeys, NodeRecord, reject_keys_of_cluster};
 use crate::identity::{ClusterIdentity, NodeIdentity};
 
@@ -49,6 +52,10 @@ const SECRET_LENGTH_MIN: usize = 32;
 const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. Only empty disks \
                              can join. To keep its objects, copy them first: ferrozone mirror";
 
+/// Why a disk that was released for adoption cannot found a store.
+const ONLY_RELEASED: &str = "a disk was prepared by `ferrozone disk adopt`, and nothing was changed. \
+                             Start it together with the disks of a node of its cluster, or with --join";
+
 /// What the command line says about the node's cluster.
 #[derive(Debug, Clone, Default)]
 pub struct JoinOptions {
@@ -58,8 +65,10 @@ pub struct JoinOptions {
     pub secret: Option<Secret>,
     /// A file with the same.
     pub secret_file: Option<PathBuf>,
-    /// The nodes that start together.
+    /// The nodes that start together. For a node that has joined, addresses of other nodes.
     pub peers: Vec<HostPort>,
+    /// Whether empty disks found a store although the machine seems to belong to a cluster.
+    pub is_new_cluster: bool,
 }
 
 impl JoinOptions {
@@ -74,11 +83,14 @@ impl JoinOptions {
         JoinToken::decode(&self.read_secret().ok()??)
     }
 
-    fn shared_secret(&self) -> anyhow::Result<Option<[u8; 32]>> {
+    fn shared_secret(&self, is_node: bool) -> anyhow::Result<Option<[u8; 32]>> {
         if self.peers.is_empty() {
             return Ok(None);
         }
         let text = self.read_secret()?.unwrap_or_default();
+        if is_node && (text.is_empty() || JoinToken::decode(&text).is_some()) {
+            return Ok(None);
+        }
         ensure!(
             text.len() >= SECRET_LENGTH_MIN && self.advertise.is_some(),
             "--peers needs --advertise, and in --join or --join-file a secret of at least \
@@ -118,11 +130,15 @@ pub fn parse_address(text: &str) -> Result<HostPort, String> {
 /// Why the node cannot join, with what to do.
 pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Result<NodeIdentity> {
     let wants_to_join = options.secret.is_some() || options.secret_file.is_some();
-    let shared_secret = options.shared_secret().context(SetupError)?;
     let is_asked = wants_to_join || options.advertise.is_some();
 
     let found = Found::on_disks(config).await;
-    let is_node = found.record.is_some();
+    let former_address = found.record.as_ref().map(|record| record.address.clone());
+    let is_node = former_address.is_some();
+    let shared_secret = options.shared_secret(is_node).context(SetupError)?;
+    if found.released.is_some() && found.used_dir.is_none() && !wants_to_join {
+        return Err(anyhow!(ONLY_RELEASED).context(SetupError));
+    }
     if !is_node && !is_asked {
         return Ok(NodeIdentity::default());
     }
@@ -143,18 +159,22 @@ pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Resu
     let mut node = NodeIdentity::new(record, new_keys).context(SetupError)?;
     (node.new_peers, node.shared_secret) = (new_peers, shared_secret);
     node.renewed = renewed.context(SetupError)?;
+    // If these disks are a copy, the original may still run at the former address.
+    for lead in options.peers.iter().cloned().chain(former_address).filter(|_| is_node) {
+        node.addresses.get_mut().add_lead(lead);
+    }
     Ok(node)
 }
 
 async fn decide(
     config: &Config,
     options: &JoinOptions,
-    found: Found,
+    mut found: Found,
     shared_secret: Option<[u8; 32]>,
 ) -> anyhow::Result<(NodeRecord, Option<NewKeys>)> {
     let foreign = |dir: &PathBuf| format!("{} {FOREIGN_STORE}", dir.display());
 
-    if let Some(mut record) = found.record {
+    if let Some(mut record) = found.record.take() {
         record.upgrade()?;
 
         // A corrupt copy of the keys must not stop the start. The survey chooses among the copies.
@@ -171,20 +191,24 @@ async fn decide(
             );
         }
 
+        if !found.is_mixed {
+            PeersMarker::check(config, &record, options.advertise.as_ref())?;
+        }
+
         // All nodes that it knows may have been replaced while it was away.
         for address in options.token().into_iter().flat_map(|token| token.addresses) {
             record.voters.entry(address).or_default();
         }
         if let Some(address) = options.advertise.clone().filter(|it| *it != record.address) {
-            applicant::check_own_address(config, &address).await?;
+            applicant::check_own_address(config, &address, false).await?;
             record.move_to(address)?;
         }
         return Ok((record, None));
     }
 
     // It must not become the founder of a second cluster with the same key.
-    found.damaged.map_or(Ok(()), Err)?;
-    if let Some(error) = found.unreadable.filter(|_| found.used_dir.is_none()) {
+    found.damaged.take().map_or(Ok(()), Err)?;
+    if let Some(error) = found.unreadable.take().filter(|_| found.used_dir.is_none()) {
         return Err(
             error.context("a node founds or joins a cluster only if all its disks can be read")
         );
@@ -196,7 +220,7 @@ async fn decide(
     }
     if let Some(text) = text
         && let Some(joined) =
-            applicant::apply(config, options, &text, shared_secret, is_first).await?
+            applicant::apply(config, options, &text, shared_secret, is_first, &found).await?
     {
         return match &found.used_dir {
             Some(dir) => bail!(foreign(dir)),
@@ -205,8 +229,19 @@ async fn decide(
     }
 
     let address = options.advertise.clone().context("the first node needs --advertise")?;
+    ensure!(found.used_dir.is_some() || found.released.is_none(), ONLY_RELEASED);
     if options.peers.is_empty() {
-        applicant::check_own_address(config, &address).await?;
+        // A load balancer would send a share of the writes to a second, empty store.
+        let is_unconfirmed = found.used_dir.is_none() && !options.is_new_cluster;
+        let has_marker = PeersMarker::file(config, &address).is_some_and(|file| fs::exists(&file));
+        ensure!(
+            !(is_unconfirmed && has_marker && found.cluster.is_none()),
+            "this machine was a node of a cluster, and its disks are empty. Mount them, or let it join \
+             again with `ferrozone cluster token` from another node. To found a new store instead, add \
+             --new-cluster"
+        );
+        let is_plain = found.cluster.as_ref().is_none_or(|keys| keys.authority.is_none());
+        applicant::check_own_address(config, &address, is_unconfirmed && is_plain).await?;
     }
     let (id, new_keys) = match (found.cluster, found.used_dir) {
         (Some(keys), None) => (reject_keys_of_cluster(&keys, config).map(|()| keys.id)?, None),
@@ -215,18 +250,6 @@ async fn decide(
             bail!("{} has data, but no disk has its cluster.json: mount all disks", dir.display())
         }
         (None, None) => {
-            // A load balancer would send a share of the writes to the empty store.
-            let marker = config
-                .peers_marker(&address)
-                .filter(|it| options.peers.is_empty() && fs::exists(it));
-            if let Some(file) = marker {
-                bail!(
-                    "this machine was a node of a cluster, and its disks are empty. Let it join \
-                     again with `ferrozone cluster token` from another node. To found a new store \
-                     instead, delete {}",
-                    file.display()
-                );
-            }
             let cluster = ClusterIdentity::random();
             (cluster.id, Some(NewKeys { cluster, root: None }))
         }

@@ -33,6 +33,7 @@ use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
 use wire::join::TokenClaim;
 use wire::message_pack;
+use wire::node::Role;
 use wire::om::RootKey;
 use wire::upgrade::ProgramVersion;
 
@@ -71,11 +72,16 @@ pub(super) struct Application {
     pub(super) now_ms: UnixMs,
     pub(super) program: ProgramVersion,
     pub(super) settings: BTreeMap<String, String>,
-    /// The cluster of its disks, if it is a node that has missed a rotation of the key.
+    /// The cluster of its disks, unless they are empty.
     pub(super) cluster: Option<ClusterId>,
     /// Absent from versions that are too old to join, so that they can be told so.
     #[serde(default)]
     pub(super) id: NodeId,
+    #[serde(default)]
+    pub(super) roles: Vec<Role>,
+    /// Whether it has no record yet. Its disks may still have objects of the cluster.
+    #[serde(default)]
+    pub(super) is_new: bool,
 }
 
 /// The sponsor's proof and its decision. `None` if the applicant's proof was wrong.

@@ -13,6 +13,7 @@ use platform::bulkhead::run_detached;
 use platform::fs;
 use tokio::time::timeout;
 use wire::host::HostPort;
+use wire::ids::ClusterId;
 
 use crate::config::{Config, MINIO_ADMIN_PORT, Node, STORE_NAMES};
 use crate::files::{NODE_NAME, read_json};
@@ -32,10 +33,14 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Found {
     /// The newest record.
     pub(super) record: Option<NodeRecord>,
+    /// Whether the records are of several nodes. The survey of the disks then rejects the start.
+    pub(super) is_mixed: bool,
     /// The newest keys, from the disks or from `cluster.key_file`.
     pub(super) cluster: Option<ClusterIdentity>,
     /// A directory that holds a part of a store.
     pub(super) used_dir: Option<PathBuf>,
+    /// The cluster of a disk that its node has released. Such a disk counts as empty otherwise.
+    pub(super) released: Option<ClusterId>,
     /// A record that cannot be read.
     pub(super) damaged: Option<anyhow::Error>,
     /// Why a directory could not be examined. It may hold a store.
@@ -54,10 +59,13 @@ impl Found {
         let mut reads = FuturesUnordered::from_iter(config.all_disks().map(read));
         let (mut all, mut limit) = (Self::default(), DISK_TIMEOUT);
         while let Ok(Some(one)) = timeout(limit, reads.next()).await {
+            let names = all.record.as_ref().zip(one.record.as_ref());
             all = Self {
+                is_mixed: all.is_mixed || names.is_some_and(|(a, b)| a.name != b.name),
                 record: all.record.into_iter().chain(one.record).max_by_key(|it| it.revision),
                 cluster: all.cluster.into_iter().chain(one.cluster).max_by_key(|it| it.state()),
                 used_dir: all.used_dir.or(one.used_dir),
+                released: all.released.or(one.released),
                 damaged: all.damaged.or(one.damaged),
                 unreadable: all.unreadable.or(one.unreadable),
             };
@@ -95,15 +103,17 @@ impl Found {
             None => fs::exists(&own_key_file),
         };
         let cluster = ClusterIdentity::load(&key_file.unwrap_or(own_key_file)).ok();
-        if !has_keys && !has_data {
-            return Self { cluster, unreadable, ..Self::default() };
+        let released = crate::files::released_by(dir).filter(|_| !has_keys);
+        if !has_keys && (!has_data || released.is_some()) {
+            return Self { cluster, released, unreadable, ..Self::default() };
         }
 
         let (record, damaged) = match read_json(&record_file) {
             Ok(record) => (record, None),
             Err(error) => (None, Some(error)),
         };
-        Self { record, cluster, used_dir: Some(dir.to_owned()), damaged, unreadable }
+        let used_dir = Some(dir.to_owned());
+        Self { record, is_mixed: false, cluster, used_dir, released, damaged, unreadable }
     }
 }
 

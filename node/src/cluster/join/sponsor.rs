@@ -12,14 +12,14 @@ use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::join::TokenClaim;
-use wire::node::{ListNodes, RegisterNode, RemoveNode};
+use wire::node::{ListNodes, NodeInfo, NodeState, RegisterNode, UnregisterNode};
 use wire::om::{ListJoinTokens, RootKey};
-use wire::operator::{GetGroup, ListDatanodes};
+use wire::operator::{GetGroup, LivenessInfo};
 use wire::upgrade::GetFeatureLevel;
 
 use super::FOREIGN_STORE;
 use super::protocol::{Application, Decision, Grant, answer, call_back};
-use crate::cluster::contacts::{node_of, voters_of};
+use crate::cluster::contacts::voters_of;
 use crate::identity::ClusterIdentity;
 use crate::identity::rotation::NodeKeys;
 
@@ -81,7 +81,7 @@ impl Sponsor {
         application: &Application,
         cluster: ClusterIdentity,
     ) -> anyhow::Result<Decision> {
-        let Application { claim, id, name, address, nonce, program, .. } = application;
+        let Application { claim, id, name, address, nonce, program, roles, .. } = application;
         let (now_ms, refuse) = (wire::clock::now_ms(), |why: String| Ok(Decision::Refused(why)));
         if let Some(claim) = claim {
             let advice = "make another with `ferrozone cluster token`";
@@ -114,16 +114,9 @@ impl Sponsor {
             ));
         }
 
-        // A node that has missed a rotation may have moved, and could not tell SCM.
         let records = call_scm(&*self.scm, ListNodes {}).await?;
-        let owns_name = records.iter().any(|it| it.id == *id && it.name == *name);
-        let mut datanodes = call_scm(&*self.scm, ListDatanodes {}).await?;
-        datanodes.retain(|it| node_of(&it.node) == name && !owns_name);
-        let mut addresses = datanodes.iter().filter_map(|it| it.datanode.address.as_ref());
-        if let Some(other) = addresses.find(|other| *other != address) {
-            return refuse(format!(
-                "the node at {other} is called {name} too: set another node.name"
-            ));
+        if let Some(why) = identity_conflict(&records, application) {
+            return refuse(why);
         }
         if let Err(error) = call_back(address, *nonce).await {
             return Ok(Decision::Deferred(format!(
@@ -140,16 +133,21 @@ impl Sponsor {
 
         // A rotation that begins after the next check must find the record of this node.
         if !self.keys.identity().is_rotating() {
-            let (name, address) = (name.clone(), address.clone());
-            call_scm(&*self.scm, RegisterNode { id: *id, name, address }).await?;
+            let (name, address, roles) = (name.clone(), address.clone(), roles.clone());
+            let version = program.version.clone();
+            // The node's first report has the exact time.
+            let recorded = records.iter().find(|it| it.id == Some(*id)).map(|it| it.joined_ms);
+            let joined_ms = recorded.unwrap_or(if application.is_new { now_ms } else { 0 });
+            let record = RegisterNode { id: *id, name, address, roles, version, joined_ms };
+            call_scm(&*self.scm, record).await?;
         }
 
         // The authority and root's secret may be newer than the key that has admitted the guest.
         let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
         if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {
             // A new node has no key, so the rotation must not wait for it.
-            if application.cluster.is_none() {
-                call_scm(&*self.scm, RemoveNode { id: *id }).await?;
+            if application.is_new {
+                call_scm(&*self.scm, UnregisterNode { id: *id }).await?;
             }
             let why = "the cluster key is being rotated. If that has stopped, run `ferrozone \
                        cluster rotate-key` again, and make another token";
@@ -157,4 +155,31 @@ impl Sponsor {
         }
         Ok(Decision::Granted(Box::new(Grant { cluster, root, authority: own.authority, voters })))
     }
+}
+
+/// Returns why the records of the nodes rule an applicant out.
+fn identity_conflict(records: &[NodeInfo], application: &Application) -> Option<String> {
+    let Application { id, name, address, .. } = application;
+    let own = records.iter().find(|it| it.id == Some(*id));
+    if own.is_some_and(|it| it.state == NodeState::Removed) {
+        return Some(format!(
+            "node {name} was removed from the cluster, and cannot rejoin. Wipe its disks, or keep \
+             their objects with `ferrozone disk adopt DIR`"
+        ));
+    }
+
+    // A node that has missed a rotation may have moved, and could not tell SCM. At the applicant's own
+    // address, the call back shows that the other node is gone.
+    let holds_name = |it: &&NodeInfo| {
+        let is_gone = it.state == NodeState::Removed || it.liveness == LivenessInfo::Dead;
+        it.name == *name
+            && !it.datanodes.is_empty()
+            && !is_gone
+            && it.address.as_ref() != Some(address)
+    };
+    let other = records.iter().find(holds_name).filter(|_| own.is_none())?.address.as_ref()?;
+    Some(format!(
+        "the node at {other} is called {name} too: set another node.name, or wait until that one \
+         counts as dead"
+    ))
 }

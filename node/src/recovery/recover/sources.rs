@@ -362,7 +362,7 @@ struct Callers(Mutex<BTreeSet<HostPort>>);
 impl NodeService for Callers {
     async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
         if let NodeRequest::SurveyNode(SurveyNode { caller }) = request {
-            self.0.lock().extend(caller);
+            self.0.lock().extend(caller.map(|caller| caller.address));
         }
         Err(Failure::new(Status::Retry, "this node is being recovered"))
     }
@@ -384,7 +384,8 @@ impl Remote {
         let listener = bind("internal.address", config.internal.address).await;
         let listener = listener.context(StoreInUse("this node's internal port".to_owned()))?;
         let callers = Arc::new(Callers::default());
-        let router = node_router(callers.clone(), Verifier::of_node(key, vec![nodes.own.clone()]));
+        let router =
+            node_router(callers.clone(), Verifier::of_node(key, vec![nodes.own.address.clone()]));
         let _ = serve(listener, tls, router, sleep(LISTEN_DURATION)).await;
 
         let callers = std::mem::take(&mut *callers.0.lock());
@@ -417,7 +418,7 @@ impl Remote {
         {
             addresses.extend(all.into_iter().filter_map(|info| info.datanode.address));
         }
-        addresses.remove(&self.nodes.own);
+        addresses.remove(&self.nodes.own.address);
         self.surveys = self.nodes.survey_with(addresses).await;
     }
 

@@ -40,8 +40,15 @@ impl TestLeader {
             (1..=datanodes).map(|number| DatanodeAddress { id: id(number), address: None })
         {
             let (disks, node, rack) = Default::default();
-            let register =
-                RegisterDatanode { datanode, incarnation: 1, disks, now_ms: 0, node, rack };
+            let register = RegisterDatanode {
+                owner: None,
+                datanode,
+                incarnation: 1,
+                disks,
+                now_ms: 0,
+                node,
+                rack,
+            };
             leader.apply(Command::RegisterDatanode(register));
         }
 

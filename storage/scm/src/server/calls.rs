@@ -16,7 +16,6 @@ use wire::failpoint;
 use wire::host::HostPort;
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 use wire::limits::CLOCK_SKEW_MS;
-use wire::node::RegisterNode;
 use wire::operator::PAGE_MAX;
 use wire::recovery::OmEra;
 use wire::scm::{
@@ -25,12 +24,13 @@ use wire::scm::{
     ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
-use wire::upgrade::ReportProcess;
+use wire::upgrade::{ReportProcess, ReportReply};
 use wire::worker::PauseWorker;
 
 use super::Scm;
 use super::coding::write_coding;
 use super::leader::ScmLeader;
+use super::worker_reports::is_released;
 use crate::command::{self, Command};
 use crate::containers::leases;
 use crate::deletion::transactions::split_deletions;
@@ -39,7 +39,8 @@ use crate::metrics;
 use crate::nodes::DatanodeReport;
 use crate::orders::{OrderWriter, note_orders};
 use crate::replication::findings::Label;
-use crate::schema::{DATANODE, DatanodeRow, DiskRow, load};
+use crate::schema::{DATANODE, DatanodeRow, DiskRow, active_containers, container, load};
+use crate::state::node::{REMOVED, is_removed};
 use crate::state::{Reply, is_unused, locate, paused_workers, scrub_request};
 
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
@@ -263,9 +264,19 @@ impl Scm {
         let view = self.read().await?;
         let known: Option<DatanodeRow> =
             load(&*view, DATANODE, id.0.as_bytes()).map_err(store_failure)?;
+        let owner = request.owner.filter(|_| self.has_node_records());
+        if let Some(owner) = owner
+            && is_removed(&*view, owner).map_err(store_failure)?
+        {
+            return Err(Failure::new(Status::Invalid, REMOVED));
+        }
         drop(view);
         if known.is_none() {
             self.advance_formation(leader).await?;
+        }
+        // This comes first, so that a registration that is interrupted repeats it.
+        if known.as_ref().is_some_and(|row| row.address != request.datanode.address) {
+            self.close_containers_of(id).await?;
         }
         let is_logged = known.is_some_and(|row| {
             row.incarnation == request.incarnation
@@ -273,6 +284,7 @@ impl Scm {
                 && row.disks == disks
                 && row.node == request.node
                 && row.rack == request.rack
+                && (owner.is_none() || row.owner == owner)
         });
         if !is_logged {
             let command = command::RegisterDatanode {
@@ -282,8 +294,9 @@ impl Scm {
                 now_ms: self.clock.now_ms(),
                 node: request.node,
                 rack: request.rack,
+                owner,
             };
-            self.propose(Command::RegisterDatanode(command), Priority::Freeing).await?;
+            self.propose_checked(Command::RegisterDatanode(command)).await?;
         }
         tracing::info!(datanode = %id, replicas = request.replicas.len(), "datanode registered");
         self.adopt(id, &request.replicas).await?;
@@ -309,6 +322,25 @@ impl Scm {
             heartbeat_interval_ms: self.config.heartbeat_interval_ms,
             commands: self.orders(leader, id).await?,
         })
+    }
+
+    /// Closes the open containers of a datanode that has moved. OM's leases for them hold its old
+    /// address, so every write to them would fail.
+    async fn close_containers_of(&self, datanode: DatanodeId) -> Result<(), Failure> {
+        let find = |view: &consensus::ReadView| {
+            let mut found = Vec::new();
+            for id in active_containers(view)? {
+                let replicas = container(view, id)?.map(|row| row.replicas).unwrap_or_default();
+                found.extend(replicas.iter().any(|it| it.datanode == datanode).then_some(id));
+            }
+            Ok(found)
+        };
+        let containers = find(&self.view()?).map_err(store_failure)?;
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let close = command::CloseContainers { containers, now_ms: self.clock.now_ms() };
+        self.propose_checked(Command::CloseContainers(close)).await
     }
 
     /// Refuses a second process with the same datanode id, because SCM could not tell the two
@@ -449,19 +481,25 @@ impl Scm {
         &self,
         leader: &ScmLeader,
         report: ReportProcess,
-    ) -> Result<BTreeSet<String>, Failure> {
-        let paused = self.paused_workers().await?;
-        let (name, address) = (report.workers.node.clone(), report.workers.address.clone());
-        let node = report.id.zip(address).map(|(id, address)| RegisterNode { id, name, address });
-        leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
-
-        // The next report tries again.
-        if let Some(node) = node
-            && let Err(failure) = self.refresh_node(leader, node).await
-        {
-            tracing::debug!(%failure, "the record of a node was not updated");
+    ) -> Result<ReportReply, Failure> {
+        // Only an answer that lets a worker run needs a quorum. So an idle cluster makes no Raft reads.
+        let mut paused = paused_workers(&self.view()?).map_err(store_failure)?;
+        if report.workers.workers.iter().any(|worker| is_released(worker, &paused)) {
+            paused = self.paused_workers().await?;
         }
-        Ok(paused)
+
+        let (standing, counts) = self.judge_process(leader, &report)?;
+        if counts {
+            let update = self.record_update(leader, &report)?;
+            leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
+            // The next report tries again.
+            if let Some(command) = update
+                && let Err(failure) = self.propose_checked(command).await
+            {
+                tracing::debug!(%failure, "the record of a node was not updated");
+            }
+        }
+        Ok(ReportReply { paused, standing })
     }
 
     async fn pause_worker(&self, leader: &ScmLeader, request: PauseWorker) -> Result<(), Failure> {
@@ -620,8 +658,9 @@ impl Scm {
                 Ok(A::ListProcesses(leader.worker_reports.lock().processes(self.clock.steady_ns())))
             }
             Q::RegisterNode(request) => self.register_node(request).await.map(A::RegisterNode),
-            Q::RemoveNode(request) => self.remove_node(request).await.map(A::RemoveNode),
-            Q::ListNodes(_) => self.list_nodes().await.map(A::ListNodes),
+            Q::RemoveNode(request) => self.remove_node(leader, request).await.map(A::RemoveNode),
+            Q::UnregisterNode(it) => self.unregister_node(it.id).await.map(A::UnregisterNode),
+            Q::ListNodes(_) => self.list_nodes(leader).await.map(A::ListNodes),
             Q::GetFeatureLevel(_) => {
                 self.read().await.map(|_| A::GetFeatureLevel(self.group.status().level))
             }

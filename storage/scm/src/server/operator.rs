@@ -70,10 +70,8 @@ impl Scm {
             }
             DatanodeChange::Recommission => (OperationalState::InService, None),
             DatanodeChange::Forget => {
-                self.check_change(leader, &request).await?;
+                self.check_removal(leader, id, request.force).await?;
                 self.wait_for_silence(leader, id).await?;
-                // Meanwhile it may have become the last one to hold something.
-                self.check_change(leader, &request).await?;
                 return self.forget_datanode(leader, id).await;
             }
         };
@@ -94,6 +92,24 @@ impl Scm {
             Ok(())
         })?;
         self.reconcile(leader).await
+    }
+
+    /// Fails unless a datanode is decommissioned or silent, and may be forgotten.
+    pub(super) async fn check_removal(
+        &self,
+        leader: &ScmLeader,
+        datanode: DatanodeId,
+        force: bool,
+    ) -> Result<(), Failure> {
+        let request = SetDatanode { datanode, change: DatanodeChange::Forget, force };
+        self.check_change(leader, &request).await?;
+        let state = self.decide(leader, &self.view()?, |it| Ok(it.operational(datanode)))?;
+        if state != OperationalState::Decommissioned {
+            self.wait_for_silence(leader, datanode).await?;
+            // Meanwhile it may have become the last one to hold something.
+            self.check_change(leader, &request).await?;
+        }
+        Ok(())
     }
 
     /// Refuses a request that would take redundancy away, unless forced. Returns the number of
@@ -170,14 +186,16 @@ impl Scm {
             tokio::time::sleep(Duration::from_millis(SILENCE_POLL_MS)).await;
         }
 
-        let message = format!(
-            "datanode {id} still speaks and would register again at once: switch it off first, \
-             then forget it"
-        );
+        let name = self.decide(leader, &self.view()?, |cluster| Ok(name_of(cluster, id)))?;
+        let message = format!("{name} is still running: switch it off first, then remove it");
         Err(Failure::new(Status::Invalid, message))
     }
 
-    async fn forget_datanode(&self, leader: &ScmLeader, id: DatanodeId) -> Result<(), Failure> {
+    pub(super) async fn forget_datanode(
+        &self,
+        leader: &ScmLeader,
+        id: DatanodeId,
+    ) -> Result<(), Failure> {
         leader.fleet.lock().remove(id);
 
         let view = self.read().await?;
@@ -288,14 +306,14 @@ impl Scm {
         view: &ReadView,
         id: DatanodeId,
     ) -> Result<Option<String>, Failure> {
-        let is_gone = self.decide(leader, view, |cluster| {
-            Ok(cluster.liveness(id) == Liveness::Dead
-                || cluster.operational(id) == OperationalState::Decommissioned)
+        let (name, is_gone) = self.decide(leader, view, |cluster| {
+            let is_gone = cluster.liveness(id) == Liveness::Dead
+                || cluster.operational(id) == OperationalState::Decommissioned;
+            Ok((name_of(cluster, id), is_gone))
         })?;
         if !is_gone {
             return Ok(Some(format!(
-                "datanode {id} is neither dead nor decommissioned: decommission it first, or \
-                 stop it and wait"
+                "{name} is neither dead nor drained: drain it first, or stop it and wait"
             )));
         }
 
@@ -312,7 +330,7 @@ impl Scm {
         Ok((!lost.is_empty()).then(|| {
             format!(
                 "{} have no other replica that can be read in full: keys would be lost. To \
-                 forget the datanode anyway, force it",
+                 remove {name} anyway, force it",
                 named(&lost)
             )
         }))
@@ -336,12 +354,18 @@ impl Scm {
         Ok(lost)
     }
 
-    async fn propose_checked(&self, command: Command) -> Result<(), Failure> {
+    pub(super) async fn propose_checked(&self, command: Command) -> Result<(), Failure> {
         match self.propose(command, Priority::Freeing).await? {
             Reply::Refused(why) => Err(Failure::new(Status::Invalid, why)),
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the name by which operators know a datanode.
+fn name_of(cluster: &ClusterView<'_>, id: DatanodeId) -> String {
+    let name = cluster.nodes.get(&id).map(|row| row.node.clone());
+    name.filter(|name| !name.is_empty()).unwrap_or_else(|| format!("datanode {id}"))
 }
 
 /// Counts dead datanodes too, as `apply` does.

@@ -217,6 +217,7 @@ fn datanode_infos(cluster: &ClusterView<'_>, findings: &ReplicationFindings) -> 
         let node = cluster.fleet.node(*id);
         DatanodeInfo {
             datanode: DatanodeAddress { id: *id, address: row.address.clone() },
+            owner: row.owner,
             node: row.node.clone(),
             rack: row.rack.clone(),
             liveness: cluster.liveness(*id),

@@ -27,6 +27,17 @@ pub(super) fn register(
 ) -> Result<Reply, StoreError> {
     let row_key = *command.datanode.id.0.as_bytes();
     let known: Option<DatanodeRow> = load(batch, DATANODE, &row_key)?;
+    let owner = match command.owner {
+        None => known.as_ref().and_then(|row| row.owner),
+        Some(id) if node::is_removed(batch, id)? => return Ok(Reply::Refused(node::REMOVED)),
+        Some(id) => node::owner_at_registration(
+            batch,
+            id,
+            command.datanode.address.as_ref(),
+            known.as_ref(),
+        )?,
+    };
+
     let (operational, maintenance_until_ms) = known
         .map_or((OperationalState::InService, None), |row| {
             (row.operational, row.maintenance_until_ms)
@@ -41,6 +52,7 @@ pub(super) fn register(
         node: command.node,
         rack: command.rack,
         maintenance_until_ms,
+        owner,
     };
     save(batch, DATANODE, &row_key, &row)?;
     Ok(Reply::Done)
@@ -134,11 +146,8 @@ pub(super) fn forget(
     for (id, row) in struck {
         save_container(batch, id, &row)?;
     }
-    if let Some(row) = known.filter(|_| command.is_last) {
+    if known.is_some() && command.is_last {
         batch.delete(DATANODE, &row_key)?;
-        if let Some(address) = &row.address {
-            node::remove_if_empty(batch, address)?;
-        }
     }
     Ok(Reply::Done)
 }

@@ -12,7 +12,7 @@ mod container;
 mod datanode;
 mod deletion;
 mod lease;
-mod node;
+pub(crate) mod node;
 pub(crate) mod om_era;
 mod pipeline;
 mod replica;
@@ -122,6 +122,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::RebuildShard(command) => coding::rebuild(batch, &command),
         Command::RegisterNode(command) => node::register(batch, command),
         Command::RemoveNode(id) => node::remove(batch, id),
+        Command::UnregisterNode(id) => node::unregister(batch, id).map(|()| Reply::Done),
         Command::AdvanceFormation(command) => coding::advance_formation(batch, command),
     }
 }

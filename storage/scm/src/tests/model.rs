@@ -348,6 +348,7 @@ impl ClusterModel {
         let report = (id, node_report(changed));
         if !self.manager.heartbeat(&mut self.fleet, &self.config, report, self.now_ns) {
             let command = command::RegisterDatanode {
+                owner: None,
                 datanode: address.clone(),
                 incarnation,
                 disks: Vec::new(),

@@ -102,7 +102,8 @@ impl TestScm {
             program: ProgramVersion::own(),
             hardware: NodeHardware { data_disks: Some(data_disks), ..NodeHardware::default() },
             is_rotating_key: false,
-            id: None,
+            identity: None,
+            duplicate_at: None,
         };
         call_scm(&*self.scm, report).await.unwrap();
     }
@@ -213,6 +214,7 @@ pub(crate) fn config(dir: &Path) -> ScmConfig {
 pub(crate) fn registration(cluster: ClusterId, number: u128, incarnation: u64) -> RegisterDatanode {
     let datanode = DatanodeAddress { id: DatanodeId(Uuid::from_u128(number)), address: None };
     RegisterDatanode {
+        owner: None,
         cluster,
         datanode,
         incarnation,

@@ -203,7 +203,7 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
     let leaving = members[0];
     let refused = fleet.set_datanode(leaving, DatanodeChange::Forget, false).await.unwrap_err();
     assert_eq!(refused.status, Status::Invalid);
-    assert!(refused.message.contains("neither dead nor decommissioned"), "{refused}");
+    assert!(refused.message.contains("neither dead nor drained"), "{refused}");
     assert_eq!(fleet.info(leaving).await.containers_needing_it, 1);
 
     fleet.set_datanode(leaving, DatanodeChange::Decommission, false).await.unwrap();

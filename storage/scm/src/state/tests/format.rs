@@ -177,6 +177,7 @@ fn rows_of_the_second_version_decode() {
     check_v2("tended", &());
 
     let datanode = DatanodeRow {
+        owner: None,
         address: None,
         incarnation: 5,
         registered_ms: 6,
@@ -236,6 +237,7 @@ fn rows_of_the_first_version_decode() {
     let address = Some(std::net::SocketAddr::from(([127, 0, 0, 1], 7000)).into());
     let operational = OperationalState::InService;
     let datanode_row = DatanodeRow {
+        owner: None,
         address,
         incarnation: 5,
         registered_ms: 6,

@@ -76,6 +76,7 @@ fn datanode(number: u64) -> DatanodeId {
 
 fn register(number: u64) -> Command {
     Command::RegisterDatanode(command::RegisterDatanode {
+        owner: None,
         datanode: DatanodeAddress {
             id: datanode(number),
             address: Some(std::net::SocketAddr::from(([127, 0, 0, 1], 7000)).into()),

@@ -1,0 +1,263 @@
+//! Decides which root credentials are in force.
+//!
+//! OM is the source of root's credentials, but every node keeps a copy so that operators can sign in
+//! without a leader, and any node's environment can change them. Two things could bring an old
+//! password back. A node that was down may start with a setting that has been superseded meanwhile.
+//! And a recovery may restore OM from a backup that predates a change.
+//!
+//! So the credentials carry a generation, and the digests of those that they have superseded. Nodes
+//! present their copies regularly, and OM keeps the newest. For example, after the changes A, B, C and
+//! a recovery to A, a node with B raises OM to B, and then a node with C raises it to C. The order in
+//! which they start does not matter.
+
+use client::service::CallError;
+use consensus::ReadView;
+use wire::om::{KeyOrigin, PutUser, RootKey, RootKeyIntent, Secret, SyncRootKey};
+use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
+
+use super::Handle;
+use crate::leader_memory::LeaderMemory;
+use crate::server::Om;
+use crate::state::schema::{META, META_ROOT_KEY, RootKeyRow};
+use crate::state::{RowsExt, StateError, access, command};
+
+/// Maximum number of superseded credentials that are remembered.
+const FORMER_MAX: usize = 64;
+/// The generation of a copy without one that has replaced the credentials of a legacy backup.
+const PROVISIONAL_GENERATION: u64 = 1;
+/// The generation that the upgrade gives to the credentials in force. Later ones are times.
+const UPGRADED_GENERATION: u64 = 2;
+
+impl Handle for SyncRootKey {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Option<RootKey>, CallError> {
+        let (given, intent) = (&self.key, self.intent);
+        if om.group().status().level < FeatureLevel::V0_5 {
+            return Err(
+                Failure::new(Status::Retry, "the metadata has not been upgraded yet").into()
+            );
+        }
+
+        // Every node asks once a second, so the usual answer costs no Raft read. If this leader has
+        // been deposed, the node learns of a change with its next request.
+        if intent == RootKeyIntent::Copy
+            && let (newest, None) = om.plan_root_key(&om.applied_view()?, &self)?
+            && newest == *given
+        {
+            return Ok(None);
+        }
+
+        loop {
+            let (newest, command) = om.plan_root_key(&*om.view().await?, &self)?;
+            // The command fails if another node has changed the credentials since the view.
+            let is_stored = match command {
+                Some(command) => om.propose(command).await?,
+                None => true,
+            };
+            if is_stored {
+                return Ok((newest != *given).then_some(newest));
+            }
+        }
+    }
+}
+
+/// The credentials that OM has.
+struct StoredKey {
+    key: RootKey,
+    /// Whether they have no generation and come from a backup, so that any node's copy is newer.
+    is_legacy_backup: bool,
+}
+
+impl Om {
+    /// Returns the credentials that are to be in force, and the command that stores them if they differ.
+    fn plan_root_key(
+        &self,
+        view: &ReadView,
+        request: &SyncRootKey,
+    ) -> Result<(RootKey, Option<command::SetRootKey>), CallError> {
+        let stored = self.root_key(view).map_err(|error| self.state_error(error))?;
+        let newest = merge(stored.as_ref(), &request.key, request.intent, wire::clock::now_ms());
+
+        let RootKey { access_key, secret_key: secret, generation, former } = newest.clone();
+        let (user, origin) = (request.user.clone(), KeyOrigin::Configuration);
+        let put = PutUser { user, access_key: access_key.clone(), secret, origin };
+        let key = self.put_user_command(view, put)?;
+
+        let replaces = stored.as_ref().map(|stored| stored.key.generation);
+        let is_stored = key.is_none() && stored.is_some_and(|stored| stored.key == newest);
+        let row = RootKeyRow { access_key, generation, former };
+        Ok((newest, (!is_stored).then_some(command::SetRootKey { replaces, row, key })))
+    }
+
+    /// Returns root's credentials, unless there are none or their secret cannot be decrypted.
+    fn root_key(&self, view: &ReadView) -> Result<Option<StoredKey>, StateError> {
+        let row = match view.row::<RootKeyRow>(META, META_ROOT_KEY)? {
+            Some(row) => row,
+            None => match access::newest_configured_key(view)? {
+                Some((access_key, _)) => {
+                    RootKeyRow { access_key, generation: 0, former: Vec::new() }
+                }
+                None => return Ok(None),
+            },
+        };
+        let RootKeyRow { access_key, generation, former } = row;
+        let key_row = match access::get(view, &access_key) {
+            Err(StateError::Reject(_)) => return Ok(None),
+            found => found?.0,
+        };
+
+        // A recovery sets the version of every access key to the floor of its era.
+        let is_legacy_backup =
+            generation == 0 && key_row.access_version == self.group().info().recovery.era_floor;
+        Ok(self.sealer().open(&access_key, &key_row).map(|secret| StoredKey {
+            key: RootKey { access_key, secret_key: Secret(secret.to_string()), generation, former },
+            is_legacy_backup,
+        }))
+    }
+}
+
+/// Returns the credentials that are in force once a node has presented `given`.
+fn merge(
+    stored: Option<&StoredKey>,
+    given: &RootKey,
+    intent: RootKeyIntent,
+    now_ms: u64,
+) -> RootKey {
+    let Some(StoredKey { key: stored, is_legacy_backup }) = stored else {
+        return RootKey { generation: given.generation.max(now_ms), ..given.clone() };
+    };
+
+    let is_same =
+        (&stored.access_key, &stored.secret_key) == (&given.access_key, &given.secret_key);
+    let replaces = match intent {
+        _ if is_same => false,
+        RootKeyIntent::Force => true,
+        // A single server may have returned to a former password.
+        RootKeyIntent::Copy if given.supersedes(stored) && given.generation > stored.generation => {
+            true
+        }
+        _ if stored.supersedes(given) => false,
+        RootKeyIntent::Change => true,
+        RootKeyIntent::Copy => {
+            given.supersedes(stored) || given.generation > stored.generation || *is_legacy_backup
+        }
+    };
+    // Such a copy is probably newer than the backup, but it may be from a node that was away.
+    if replaces
+        && intent == RootKeyIntent::Copy
+        && given.generation == 0
+        && !given.supersedes(stored)
+    {
+        return RootKey { generation: PROVISIONAL_GENERATION, ..given.clone() };
+    }
+
+    let kept = if stored.generation == 0 { UPGRADED_GENERATION } else { stored.generation };
+    let (next, seen) = (stored.generation.saturating_add(1), given.generation);
+    let (winner, generation) = match (replaces, intent) {
+        (true, RootKeyIntent::Copy) => (given, next.max(seen)),
+        (true, _) => (given, next.max(seen.saturating_add(1)).max(now_ms)),
+        (false, _) if is_same => (stored, kept.max(seen)),
+        (false, _) => (stored, kept),
+    };
+
+    // The node may remember changes that a recovery has lost.
+    let mut former = stored.former.clone();
+    for digest in given.former.iter().cloned().chain(replaces.then(|| stored.digest())) {
+        if !former.contains(&digest) {
+            former.push(digest);
+        }
+    }
+    let own = winner.digest();
+    former.retain(|digest| *digest != own);
+    former.drain(..former.len().saturating_sub(FORMER_MAX));
+    RootKey { generation, former, ..winner.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use RootKeyIntent::{Change, Copy, Force};
+
+    use super::*;
+
+    fn password(text: &str) -> RootKey {
+        RootKey::new("root".to_owned(), Secret(text.to_owned()))
+    }
+
+    fn after(stored: &RootKey, given: &RootKey, intent: RootKeyIntent, now_ms: u64) -> RootKey {
+        let stored = StoredKey { key: stored.clone(), is_legacy_backup: false };
+        merge(Some(&stored), given, intent, now_ms)
+    }
+
+    /// Returns the credentials after each of three changes.
+    fn history() -> [RootKey; 3] {
+        let first = merge(None, &password("a"), Change, 100);
+        let second = after(&first, &password("b"), Change, 200);
+        let third = after(&second, &password("c"), Change, 300);
+        [first, second, third]
+    }
+
+    #[test]
+    fn a_superseded_password_returns_only_on_a_single_server() {
+        let [first, second, third] = history();
+        for old in [first, second, password("a"), password("b")] {
+            assert_eq!(after(&third, &old, Copy, 400), third);
+            assert_eq!(after(&third, &old, Change, 400), third);
+
+            let forced = after(&third, &old, Force, 400);
+            assert!(forced.secret_key == old.secret_key && forced.supersedes(&third));
+            assert!(!forced.supersedes(&old));
+        }
+        assert_eq!(after(&third, &password("placeholder"), Copy, 400), third);
+    }
+
+    #[test]
+    fn after_a_recovery_the_newest_copy_wins_in_any_order() {
+        let [first, second, third] = history();
+        let stale_setting = (password("b"), Change);
+        for one in [(first.clone(), Copy), (second, Copy), stale_setting] {
+            let newest = (third.clone(), Copy);
+            for order in [[&one, &newest], [&newest, &one]] {
+                let present = |om: RootKey, (key, intent): &_| after(&om, key, *intent, 900);
+                let om = order.into_iter().fold(first.clone(), present);
+                assert_eq!(om.secret_key, third.secret_key);
+                assert_eq!(after(&om, &om, Copy, 1000), om);
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_after_a_recovery_beats_the_copy_of_a_node_that_was_down() {
+        let [first, _, third] = history();
+        let changed = after(&first, &password("d"), Change, 900);
+        assert_eq!(after(&changed, &third, Copy, 1000).secret_key, changed.secret_key);
+    }
+
+    #[test]
+    fn after_a_recovery_from_a_legacy_backup_an_outdated_node_does_not_block_the_present_password()
+    {
+        let present = after(&password("c"), &password("c"), Copy, 100);
+        let backup = StoredKey { key: password("c"), is_legacy_backup: true };
+        let outdated = merge(Some(&backup), &password("z"), Copy, 200);
+        let om = after(&outdated, &outdated, Copy, 300);
+
+        let om = after(&om, &present, Copy, 400);
+        assert_eq!(om.secret_key, present.secret_key);
+        assert_eq!(after(&om, &outdated, Copy, 500), om);
+    }
+
+    #[test]
+    fn a_recovery_does_not_undo_the_return_to_a_former_password() {
+        let [_, second, _] = history();
+        let returned = after(&second, &password("a"), Force, 300);
+        assert_eq!(after(&second, &returned, Copy, 400).secret_key, returned.secret_key);
+    }
+
+    #[test]
+    fn the_history_is_bounded() {
+        let change =
+            |om: RootKey, number: u64| after(&om, &password(&number.to_string()), Change, 0);
+        let last = (1..200).fold(password("0"), change);
+        assert_eq!((last.generation, last.former.len()), (199, FORMER_MAX));
+        assert!(last.supersedes(&password("198")));
+    }
+}

@@ -1,0 +1,75 @@
+//! Moves a disk to another node of the same cluster, with its objects.
+//!
+//! A node rejects another node's disk, because the disk also holds that node's identity and perhaps its
+//! votes. `ferrozone disk adopt` sets both aside, and leaves a marker with the cluster's id. The next
+//! node that starts with the disk gives it a new list and removes the marker. The datanode keeps its id,
+//! so SCM only changes its owner and no data is copied.
+//!
+//! Invariant: nothing is deleted. The marker is written first and the list is moved last, so after a
+//! crash the disk either still belongs to its node, or is rejected until the command is repeated.
+//!
+//! Everything here blocks.
+
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use platform::fs;
+
+use super::holdings::{REPLACED_PREFIX, backup_dir, is_empty, set_aside};
+use super::list::{LIST_NAME, replica_dir, replicas_in};
+use super::survey::Findings;
+use crate::config::{DATANODE_NAME, Group};
+use crate::files::{ADOPT_NAME, NODE_NAME, write_json};
+
+/// The files that make a disk a part of its node, in the order in which they are set aside.
+const NODE_FILES: [&str; 5] =
+    ["endpoints.json", "credentials.json", "cluster.json", NODE_NAME, LIST_NAME];
+
+/// Removes the marker, if the disk has one.
+pub(super) fn complete(dir: &Path) -> anyhow::Result<()> {
+    let (files, marker) = (fs::current(), dir.join(ADOPT_NAME));
+    if fs::exists(&marker) {
+        files.remove_file(&marker)?;
+        files.sync_dir(dir)?;
+    }
+    Ok(())
+}
+
+/// Detaches a disk from its node, so that another node of the same cluster can start with it. Returns
+/// the name of the node that it belonged to, or `None` if it was detached already.
+///
+/// # Errors
+/// If the disk is in use, has no objects, or does not belong to a node of a cluster.
+pub fn allow_adoption(dir: &Path) -> anyhow::Result<Option<String>> {
+    let (found, path) = (Findings::of(dir)?, dir.display());
+    ensure!(
+        found.has_datanode,
+        "{path} is no data disk of a node. An empty disk needs no adoption: start the node with it"
+    );
+    let node = found.node.map(|(_, name)| name);
+    let Some(cluster) = found.cluster.filter(|_| node.is_some() || found.is_released) else {
+        bail!("{path} does not belong to a node of a cluster, and nothing was changed");
+    };
+    let (files, objects) = (fs::current(), fs::current().open_dir(&dir.join(DATANODE_NAME))?);
+    ensure!(objects.lock()?, "{path} is in use. Stop its node first; nothing was changed");
+
+    write_json(&dir.join(ADOPT_NAME), &cluster)?;
+    let number = wire::clock::now_ms();
+    let replicas = replicas_in(dir)?.into_iter().map(|(group, id)| replica_dir(dir, group, id));
+    for metadata in replicas.chain(Group::possible().map(|group| backup_dir(dir, group))) {
+        if !is_empty(&metadata) {
+            set_aside(&metadata, number)?;
+        }
+    }
+
+    let aside = dir.join(format!("{REPLACED_PREFIX}{number}"));
+    for name in NODE_FILES.into_iter().filter(|name| fs::exists(&dir.join(name))) {
+        let move_aside = || {
+            files.create_dir(&aside)?;
+            files.rename(&dir.join(name), &aside.join(name))?;
+            [&aside, dir].into_iter().try_for_each(|dir| files.sync_dir(dir))
+        };
+        move_aside().with_context(|| format!("move {name} to {}", aside.display()))?;
+    }
+    Ok(node)
+}

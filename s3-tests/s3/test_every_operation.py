@@ -80,7 +80,11 @@ def limited(root):
 
 @pytest.fixture(scope="module")
 def strangers(root):
-    """Callers that may do everything in another account."""
+    return new_strangers(root)
+
+
+def new_strangers(root):
+    """Returns callers that may do everything in another account."""
     tenant = root.new_account()
     user = tenant.new_user(allow("*"), allow("admin:*"))
     return {"another root": tenant, "its administrator": user}
@@ -395,12 +399,14 @@ def other_root(tmp_path):
         server.end()
 
 
-def test_every_route_of_the_admin_api(root, other_root, limited, strangers):
+def test_every_route_of_the_admin_api(root, other_root, limited):
     requests = admin_requests(root)
     assert {"GetStatus", "ImportAccessKey", "TakeOverBucket"} < set(requests)
     powerful = root.new_user()
     root.iam.attach_user_policy(UserName=powerful.name, PolicyArn=built_in("AdministratorAccess"))
-    callers = {**limited, **strangers, "a user with *": powerful, "root's session": root.session()}
+    callers = {**limited, "a user with *": powerful, "root's session": root.session()}
+    # Keys of other accounts count as wrong signatures, and a key is throttled after 100 of those.
+    strangers = [new_strangers(root) for _ in range(2)]
 
     def state():
         paths = ("accounts", "volumes", "volumes/s3v/buckets", "encryption-keys")
@@ -408,8 +414,8 @@ def test_every_route_of_the_admin_api(root, other_root, limited, strangers):
         return [root.operate("GET", path) for path in paths], is_paused, entities_and_keys(root)
 
     before = state()
-    for who, caller in callers.items():
-        for name, request in requests.items():
+    for number, (name, request) in enumerate(requests.items()):
+        for who, caller in (callers | strangers[number % 2]).items():
             assert call(caller, request).status in (401, 403), (who, name)
     assert state() == before
 

@@ -9,7 +9,6 @@ import shutil
 import socket
 import ssl
 import threading
-import time
 
 import pytest
 
@@ -410,19 +409,10 @@ def test_a_cloned_gateway_does_not_take_the_record_of_its_original(hosts):
     start_gateway(gateway, "gw", first.start().token())
     shutil.copytree(gateway.home / "data", clone.home / "data")
     clone.line = gateway.line.replace(gateway.ip, clone.ip)
-    clone.start()
+    assert f"already running at {gateway.ip}" in clone(clone.line, 78)
 
-    # Each change of the record is an entry in SCM's log.
-    applied = lambda: json.loads(first("ferrozone admin get /api/v1/groups/scm"))["applied_index"]
-
-    def is_log_idle():
-        before = applied()
-        time.sleep(3)
-        return applied() == before
-
-    wait_until("an idle log", is_log_idle, 60)
     rotated = first(ROTATE)
-    assert f"gw at {gateway.ip}:" in rotated and f"gw at {clone.ip}:" in rotated
+    assert f"gw at {gateway.ip}:" in rotated and clone.ip not in rotated
 
 
 @pytest.mark.slow

@@ -84,16 +84,21 @@ impl Selection {
         if context.scm(GetFeatureLevel {}).await? < FeatureLevel::V0_5 {
             return Err(stopped("the nodes have no records until the metadata is upgraded"));
         }
-        let (groups, mut records) = (context.om_groups().await?, context.scm(ListNodes {}).await?);
-        records.retain(|record| record.state != NodeState::Removed);
+        let (groups, records) = (context.om_groups().await?, context.scm(ListNodes {}).await?);
+        let (removed, mut records): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| record.state == NodeState::Removed);
+        let removed = Nodes::from_iter(removed.iter().map(node_of));
         let with_state = upgrade::nodes_with_state(context, &groups).await?;
         let with_state = Nodes::from_iter(with_state.into_iter().map(|it| Node::new(&it.1, it.0)));
         let processes = context.scm(ListProcesses {}).await?.into_iter();
         let running = processes.filter_map(|it| Some(Node::new(&it.node, it.address?)));
 
         // A node that has been down since before the upgrade has no record yet.
+        // A removed node's last report and its voters outlast the removal by some seconds.
+        let running = running.filter(|it| !removed.contains(it));
         let mut known = Nodes::from_iter(records.iter().map(node_of).chain(running));
-        let unrecorded = with_state.iter().filter(|it| known.iter().all(|own| own.name != it.name));
+        let is_unknown = |it: &&Node| known.iter().chain(&removed).all(|own| own.name != it.name);
+        let unrecorded = with_state.iter().filter(is_unknown);
         known.extend(Vec::from_iter(unrecorded.cloned()));
         if known.iter().all(|node| node.address.as_ref() != Some(own)) {
             known.insert(Node::new(own.as_str(), own.clone()));

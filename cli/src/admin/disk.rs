@@ -187,7 +187,7 @@ fn missing_text(
 
     let Some(repair) = repair else { return text };
     text.push_str(&format!(
-        ", {} under way",
+        ", {} in progress",
         match repair.copies.len() {
             0 => "no copy".to_owned(),
             1 => "1 copy".to_owned(),
@@ -428,7 +428,7 @@ mod tests {
 
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
-            "d1 is draining: 3 containers to be copied elsewhere, no copy under way; 1 \
+            "d1 is draining: 3 containers to be copied elsewhere, no copy in progress; 1 \
              other datanode in service could take them: each needs one without a replica of it \
              and with room"
         );
@@ -443,7 +443,7 @@ mod tests {
         }];
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
-            "d1 is draining: 3 containers to be copied elsewhere, 1 copy under way; no \
+            "d1 is draining: 3 containers to be copied elsewhere, 1 copy in progress; no \
              whole replica of 1 container can be reached"
         );
 

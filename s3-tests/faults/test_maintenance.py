@@ -388,8 +388,9 @@ def test_a_replaced_node_that_returns_first_does_not_stop_its_successor(hosts):
 
 
 def test_a_dead_node_is_not_removed_while_an_om_group_needs_its_voter(hosts):
-    first, *_, needed = nodes = hosts[:4]
-    joined(*nodes)
+    first, second, third, needed, _ = hosts
+    # The node that joins last gets no voter of group 0.
+    needed.start(f"--join {joined(first, second, third)}")
     first.sees(f"ferrozone admin om-group add --nodes {needed.ip}")
     first.sees(f"ferrozone node show {needed.ip}", "om1")
     needed.kill()

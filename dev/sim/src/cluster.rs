@@ -101,6 +101,8 @@ pub(crate) struct Cluster {
     promoted: RefCell<BTreeSet<NodeIndex>>,
     /// The nodes that have been ready on their present disks.
     established: RefCell<BTreeSet<NodeIndex>>,
+    /// The nodes that a key rotation has excluded. They must store the new keys before they serve.
+    locked_out: RefCell<BTreeSet<NodeIndex>>,
     /// The id with which each machine's node has last started.
     ids: RefCell<BTreeMap<NodeIndex, NodeId>>,
     /// The machines whose node the operator removes while it runs, and whether it has stopped for that.
@@ -110,12 +112,12 @@ pub(crate) struct Cluster {
     identity: OnceCell<(ClusterId, Credentials)>,
 }
 
-/// Returns whether a node says that a disk is full, gives errors, hangs or is missing. Only a new node
-/// may fail because it cannot write its first files.
-fn blames_disk(error: &anyhow::Error, is_new: bool) -> bool {
+/// Returns whether a node says that a disk is full, gives errors, hangs or is missing. Only a node that
+/// is joining may fail because it cannot write its keys.
+fn blames_disk(error: &anyhow::Error, is_joining: bool) -> bool {
     let text = format!("{error:#}");
     DISK_TROUBLE.iter().any(|words| text.contains(words))
-        || (is_new && text.contains("no storage space"))
+        || (is_joining && text.contains("no storage space"))
 }
 
 fn asks_for_recovery(error: &anyhow::Error) -> bool {
@@ -140,6 +142,7 @@ impl Cluster {
             processes: RefCell::default(),
             promoted: RefCell::default(),
             established: RefCell::default(),
+            locked_out: RefCell::default(),
             ids: RefCell::default(),
             evictions: RefCell::default(),
             joins: JoinState::default(),
@@ -379,7 +382,7 @@ impl Cluster {
         }
 
         let mut kind = CrashKind::Killed;
-        let is_new = !self.established.borrow().contains(&node);
+        let is_joining = !self.is_established(node) || self.locked_out.borrow().contains(&node);
         match outcome {
             Ok(Ok(())) => return self.end(node, kind),
             Ok(Err(error))
@@ -393,7 +396,7 @@ impl Cluster {
                 self.refusals.borrow_mut().insert(node);
                 return self.end(node, kind);
             }
-            Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error, is_new) => {
+            Ok(Err(error)) if self.disks.has_had_fault(node) && blames_disk(&error, is_joining) => {
                 self.trace.line(format!("node {node} has failed: {error:#}"));
             }
             Ok(Err(error)) if joining::may_be_repeated(&error) => {
@@ -438,6 +441,7 @@ impl Cluster {
                 ready?;
                 self.trace.line(format!("node {index} is ready"));
                 self.established.borrow_mut().insert(index);
+                self.locked_out.borrow_mut().remove(&index);
                 process.key.replace(Some(key));
                 tokio::select! {
                     biased;

@@ -108,6 +108,12 @@ impl Cluster {
         self.joins.tokens.borrow_mut().remove(&node);
     }
 
+    /// Records that a key rotation excludes a node, which must then join again.
+    pub(crate) fn lock_out(&self, node: NodeIndex) {
+        self.locked_out.borrow_mut().insert(node);
+        self.discard_token(node);
+    }
+
     /// Like [`Self::discard_token`], but a founder without a token keeps its line.
     pub(super) fn discard_used_token(&self, node: NodeIndex) {
         self.joins.tokens.borrow_mut().retain(|other, token| *other != node || token.is_none());

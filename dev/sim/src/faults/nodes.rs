@@ -239,7 +239,7 @@ pub(super) async fn rotate_key(run: &Run, node: NodeIndex, rng: &mut ChaCha8Rng)
         && groups_survive(run, &cluster.shape.disks_of(node)).await;
     if is_left_out {
         cluster.hold(node);
-        cluster.discard_token(node);
+        cluster.lock_out(node);
     }
 
     let mut without = Vec::from_iter(is_left_out.then(|| name_of_node(node)));

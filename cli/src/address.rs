@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{anyhow, bail};
-use wire::names::{BucketName, KeyName};
+use wire::names::{BucketName, KeyName, S3_VOLUME};
 
 use crate::output::usage;
 use crate::show::printable;
@@ -37,7 +37,7 @@ impl S3Address {
         if !self.key.is_empty() {
             let bucket = &self.bucket;
             return Err(usage(format!(
-                "{self} names an object: name a bucket, as {SCHEME}{bucket}"
+                "{self} is an object. Specify a bucket, such as {SCHEME}{bucket}"
             )));
         }
         Ok(&self.bucket)
@@ -46,7 +46,9 @@ impl S3Address {
     /// Refuses an address without a key.
     pub(crate) fn require_key(&self) -> anyhow::Result<()> {
         if self.key.is_empty() {
-            return Err(usage(format!("{self} names a bucket: name an object, as {self}/KEY")));
+            return Err(usage(format!(
+                "{self} is a bucket. Specify an object, such as {self}/KEY"
+            )));
         }
         Ok(())
     }
@@ -79,7 +81,7 @@ impl FromStr for S3Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let rest = text.strip_prefix(SCHEME).ok_or("it does not begin with s3://")?;
+        let rest = text.strip_prefix(SCHEME).ok_or("it does not start with s3://")?;
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty() {
             return Err("it names no bucket".to_owned());
@@ -97,10 +99,63 @@ pub(crate) fn parse_bucket(text: &str) -> anyhow::Result<BucketName> {
     Ok(BucketName::new(address.require_bucket()?)?)
 }
 
+/// Returns the name of the volume that holds the buckets of S3.
+pub(crate) fn s3_volume() -> BucketName {
+    BucketName::new(S3_VOLUME).expect("it is a legal name")
+}
+
+/// Parses `/VOLUME`. The slash is optional.
+pub(crate) fn parse_volume(text: &str) -> anyhow::Result<BucketName> {
+    Ok(BucketName::new(text.strip_prefix('/').unwrap_or(text))?)
+}
+
+/// A bucket in any volume: `/VOLUME/BUCKET`, or `s3://BUCKET` or `BUCKET` for those of S3.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BucketPath {
+    /// `None` if the address is an S3 address.
+    pub(crate) volume: Option<BucketName>,
+    pub(crate) name: BucketName,
+}
+
+impl BucketPath {
+    /// Returns the volume and the bucket, as the admin API requires them.
+    pub(crate) fn names(&self) -> (BucketName, BucketName) {
+        (self.volume.clone().unwrap_or_else(s3_volume), self.name.clone())
+    }
+
+    /// Returns the S3 address, unless a volume was specified.
+    pub(crate) fn s3_address(&self) -> Option<S3Address> {
+        self.volume.is_none().then(|| S3Address::new(self.name.as_str(), ""))
+    }
+}
+
+impl fmt::Display for BucketPath {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.volume {
+            Some(volume) => write!(formatter, "/{volume}/{}", self.name),
+            None => write!(formatter, "{SCHEME}{}", self.name),
+        }
+    }
+}
+
+impl FromStr for BucketPath {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let Some(path) = text.strip_prefix('/') else {
+            return Ok(Self { volume: None, name: parse_bucket(text)? });
+        };
+        let Some((volume, name)) = path.split_once('/') else {
+            bail!("expected s3://BUCKET or /VOLUME/BUCKET");
+        };
+        Ok(Self { volume: Some(BucketName::new(volume)?), name: BucketName::new(name)? })
+    }
+}
+
 /// Parses `s3://BUCKET/KEY`.
 pub(crate) fn parse_object(text: &str) -> anyhow::Result<(BucketName, KeyName)> {
     let (bucket, key) = text.parse::<S3Address>().map_err(anyhow::Error::msg)?.names()?;
-    Ok((bucket, key.ok_or_else(|| anyhow!("it names no key: write s3://BUCKET/KEY"))?))
+    Ok((bucket, key.ok_or_else(|| anyhow!("it has no key: expected s3://BUCKET/KEY"))?))
 }
 
 /// The source or the target of a copy.
@@ -131,7 +186,7 @@ impl FromStr for Address {
 pub(crate) fn path_below(folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let is_plain = |part: &str| !matches!(part, "" | "." | "..");
     if !name.split('/').all(is_plain) {
-        bail!("the object cannot become a file: a part of its name is empty, \".\" or \"..\"");
+        bail!("the object cannot be saved as a file: a part of its name is empty, \".\" or \"..\"");
     }
     Ok(folder.join(name))
 }
@@ -139,6 +194,19 @@ pub(crate) fn path_below(folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bucket_path_has_an_optional_volume() {
+        let shown = |text: &str| text.parse::<BucketPath>().map(|it| it.to_string()).ok();
+        assert_eq!(shown("/sales/first").unwrap(), "/sales/first");
+        for text in ["first", "s3://first", "s3://first/"] {
+            assert_eq!(shown(text).unwrap(), "s3://first");
+        }
+        for text in ["/sales", "/sales/first/key", "s3://first/key", "s3://", "first/key"] {
+            assert_eq!(shown(text), None, "{text}");
+        }
+        assert!(parse_volume("/").is_err() && parse_volume("/sales/first").is_err());
+    }
 
     #[test]
     fn addresses_are_told_apart() {

@@ -91,7 +91,7 @@ impl AtomicFile {
     /// Passes what was written earlier to `consume`, and returns its length.
     pub(crate) fn read(&self, consume: impl FnMut(&[u8])) -> anyhow::Result<u64> {
         read_all(self.part.as_file(), consume)
-            .with_context(|| format!("read what there is of {}", self.target.display()))
+            .with_context(|| format!("read the existing contents of {}", self.target.display()))
     }
 
     /// Returns the file, to read what was written.

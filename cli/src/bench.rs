@@ -80,12 +80,12 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,64")]
     connections: Vec<usize>,
 
-    /// Duration of a cell; operations begun by then are finished and counted
+    /// Duration of each measurement. Operations in progress at its end are completed and counted
     /// [default: 10s, without --requests].
     #[arg(long)]
     duration: Option<jiff::SignedDuration>,
 
-    /// Number of operations of a cell. With --duration, the cell ends at whichever comes first.
+    /// Number of operations per measurement. With --duration, whichever comes first.
     #[arg(long)]
     requests: Option<u64>,
 
@@ -93,11 +93,11 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     objects: Option<u64>,
 
-    /// Bytes that the objects of one size may take. Beyond that, they are overwritten.
+    /// Maximum total size of the objects of each size. Beyond that, they are overwritten.
     #[arg(long, default_value = "1GiB")]
     space: ByteSize,
 
-    /// Bucket to work in. If it does not exist, it is made and removed at the end.
+    /// Bucket to use. If it does not exist, it is created, and deleted at the end.
     #[arg(long, value_name = "s3://BUCKET", default_value = "ferrozone-bench")]
     #[arg(value_parser = parse_bucket)]
     bucket: BucketName,
@@ -114,16 +114,16 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     verify: bool,
 
-    /// Leave the objects that were stored.
+    /// Keep the test objects.
     #[arg(long)]
     keep: bool,
 
-    /// Process ids of the server, to report its processor time per operation. The JSON output sums
+    /// Process ids of the server, for reporting its CPU time per operation. The JSON output sums
     /// them by name.
     #[arg(long, value_delimiter = ',', value_name = "[NAME=]PID")]
     server_pid: Vec<ServerPid>,
 
-    /// Threads of the load generator [default: half of the processors].
+    /// Load generator threads [default: half of the CPUs].
     #[arg(long)]
     threads: Option<usize>,
 
@@ -131,7 +131,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// Time after which a silent server counts as failed.
+    /// Request timeout.
     #[arg(long, default_value = "5m")]
     timeout: jiff::SignedDuration,
 
@@ -225,7 +225,7 @@ async fn measure(
             if failed > 0 {
                 report.add(cell, &results, None, true);
                 eprintln!(
-                    "ferrozone bench: {failed} objects could not be made; {} is skipped",
+                    "ferrozone bench: {failed} objects could not be created; {} is skipped",
                     cell.describe()
                 );
                 continue;

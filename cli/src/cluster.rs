@@ -11,50 +11,56 @@ use crate::connection::ConnectionArgs;
 use crate::output::print_result;
 use crate::show::{count, printable, time};
 
-/// Commands of `ferrozone cluster`.
+/// Arguments of `ferrozone cluster`.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    #[command(subcommand)]
+    command: ClusterCommand,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum ClusterCommand {
-    /// Print the command with which another machine joins, or revoke all such tokens.
+enum ClusterCommand {
+    /// Create a join token and print the command that adds a node, or revoke all tokens.
     Token(TokenArgs),
-    /// Replace the cluster key and all certificates of the cluster, as after the theft of a disk.
+    /// Rotate the cluster key and all cluster certificates, for example after a disk is stolen.
     RotateKey(RotateKeyArgs),
 }
 
 /// Arguments of `ferrozone cluster rotate-key`.
 #[derive(Debug, Args)]
-pub(crate) struct RotateKeyArgs {
-    /// A node that is lost, away or not trusted, by its name or address. It is locked out until it is
-    /// started with a new join token. May be repeated.
+struct RotateKeyArgs {
+    /// Exclude a lost, offline or untrusted node, by name or address. It needs a new join token to
+    /// return. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     without: Vec<String>,
-    #[command(flatten)]
-    connection: ConnectionArgs,
 }
 
 /// Arguments of `ferrozone cluster token`.
 #[derive(Debug, Args)]
-pub(crate) struct TokenArgs {
+struct TokenArgs {
     /// How long the token is valid. Any number of machines can use it.
     #[arg(long = "for", value_name = "SPAN", default_value = "1h")]
     duration: Span,
-    /// Revoke all tokens instead. Nodes that have joined stay, and so does a secret of --peers.
+    /// Revoke all join tokens. Existing nodes and the --peers secret are unaffected.
     #[arg(long, conflicts_with = "duration")]
     revoke: bool,
-    #[command(flatten)]
-    connection: ConnectionArgs,
 }
 
-pub(crate) async fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(
+    ClusterArgs { connection, command }: ClusterArgs,
+) -> anyhow::Result<ExitCode> {
     match command {
-        ClusterCommand::Token(args) => token(args).await,
-        ClusterCommand::RotateKey(args) => rotate_key(args).await,
+        ClusterCommand::Token(args) => token(&connection, args).await,
+        ClusterCommand::RotateKey(args) => rotate_key(&connection, args).await,
     }
 }
 
-async fn rotate_key(args: RotateKeyArgs) -> anyhow::Result<ExitCode> {
-    let server = args.connection.server()?;
+async fn rotate_key(connection: &ConnectionArgs, args: RotateKeyArgs) -> anyhow::Result<ExitCode> {
+    let server = connection.server()?;
     let rotated = server.admin_client()?.call(RotateClusterKey { without: args.without }).await?;
-    print_result(args.connection.json, &rotated, &rotation_text(&rotated))?;
+    print_result(connection.json, &rotated, &rotation_text(&rotated))?;
     if let Some(fingerprint) = rotated.fingerprint.and_then(|it| it.parse().ok()) {
         server.pin(fingerprint)?;
     }
@@ -64,9 +70,9 @@ async fn rotate_key(args: RotateKeyArgs) -> anyhow::Result<ExitCode> {
 fn rotation_text(rotated: &RotatedClusterKey) -> String {
     let RotatedClusterKey { nodes, without, fingerprint, still_known } = rotated;
     let list = |names: &[String]| printable(&names.join(", "));
-    let mut text = "The cluster key is replaced. The old key, session tokens and join tokens are \
-                    refused.\n"
-        .to_owned();
+    let mut text =
+        "The cluster key is replaced. The old key, session tokens and join tokens are rejected.\n"
+            .to_owned();
     if let Some(fingerprint) = fingerprint {
         text += &format!(
             "These nodes have it, and new certificates: {}.\nIf you do not know one of them, run \
@@ -77,21 +83,21 @@ fn rotation_text(rotated: &RotatedClusterKey) -> String {
     }
     if !without.is_empty() {
         text += &format!(
-            "Locked out: {}. To take a node back, start it with a new token from `ferrozone \
-             cluster token`. One with the secret of --peers comes back at its next start.\n",
+            "Locked out: {}. To readmit a node, start it with a new token from `ferrozone cluster \
+             token`. A node with the secret of --peers rejoins at its next start.\n",
             list(without)
         );
     }
 
-    text += "\nCopy cluster.json to your safe place again. It opens all backups, and your old copy \
-             does not open new ones.\n\nWhoever has a disk from before still knows these secrets. \
-             Replace them in this order:\n";
+    text += "\nBack up cluster.json again. It decrypts all backups, and your old copy does not \
+         decrypt new ones.\n\nAnyone who has an old disk still knows these secrets. Replace them \
+         in this order:\n";
     text.extend(still_known.iter().map(|line| format!("* {}\n", printable(line))));
     text
 }
 
-async fn token(args: TokenArgs) -> anyhow::Result<ExitCode> {
-    let (api, is_json) = (args.connection.admin_client()?, args.connection.json);
+async fn token(connection: &ConnectionArgs, args: TokenArgs) -> anyhow::Result<ExitCode> {
+    let (api, is_json) = (connection.admin_client()?, connection.json);
     if args.revoke {
         let revoked = api.call(RevokeJoinTokens {}).await?;
         let text = format!("Revoked {}.\n", count(revoked, "token"));
@@ -108,6 +114,7 @@ async fn token(args: TokenArgs) -> anyhow::Result<ExitCode> {
         time(new.expires_ms)
     );
     text.extend(new.consequences.iter().map(|line| format!("* {line}\n")));
+    text += &format!("\nFingerprint for `ferrozone login`: {}\n", printable(&new.fingerprint));
     print_result(is_json, &new, &text)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -14,12 +14,14 @@
 //!
 //! Not here: which certificate is accepted (`tls`), exit codes and JSON (`output`).
 
+mod failover;
 mod files;
 pub(crate) mod profile;
 pub(crate) mod registry;
 pub(crate) mod tls;
 pub(crate) mod variables;
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
@@ -32,6 +34,7 @@ use node::Endpoints;
 use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
 use s3_client::S3Client;
+use wire::node::NodeInfo;
 use wire::om::Secret;
 
 use self::files::{ServerFiles, on_loopback};
@@ -50,44 +53,44 @@ const DATA_DIR_DEFAULT: &str = "./ferrozone-data";
 const S3_CONNECTIONS: usize = 16;
 
 /// The heading of the common options in the help.
-const HEADING: &str = "Options of all commands";
+const HEADING: &str = "Connection options";
 
 /// How the server is found, for the end of the help.
-pub(crate) const SERVER_ORDER: &str = "\
-The server is the first of these that is named:
-  1. --profile, --config, --data-dir, --endpoint, --admin
-  2. FERROZONE_PROFILE, FERROZONE_CONFIG, FERROZONE_DATA_DIR, AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL
-  3. AWS_PROFILE
-Otherwise it is the only one that runs on this machine, lies in ./ferrozone-data, or has a login.";
+pub(crate) const SERVER_ORDER: &str = "Commands connect to the first server that one of these \
+    specifies. The options can come before orafter the command:  1. --profile, --config, \
+    --data-dir, --endpoint, --admin  2. FERROZONE_PROFILE, FERROZONE_CONFIG, FERROZONE_DATA_DIR, \
+    AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL  3. AWS_PROFILE  4. the default profile (ferrozone \
+    login --default)Otherwise there must be exactly one: running on this machine, in \
+    ./ferrozone-data, or logged in to.";
 
 /// Arguments of every command that talks to a server.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConnectionArgs {
-    /// A profile from `ferrozone login`, or one of the aws cli that has an endpoint_url.
+    /// A profile from `ferrozone login`, or an aws cli profile with an endpoint_url.
     #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
     profile: Option<String>,
     /// The data directory or any disk of a server on this machine.
     #[arg(long, global = true, help_heading = HEADING, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Configuration of a node, which has its addresses and keys.
+    /// The configuration file of a node on this machine.
     #[arg(long, global = true, help_heading = HEADING, value_name = "NODE_TOML")]
     config: Option<PathBuf>,
-    /// URL of S3. Without a server's files, the keys are AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY.
+    /// The S3 endpoint. Credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless
+    /// --data-dir or --config is given.
     #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
-    /// URL of a node's admin port. Without a server's files or --cluster-file, the keys are the
-    /// same as for --endpoint.
+    /// The URL of a node's admin port. Credentials are those of --endpoint, unless --cluster-file
+    /// is given.
     #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
     admin: Option<String>,
-    /// File with the cluster's id and key, which signs calls to the admin port.
+    /// The cluster.json whose key signs requests to the admin port.
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     cluster_file: Option<PathBuf>,
-    /// Authorities that signed the server's certificate [default: the cluster's, else
-    /// AWS_CA_BUNDLE, else the machine's].
+    /// CA certificates for verifying the server [default: the cluster's CA, AWS_CA_BUNDLE, or the
+    /// system trust store].
     #[arg(long, global = true, help_heading = HEADING, value_name = "PEM")]
     ca: Option<PathBuf>,
-    /// Print results and errors as JSON, one value in each line.
+    /// Print results and errors as JSON, one value per line.
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) json: bool,
 }
@@ -119,12 +122,29 @@ impl ConnectionArgs {
         let server = self.find(&environment, &candidates)?;
         if server.files.is_none() {
             return Err(usage(format!(
-                "this command needs the files of the server at {}: name them by --data-dir DIR or \
-                 --config node.toml",
+                "this command needs the files of the server at {}: specify them with --data-dir \
+                 DIR or --config node.toml",
                 server.s3.or(server.admin).unwrap_or_default()
             )));
         }
         Ok(Server { is_root: true, ..server })
+    }
+
+    /// Finds the server whose client settings `env` prints. URLs in the environment do not count,
+    /// because `env` is what sets them.
+    pub(crate) fn server_for_settings(&self) -> anyhow::Result<Server> {
+        let environment =
+            Names { s3: None, admin: None, aws_profile: None, ..Names::of_environment() };
+        let server = self.find(&environment, &Candidates::find())?;
+        if server.has_profile() { Ok(server) } else { self.local_server() }
+    }
+
+    /// Returns the directories of the server that `--config` or `--data-dir` specifies, if any.
+    pub(crate) fn named_directories(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let Some(file) = &self.config else { return Ok(Vec::from_iter(self.data_dir.clone())) };
+        let config =
+            Config::load_with_directories(Some(file), std::env::vars(), self.data_dir.as_slice())?;
+        Ok(config.all_disks().cloned().collect())
     }
 
     /// Returns a client of the server's admin API.
@@ -150,12 +170,21 @@ impl ConnectionArgs {
         let named = if is_by_flags { &flags } else { environment };
         let (cluster_file, ca) = (self.cluster_file.clone(), self.ca.clone());
 
+        // After `eval "$(ferrozone env)"`, the profile still knows the admin port.
+        if let Some(profile) = named.exported_profile(candidates).filter(|_| !is_by_flags) {
+            let profile = Profile { ca: ca.or(profile.ca.clone()), ..profile };
+            return Ok(Server {
+                cluster_file,
+                ..Server::of_profile(profile.with_reachable_node())
+            });
+        }
+
         let is_named = named.has_files() || named.has_urls();
         let profile = match (&named.profile, &named.aws_profile) {
             (Some(_), _) if named.has_files() || (named.has_urls() && !is_by_flags) => {
                 return Err(usage(
-                    "a profile and something else name two servers: leave out a flag, or unset a \
-                     variable",
+                    "the profile and another option specify two servers: remove a flag, or unset \
+                     a variable",
                 ));
             }
             (Some(name), _) => Some(Profile::named(name)?),
@@ -169,9 +198,12 @@ impl ConnectionArgs {
             profile.ca = ca.or(profile.ca);
             if profile.endpoint.is_none() {
                 return Err(usage(
-                    "the profile has no endpoint_url, so it means AWS: name another server by \
-                     --profile NAME or --data-dir DIR, or unset AWS_PROFILE",
+                    "the profile has no endpoint_url, so it refers to AWS: specify another server \
+                     with --profile NAME or --data-dir DIR, or unset AWS_PROFILE",
                 ));
+            }
+            if !named.has_urls() {
+                profile = profile.with_reachable_node();
             }
             return Ok(Server { cluster_file, ..Server::of_profile(profile) });
         }
@@ -184,8 +216,8 @@ impl ConnectionArgs {
             let files = candidates.open(environment)?;
             if !files.endpoints.admin.is_empty() && !named.lead_to(&files) {
                 return Err(usage(format!(
-                    "the environment names two servers, {} and the one of {}: unset a variable, \
-                     or choose by --endpoint, --admin, --config or --data-dir",
+                    "the environment specifies two servers, {} and the one of {}: unset a \
+                     variable, or choose one with --endpoint, --admin, --config or --data-dir",
                     named.s3.as_ref().or(named.admin.as_ref()).map_or("", String::as_str),
                     files.source.display()
                 )));
@@ -217,6 +249,28 @@ impl ConnectionArgs {
     }
 }
 
+/// Moves connection options that precede the command behind it, where clap expects them. They cannot
+/// be options of the program itself, because `server` and `login` give some of them another meaning.
+pub(crate) fn move_leading_options(mut words: Vec<OsString>) -> Vec<OsString> {
+    let options = ConnectionArgs::augment_args(clap::Command::new("options"));
+    let length_of = |word: &OsString| {
+        let word = word.to_string_lossy();
+        let word = word.strip_prefix("--")?;
+        let (name, has_value) = word.split_once('=').map_or((word, false), |it| (it.0, true));
+        let option = options.get_arguments().find(|it| it.get_long() == Some(name))?;
+        Some(if option.get_action().takes_values() && !has_value { 2 } else { 1 })
+    };
+
+    let mut command = 1;
+    while let Some(length) = words.get(command).and_then(length_of) {
+        command += length;
+    }
+    if command < words.len() {
+        words[1..=command].rotate_right(1);
+    }
+    words
+}
+
 /// The servers that a command can mean if nothing names one.
 #[derive(Default)]
 struct Candidates {
@@ -224,12 +278,18 @@ struct Candidates {
     running: Vec<RunningServer>,
     /// The names of the saved profiles.
     profiles: Vec<String>,
+    default_profile: Option<String>,
 }
 
 impl Candidates {
     fn find() -> Self {
         let (running, profiles) = (RunningServer::all(), Profile::saved_names());
-        Self { default_dir: DATA_DIR_DEFAULT.into(), running, profiles }
+        Self {
+            default_dir: DATA_DIR_DEFAULT.into(),
+            running,
+            profiles,
+            default_profile: Profile::default_name(),
+        }
     }
 
     fn running_on(&self, disk: &Path) -> Option<&RunningServer> {
@@ -261,17 +321,20 @@ impl Candidates {
         all
     }
 
-    /// Fails if there are several. Returns the only one if that is a profile.
+    /// Returns the default profile, or else the only candidate if that is a profile. Fails if there are
+    /// several.
     fn only_profile(&self) -> anyhow::Result<Option<Profile>> {
         let flags = self.flags();
-        if flags.len() > 1 {
+        let default = self.default_profile.as_ref().filter(|name| self.profiles.contains(name));
+        if flags.len() > 1 && default.is_none() {
             return Err(usage(format!(
-                "several servers are known here. Add one of these flags, or set FERROZONE_PROFILE \
-                 or FERROZONE_DATA_DIR:\n  {}",
+                "several servers are known here. Add one of these options, set FERROZONE_PROFILE \
+                 or FERROZONE_DATA_DIR, or choose a profile with `ferrozone login --name NAME \
+                 --default`:\n  {}",
                 Vec::from_iter(flags.iter().map(|it| printable(it))).join("\n  ")
             )));
         }
-        let Some(name) = self.profiles.first() else { return Ok(None) };
+        let Some(name) = default.or(self.profiles.first()) else { return Ok(None) };
 
         // The user may be thinking of a server on this machine that has stopped.
         static NOTICE: Once = Once::new();
@@ -310,6 +373,14 @@ impl Names {
             profile: variable("FERROZONE_PROFILE"),
             aws_profile: variable("AWS_PROFILE"),
         }
+    }
+
+    /// Returns the saved profile whose settings `ferrozone env` has exported as these variables.
+    fn exported_profile(&self, candidates: &Candidates) -> Option<Profile> {
+        let url = self.s3.as_ref().filter(|_| !self.has_files() && self.admin.is_none())?;
+        let names = candidates.profiles.iter();
+        let names = names.filter(|name| self.profile.as_ref().is_none_or(|it| it == *name));
+        names.filter_map(|name| Profile::saved(name).ok()?).find(|it| it.is_exported_as(url))
     }
 
     /// Returns whether each of the URLs is one of this server.
@@ -375,8 +446,8 @@ impl Server {
         let problem = match (&self.files, self.s3.as_ref().or(self.admin.as_ref())) {
             (None, Some(url)) if self.profile.is_some() => {
                 return usage(format!(
-                    "this command needs {port}, which the profile lacks: give {flag} beside \
-                     --profile NAME, or save it with `ferrozone login {url} {flag}`"
+                    "this command needs {port}, which the profile lacks: add {flag} to --profile \
+                     NAME, or save it with `ferrozone login {url} {flag}`"
                 ));
             }
             (None, Some(url)) => format!(
@@ -391,8 +462,8 @@ impl Server {
             }
         };
         usage(format!(
-            "{problem}: name it by --data-dir DIR, --config node.toml or {flag}, or use `ferrozone \
-             login URL`"
+            "{problem}: specify it with --data-dir DIR, --config node.toml or {flag}, or use \
+             `ferrozone login URL`"
         ))
     }
 
@@ -466,6 +537,26 @@ impl Server {
         Ok(())
     }
 
+    /// Updates the nodes that the saved profiles of this cluster remember.
+    pub(crate) fn remember_nodes(&self, nodes: &[NodeInfo]) -> anyhow::Result<()> {
+        let Some(used) = self.profile.as_ref().filter(|it| !it.nodes.is_empty()) else {
+            return Ok(());
+        };
+        for name in Profile::saved_names() {
+            let Some(mut saved) = Profile::saved(&name).unwrap_or_default() else { continue };
+            let is_used = (&saved.nodes, saved.fingerprint) == (&used.nodes, used.fingerprint);
+            if is_used && saved.remember_nodes(nodes) {
+                saved.save(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the profile that specifies this server, if any.
+    pub(crate) const fn profile(&self) -> Option<&Profile> {
+        self.profile.as_ref()
+    }
+
     /// Returns a client of S3.
     pub(crate) fn s3_client(&self) -> anyhow::Result<S3Client> {
         self.s3_client_at(self.s3_url()?)
@@ -514,7 +605,7 @@ impl Server {
         else {
             return Err(usage(format!(
                 "there is no access key for {url}: set AWS_ACCESS_KEY_ID and \
-                 AWS_SECRET_ACCESS_KEY, or name the server's files by --data-dir or --config"
+                 AWS_SECRET_ACCESS_KEY, or specify the server's files with --data-dir or --config"
             )));
         };
         let token = variable("AWS_SESSION_TOKEN").map(Secret);
@@ -559,7 +650,7 @@ impl Server {
         if let Some(own) = own.filter(|_| self.ca.is_none()) {
             return Ok(Some(own.pinned(Some(name), authority.as_deref())));
         }
-        let authority = authority.context("name the authority of the certificate: --ca PEM")?;
+        let authority = authority.context("specify the certificate's CA with --ca PEM")?;
         Ok(Some(TrustStore::open(&authority, Some(name))?))
     }
 
@@ -700,16 +791,28 @@ mod tests {
             "ferrozone env --data-dir d",
             "ferrozone admin --data-dir d damage",
             "ferrozone status --data-dir d",
-            "ferrozone sh volume list --data-dir d",
+            "ferrozone volume list --data-dir d",
             "ferrozone ls --data-dir d",
             "ferrozone server d",
-            "ferrozone env d",
             "ferrozone recover d",
         ] {
             assert!(takes(words), "{words}");
         }
 
-        assert!(!takes("ferrozone env d --data-dir d"));
         crate::Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn leading_options_move_behind_the_command() {
+        for (given, expected) in [
+            ("f --json --profile ls ls -r", "f ls --json --profile ls -r"),
+            ("f --ca=x bucket list", "f bucket --ca=x list"),
+            ("f ls --json", "f ls --json"),
+            ("f --help", "f --help"),
+            ("f --profile", "f --profile"),
+        ] {
+            let words = move_leading_options(given.split(' ').map(OsString::from).collect());
+            assert_eq!(words.join(" ".as_ref()), expected);
+        }
     }
 }

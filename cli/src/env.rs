@@ -1,22 +1,18 @@
-//! `ferrozone env`: prints settings for clients of the server in a data directory.
-
-use std::path::PathBuf;
+//! `ferrozone env`: prints settings for clients of a local server or of a profile.
 
 use clap::{Args, ValueEnum};
 use node::Endpoints;
 use node::identity::Credentials;
 
 use crate::connection::ConnectionArgs;
+use crate::connection::profile::Profile;
 use crate::output::print;
 use crate::show::quoted;
 
 /// Arguments of `ferrozone env`.
 #[derive(Debug, Args)]
 pub(crate) struct EnvArgs {
-    /// The former spelling of --data-dir.
-    #[arg(hide = true, conflicts_with = "data_dir")]
-    directory: Option<PathBuf>,
-    /// Program to print the settings for.
+    /// Output format of the client settings.
     #[arg(long, value_enum, default_value = "sh")]
     format: Format,
     #[command(flatten)]
@@ -38,18 +34,53 @@ pub(crate) enum Format {
 
 /// Prints the settings.
 pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
-    let mut connection = args.connection.clone();
-    connection.data_dir = connection.data_dir.or_else(|| args.directory.clone());
-    let server = connection.local_server()?;
+    let connection = &args.connection;
+    let server = connection.server_for_settings()?;
     server.s3_url()?;
-    let credentials = server.root_credentials()?;
+    let credentials = match server.profile() {
+        Some(profile) => Credentials {
+            access_key: profile.access_key.clone(),
+            secret_key: profile.secret_key.0.clone(),
+        },
+        None => server.root_credentials()?,
+    };
 
     let format = if connection.json { Format::Json } else { args.format };
-    // Clients would prefer this variable to the one that is exported.
-    if matches!(format, Format::Sh) && std::env::var_os("AWS_ENDPOINT_URL_S3").is_some() {
-        print("unset AWS_ENDPOINT_URL_S3\n")?;
+    // Clients would prefer the first to the exported URL, and send the second with the new key.
+    for name in ["AWS_ENDPOINT_URL_S3", "AWS_SESSION_TOKEN"] {
+        if matches!(format, Format::Sh) && std::env::var_os(name).is_some() {
+            print(&format!("unset {name}\n"))?;
+        }
     }
-    print(&settings(format, &credentials, &server.endpoints()))
+    let text = settings(format, &credentials, &server.endpoints());
+    print(&server.profile().map_or(text.clone(), |profile| with_session(text, format, profile)))
+}
+
+/// Adds a profile's session token and CA, if it has them.
+fn with_session(mut text: String, format: Format, profile: &Profile) -> String {
+    let token = profile.session_token.as_ref().map(|token| token.0.clone());
+    let ca = profile.ca.as_ref().map(|file| file.display().to_string());
+    for (value, variable, aws, plain) in [
+        (token, "AWS_SESSION_TOKEN", "aws_session_token", "session_token"),
+        (ca, "AWS_CA_BUNDLE", "ca_bundle", "ca"),
+    ] {
+        let Some(value) = value else { continue };
+        match format {
+            Format::Sh => text += &format!("export {variable}={}\n", quoted(&value)),
+            Format::Aws => text += &format!("{aws} = {value}\n"),
+            // rclone accepts a CA only as a command-line option.
+            Format::Rclone if plain == "ca" => {
+                text += &format!("# Add --ca-cert {}\n", quoted(&value))
+            }
+            Format::Rclone => text += &format!("{plain} = {value}\n"),
+            Format::Json => {
+                let mut object: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+                object[plain] = value.into();
+                text = format!("{object}\n");
+            }
+        }
+    }
+    text
 }
 
 /// Returns the settings. Those whose value is not known are left out.

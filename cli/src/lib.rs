@@ -5,6 +5,7 @@
 
 mod address;
 mod admin;
+mod api;
 mod atomic_file;
 mod bench;
 mod bucket;
@@ -13,22 +14,25 @@ mod connection;
 mod doctor;
 mod env;
 mod help;
+mod iam;
 mod login;
 mod manual;
 mod mc;
 mod minio;
 mod output;
+mod owner;
 mod provision;
 mod ready;
 mod recover;
 mod restart;
 mod s3;
 mod server;
-mod sh;
 mod show;
 mod snapshot_client;
+mod stat;
 mod temporary;
 mod top;
+mod volume;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -39,7 +43,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 pub use self::mc::has_mc_alias;
 
 #[derive(Debug, Parser)]
-#[command(name = "ferrozone", version, about = "An S3-compatible object service in one program")]
+#[command(name = "ferrozone", version, about = "An S3-compatible object store in a single binary")]
 #[command(after_help = format!("{}\n\n{}", connection::SERVER_ORDER, output::EXIT_CODES))]
 struct Arguments {
     #[command(subcommand)]
@@ -48,78 +52,79 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the service: all roles in one process, or a node of a cluster.
+    /// Start a server, standalone or as a cluster node.
     Server(Box<server::ServerArgs>),
-    /// Save the URL of a server and an access key as a profile, which all commands then use.
+    /// Save a server's URL and an access key as a profile, or manage profiles.
     Login(login::LoginArgs),
     /// Delete a saved profile.
     Logout(login::LogoutArgs),
-    /// Show what is wrong with the store, and the store at a glance.
-    Status(admin::StatusArgs),
-    /// Check that the server of this container is ready.
+    /// Show health, redundancy, capacity and problems.
+    Status(admin::status::StatusArgs),
+    /// Check whether the server is ready, for container health checks.
     Ready(ready::ReadyArgs),
-    /// Print client settings for a server on this machine.
+    /// Print settings for S3 clients, such as the aws cli and rclone.
     Env(env::EnvArgs),
-    /// Make a bucket.
+    /// Create a bucket.
     Mb(s3::MbArgs),
     /// List buckets, or the objects and folders in one.
     Ls(s3::LsArgs),
-    /// Show all about an object or a bucket.
-    Stat(s3::StatArgs),
-    /// Say how much the objects in buckets and folders take.
+    /// Show the metadata of an object or the settings of a bucket.
+    Stat(stat::StatArgs),
+    /// Show the space used by buckets and folders.
     Du(s3::DuArgs),
     /// Copy files to S3, from S3, or within S3.
     Cp(s3::CpArgs),
     /// Move files to S3, from S3, or within S3.
     Mv(s3::MvArgs),
-    /// Make a folder or bucket like another one, by copying what differs.
+    /// Synchronize a directory or bucket with another.
     Sync(s3::SyncArgs),
-    /// Bring buckets over from another S3 server, with all versions.
+    /// Migrate buckets from another S3 server, with all versions.
     Mirror(s3::MirrorArgs),
-    /// Print the changes of a bucket as they happen.
+    /// Stream the changes to a bucket.
     Watch(s3::WatchArgs),
-    /// Print an object.
+    /// Write an object to standard output.
     Cat(s3::CatArgs),
-    /// Delete an object, or a folder with all objects in it.
+    /// Delete an object or a folder.
     Rm(s3::RmArgs),
-    /// Restore a deleted object, or all deleted objects in a folder.
+    /// Restore a deleted object or folder.
     Undelete(s3::UndeleteArgs),
-    /// Make an object or a folder what it was at a time.
+    /// Restore an object or folder to a point in time.
     Restore(s3::RestoreArgs),
-    /// Make a link with which anyone can fetch or store an object for some time.
+    /// Create a presigned URL for downloading or uploading an object.
     Share(s3::ShareArgs),
-    /// Remove an empty bucket.
+    /// Delete an empty bucket.
     Rb(s3::RbArgs),
-    /// Show and change the settings of a bucket: versioning, lifecycle, public access, quota.
+    /// Create, list and configure buckets.
     Bucket(bucket::BucketArgs),
-    /// Take snapshots of a bucket, and compare, roll back, clone or schedule them.
+    /// Create, compare, roll back, clone and schedule bucket snapshots.
     Snapshot(s3::snapshot::SnapshotArgs),
-    /// List, drain, replace and remove the machines of a cluster.
+    /// List, drain, replace and remove nodes.
     Node(admin::node::NodeArgs),
     /// List, drain, replace and move disks.
     Disk(admin::disk::DiskArgs),
-    /// Bring a store back whose metadata is lost, damaged, or older than it was.
+    /// Recover from lost, corrupt or rolled-back metadata.
     Recover(recover::RecoverArgs),
-    /// Let more machines join a cluster, or replace its key.
-    #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
-    /// Manage access keys, users, repair and internals.
+    /// Add nodes with a join token, or rotate the cluster key.
+    Cluster(cluster::ClusterArgs),
+    /// Alerts, scrubs, backups, upgrades and internals.
     Admin(admin::AdminArgs),
-    /// Declare buckets, users, access keys and policies in one file, and make a server match it.
+    /// Apply a file that declares buckets, users, access keys and policies.
     Provision(provision::ProvisionArgs),
-    /// Look for what makes a server slow, unreachable or unsafe, and say what to do.
+    /// Diagnose performance, network and configuration problems.
     Doctor(doctor::DoctorArgs),
-    /// Show the cluster live in a terminal.
+    /// Show live requests, bottlenecks and disks.
     Top(top::TopArgs),
-    /// Manage Ozone's namespace: volumes, their buckets, and links.
-    Sh(sh::ShArgs),
-    /// Measure an S3 endpoint.
+    /// Manage volumes, which group buckets under one owner and quota.
+    Volume(volume::VolumeArgs),
+    #[command(flatten)]
+    Iam(iam::IamCommand),
+    /// Benchmark an S3 endpoint.
     Bench(Box<bench::BenchArgs>),
-    /// Print a script that completes commands in a shell.
+    /// Print a shell completion script.
     Completions(manual::CompletionsArgs),
-    /// Print a page for man.
+    /// Print a man page.
     Man(manual::ManArgs),
-    /// Print the version of this program.
+    /// Print the version.
     Version,
 }
 
@@ -140,12 +145,12 @@ pub fn main() -> ExitCode {
         Command::Server(args) => server::run(*args),
         Command::Login(args) => run_async(login::login(args)),
         Command::Logout(args) => login::logout(&args),
-        Command::Status(args) => run_async(admin::run_status(args)),
+        Command::Status(args) => run_async(admin::status::run(args)),
         Command::Ready(args) => ready::run(&args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Mb(args) => run_async(s3::mb(args)),
         Command::Ls(args) => run_async(s3::ls(args)),
-        Command::Stat(args) => run_async(s3::stat(args)),
+        Command::Stat(args) => run_async(stat::run(args)),
         Command::Du(args) => run_async(s3::du(args)),
         Command::Cp(args) => run_async(s3::cp(args)),
         Command::Mv(args) => run_async(s3::mv(args)),
@@ -163,12 +168,13 @@ pub fn main() -> ExitCode {
         Command::Node(args) => run_async(admin::node::run(args)),
         Command::Disk(args) => run_async(admin::disk::run(args)),
         Command::Recover(args) => run_async(recover::run(args)),
-        Command::Cluster(command) => run_async(cluster::run(command)),
+        Command::Cluster(args) => run_async(cluster::run(args)),
         Command::Admin(args) => run_async(admin::run(args)),
         Command::Provision(args) => run_async(provision::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),
         Command::Top(args) => run_async(top::run(args)),
-        Command::Sh(args) => run_async(sh::run(args)),
+        Command::Volume(args) => run_async(volume::run(args)),
+        Command::Iam(command) => run_async(iam::run(command)),
         Command::Bench(args) => run_async(bench::run(*args)),
         Command::Completions(args) => manual::completions(&args, Arguments::command()),
         Command::Man(args) => manual::man(&args, help::arranged(Arguments::command())),
@@ -182,6 +188,7 @@ pub fn main() -> ExitCode {
 
 /// Parses the arguments. Only if they run no command is the help arranged, because that takes time.
 fn parse(words: Vec<OsString>) -> Result<Arguments, clap::Error> {
+    let words = connection::move_leading_options(words);
     Arguments::try_parse_from(&words).map_err(|error| {
         help::arranged(Arguments::command()).try_get_matches_from(&words).err().unwrap_or(error)
     })

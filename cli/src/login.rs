@@ -25,6 +25,7 @@ use crate::connection::profile::Profile;
 use crate::connection::variables::variable;
 use crate::connection::{Server, has_one_candidate};
 use crate::output::{not_found, print_result, usage};
+use crate::show::table;
 
 /// Maximum length of a line that is read from standard input, in bytes.
 const LINE_BYTES_MAX: u64 = 4096;
@@ -35,26 +36,37 @@ const GUESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Arguments of `ferrozone login`.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// URL of the server's S3.
-    url: Endpoint,
+    /// The server's S3 endpoint, such as `https://s3.example.com`.
+    #[arg(required_unless_present_any = ["list", "default", "no_default"])]
+    url: Option<Endpoint>,
+    /// List the saved profiles.
+    #[arg(long, conflicts_with_all = ["url", "name", "default", "no_default"])]
+    list: bool,
+    /// Use this profile when nothing else specifies a server. Without a URL, --name selects a saved
+    /// profile.
+    #[arg(long)]
+    default: bool,
+    /// Remove the default, and keep all profiles.
+    #[arg(long, conflicts_with_all = ["url", "name", "default"])]
+    no_default: bool,
     /// Name of the profile [default: the server's host].
     #[arg(long)]
     name: Option<String>,
-    /// URL of a node's admin port, which `status` and `admin` need [default: the port after that of
-    /// S3, if it answers].
+    /// The URL of a node's admin port, for administrative commands [default: the S3 port plus one,
+    /// if it responds].
     #[arg(long, value_name = "URL")]
     admin: Option<Endpoint>,
-    /// The fingerprint of a cluster's certificate, as its nodes print it at their start.
+    /// The fingerprint of a cluster's CA, as `ferrozone cluster token` and `status --json` print it.
     #[arg(long, value_name = "SHA256")]
     fingerprint: Option<Fingerprint>,
-    /// The access key. Its secret is asked for, or read from standard input [default: both are
-    /// asked for. Scripts can set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY].
+    /// The access key id. The secret is prompted for, or read from standard input [default: prompt
+    /// for both. Scripts can set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY].
     #[arg(long, value_name = "ID")]
     access_key: Option<String>,
-    /// The server's region, if it accepts no other.
+    /// The region, if the server requires a specific one.
     #[arg(long, env = "AWS_REGION")]
     region: Option<String>,
-    /// Authorities that signed the server's certificate [default: the machine's].
+    /// CA certificates for verifying the server [default: the system trust store].
     #[arg(long, value_name = "PEM", env = "AWS_CA_BUNDLE")]
     ca: Option<PathBuf>,
     /// Print the result or the error as JSON.
@@ -72,17 +84,59 @@ pub(crate) struct LogoutArgs {
     json: bool,
 }
 
-/// Tries an access key at a server, and saves both as a profile.
-pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn login(mut args: LoginArgs) -> anyhow::Result<ExitCode> {
+    match args.url.take() {
+        Some(url) => save(&url, args).await?,
+        None if args.list => list(args.json)?,
+        None if args.no_default => {
+            Profile::set_default(None)?;
+            print_result(args.json, &json!({ "default": null }), "There is no default profile.\n")?;
+        }
+        None => {
+            let name = args.name.ok_or_else(|| usage("--default requires a URL or --name NAME"))?;
+            Profile::saved(&name)?.ok_or_else(|| no_such_profile(&name))?;
+            Profile::set_default(Some(&name))?;
+            let text = format!("The default profile is {name}.\n");
+            print_result(args.json, &json!({ "default": name }), &text)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn no_such_profile(name: &str) -> anyhow::Error {
+    not_found(format!("there is no profile {name}. To list them, run: ferrozone login --list"))
+}
+
+/// Prints the saved profiles without their secrets.
+fn list(is_json: bool) -> anyhow::Result<()> {
+    let default = Profile::default_name();
+    let (mut entries, mut rows) = (Vec::new(), Vec::new());
+    for name in Profile::saved_names() {
+        let Some(Profile { endpoint, admin, access_key, .. }) = Profile::saved(&name)? else {
+            continue;
+        };
+        let is_default = default.as_ref() == Some(&name);
+        entries.push(json!({
+            "name": name, "endpoint": endpoint, "admin": admin, "access_key": access_key,
+            "is_default": is_default,
+        }));
+        let mark = if is_default { "yes" } else { "" }.to_owned();
+        rows.push(vec![name, endpoint.unwrap_or_default(), access_key, mark]);
+    }
+    print_result(is_json, &entries, &table(&["profile", "endpoint", "access key", "default"], rows))
+}
+
+/// Verifies an access key with a server, and saves both as a profile.
+async fn save(endpoint: &Endpoint, args: LoginArgs) -> anyhow::Result<()> {
     // Scripts that name the profile must not reach another server by accident.
-    let (name, url) = (args.name.as_deref().unwrap_or(args.url.host()), args.url.to_string());
+    let (name, url) = (args.name.as_deref().unwrap_or(endpoint.host()), endpoint.to_string());
     Profile::file(name)?;
     let former = Profile::saved(name)?;
     if let Some(other) =
         former.as_ref().and_then(|it| it.endpoint.as_ref()).filter(|it| **it != url)
     {
         return Err(Refusal::conflict(format!(
-            "the profile {name} is for {other}: give another --name, or run `ferrozone logout \
+            "the profile {name} is for {other}: choose another --name, or run `ferrozone logout \
              {name}`"
         ))
         .into());
@@ -101,24 +155,33 @@ pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
         access_key,
         secret_key: Secret(secret_key),
         session_token: session_token.map(Secret),
+        nodes: Vec::new(),
     };
-    let next_port = next_port(&args.url, profile.fingerprint.is_some());
+    let next_port = next_port(endpoint, profile.fingerprint.is_some());
     if profile.fingerprint.is_some()
         && !profile.admin.get_or_insert(next_port.clone()).starts_with("https:")
     {
         return Err(usage("--fingerprint needs an --admin URL with https"));
     }
-    verify(&Server::of_profile(profile.clone())).await.context("nothing was saved")?;
+    profile = verify(profile).await.context("nothing was saved")?;
     if profile.admin.is_none() {
         let guess = Profile { admin: Some(next_port), ..profile.clone() };
-        if let Ok(Ok(())) = timeout(GUESS_TIMEOUT, verify(&Server::of_profile(guess.clone()))).await
-        {
+        if let Ok(Ok(guess)) = timeout(GUESS_TIMEOUT, verify(guess)).await {
             profile = guess;
         }
     }
     let file = profile.save(name)?;
 
-    let flag = if has_one_candidate() { String::new() } else { format!(" --profile {name}") };
+    if args.default {
+        Profile::set_default(Some(name))?;
+    }
+
+    let is_default = Profile::default_name().as_deref() == Some(name);
+    let flag = if is_default || has_one_candidate() {
+        String::new()
+    } else {
+        format!(" --profile {name}")
+    };
     let mut text = format!(
         "Saved the profile {name} with the access key {} in {}.\nTry: ferrozone ls{flag}\n",
         profile.access_key,
@@ -128,8 +191,7 @@ pub(crate) async fn login(args: LoginArgs) -> anyhow::Result<ExitCode> {
         text += "For `status` and `admin`, log in again with --admin URL or --fingerprint.\n";
     }
     let result = json!({"name": name, "endpoint": url, "admin": profile.admin});
-    print_result(args.json, &result, &text)?;
-    Ok(ExitCode::SUCCESS)
+    print_result(args.json, &result, &text)
 }
 
 /// Returns where the admin port is unless the operator has moved it.
@@ -175,20 +237,23 @@ fn ask(what: &str, is_secret: bool) -> anyhow::Result<String> {
     }
 }
 
-/// Fails unless each port knows the access key. It need not be allowed anything.
-async fn verify(server: &Server) -> anyhow::Result<()> {
+/// Fails unless each port knows the access key. It need not have any permissions. Returns the
+/// profile with the cluster's nodes, if the key may read the status.
+async fn verify(mut profile: Profile) -> anyhow::Result<Profile> {
+    let server = Server::of_profile(profile.clone());
     if let Err(error) = server.s3_client()?.list_buckets().await
         && error.s3().is_none_or(|response| response.code != "AccessDenied")
     {
         return Err(error.into());
     }
-    if server.known_admin_url().is_some()
-        && let Err(refusal) = server.admin_client()?.call(GetStatus {}).await
-        && refusal.code != "forbidden"
-    {
-        return Err(refusal).context("try the admin port");
+    if server.known_admin_url().is_some() {
+        match server.admin_client()?.call(GetStatus {}).await {
+            Ok(status) => _ = profile.remember_nodes(&status.nodes),
+            Err(refusal) if refusal.code == "forbidden" => {}
+            Err(refusal) => return Err(refusal).context("connect to the admin port"),
+        }
     }
-    Ok(())
+    Ok(profile)
 }
 
 /// Deletes a saved profile.
@@ -196,9 +261,12 @@ pub(crate) fn logout(LogoutArgs { name, json }: &LogoutArgs) -> anyhow::Result<E
     let file = Profile::file(name)?;
     match std::fs::remove_file(&file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(not_found(format!("`ferrozone login` has saved no profile {name}")));
+            return Err(no_such_profile(name));
         }
         outcome => outcome.with_context(|| format!("remove {}", file.display()))?,
+    }
+    if Profile::default_name().as_ref() == Some(name) {
+        Profile::set_default(None)?;
     }
 
     let text = format!("Deleted the profile {name}. Its access key still works at the server.\n");

@@ -27,7 +27,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = COMPLETIONS_EXAMPLES)]
 pub(crate) struct CompletionsArgs {
-    /// The shell to print them for.
+    /// The shell.
     shell: Shell,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct CompletionsArgs {
 pub(crate) struct ManArgs {
     /// Command to describe [default: the whole program].
     command: Vec<String>,
-    /// Write the pages of the command and of all commands below it into this folder.
+    /// Write the pages of the command and all its subcommands to this directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

@@ -12,7 +12,7 @@ use node::config::Config;
 
 /// The flags of `minio server`.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Flags of MinIO, with --compat minio")]
+#[command(next_help_heading = "MinIO options (with --compat minio)")]
 pub(crate) struct MinioFlags {
     /// Address where S3 is served [default: :9000].
     #[arg(long, value_name = "[HOST]:PORT")]
@@ -82,14 +82,14 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
         let value = std::env::var(name).unwrap_or_default().to_lowercase();
         let advice = match (name.as_str(), value.as_str()) {
             ("MINIO_VOLUMES", _) if !config.is_temporary => {
-                "It names other directories than the command line"
+                "It specifies different directories from the command line"
             }
             ("MINIO_CONFIG_ENV_FILE", _) => "Put the variables of that file into the environment",
             ("MINIO_KMS_AUTO_ENCRYPTION", "on" | "true" | "1") => {
-                "Objects would be stored without encryption. Turn it on as docs/encryption.md says"
+                "Objects would be stored without encryption. To enable it, see docs/encryption.md"
             }
             ("MINIO_API_ROOT_ACCESS", "off" | "false" | "0") => {
-                "The root user cannot be disabled. Give it a password that nobody uses"
+                "The root user cannot be disabled. Set a random password for it instead"
             }
             _ => continue,
         };
@@ -99,7 +99,7 @@ pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> 
     // In a container, the default directory would be lost with the container.
     let has_directory = has_directory || config.is_temporary;
     if !has_directory && config.all_disks().eq(Config::default().all_disks()) {
-        bail!("name the directory for the data, as in `minio server /data`");
+        bail!("specify the data directory, as in `minio server /data`");
     }
     Ok(())
 }

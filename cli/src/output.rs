@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 /// The exit codes, for the end of the help.
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-    0  done
-    1  failed, or done only in part
-    2  wrong arguments
-    3  refused: the state does not allow it, or data would be lost
-    4  the server has no such thing
+    0  success
+    1  failure or partial success
+    2  invalid arguments
+    3  conflict: not possible in the current state, or data would be lost
+    4  not found
     5  access denied
-    6  no answer: try again
-    7  the outcome is not known: look before you try again
+    6  unavailable: try again
+    7  outcome unknown: check before you try again
    10  a check found warnings or differences
    11  a check found something critical
    78  a configuration or data directory cannot be used
@@ -145,6 +145,13 @@ pub(crate) fn warn(message: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
+/// Prints a remark on standard error, unless the output is JSON.
+pub(crate) fn note(message: &str) {
+    if !wants_json() {
+        let _ = writeln!(std::io::stderr(), "ferrozone: {}", crate::show::printable(message));
+    }
+}
+
 /// Asks a question, and returns whether the answer is yes. Without a terminal it is no.
 pub(crate) fn is_agreed(question: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
@@ -165,8 +172,7 @@ fn advice(error: &anyhow::Error) -> Option<String> {
         && matches!(response.code.as_str(), "AccessDenied" | "")
         && !id.is_empty()
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    is_explained
-        .then(|| format!("\n  An operator can see why: ferrozone admin access explain {id}"))
+    is_explained.then(|| format!("\n  An operator can see why: ferrozone access explain {id}"))
 }
 
 /// Ends the program because its arguments cannot be parsed, or because they ask for help.

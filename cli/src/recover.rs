@@ -20,16 +20,17 @@ use platform::disk::block_file;
 use wire::ids::OmGroupId;
 use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
 
-use crate::admin::CliContext;
 use crate::admin::reconcile;
+use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
 use crate::output::is_agreed;
+use crate::owner::{Owner, switch_to_owner};
 
 /// Arguments of `ferrozone recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "Without --yes it reports what it found and asks. See docs/recovery.md.")]
 pub(crate) struct RecoverArgs {
-    /// The directories, as `ferrozone server` takes them [default: ./ferrozone-data].
+    /// The directories, as given to `ferrozone server` [default: ./ferrozone-data].
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     /// The node's configuration, if it has one.
@@ -38,8 +39,8 @@ pub(crate) struct RecoverArgs {
     /// Also use this backup, or the metadata in this directory. May be repeated.
     #[arg(long, value_name = "FILE")]
     from: Vec<PathBuf>,
-    /// Go back to this backup, or to the metadata on this disk, even if there is newer metadata. May
-    /// be repeated.
+    /// Roll back to this backup, or to the metadata on this disk, even if newer metadata exists.
+    /// Can be repeated.
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
     only: Vec<PathBuf>,
     /// The OM group to recover [default: that of the backup or of this node, or the one without a
@@ -48,18 +49,18 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(OmGroupId::COUNT_MAX)))]
     om_group: Option<u8>,
-    /// Report, and change nothing.
+    /// Show the plan without changing anything.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Declare that an absent disk or node will never run with its old metadata again. May be
     /// repeated.
     #[arg(long, value_name = "NAME")]
     lost: Vec<String>,
-    /// Do not ask. On a single server this also declares the absent disks lost, unless later changes
-    /// are proven.
+    /// Skip the confirmation. On a single server this also declares absent disks lost, unless there
+    /// is evidence of later changes.
     #[arg(long)]
     yes: bool,
-    /// Admit clients, which a recovered store refuses at first.
+    /// Allow client requests, which a recovered store rejects at first.
     #[arg(long)]
     open: bool,
     /// Confirm that the recovered metadata is the one to keep. The data of lost writes is then
@@ -73,6 +74,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let config =
         Config::load_with_directories(args.config.as_deref(), std::env::vars(), &args.directories)
             .context(SetupError)?;
+    switch_to_owner(config.all_disks(), Owner::of_directories)?;
     if args.confirm {
         return confirm(&running_store(&args, &config)?, args.om_group.map(OmGroupId)).await;
     }
@@ -105,7 +107,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             "There is nothing to recover, and nothing was changed. Start the server:\n  {start}"
         );
         if !args.from.is_empty() {
-            println!("To go back to a backup on purpose, name it with --only.");
+            println!("To roll back to a backup, specify it with --only.");
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -118,8 +120,8 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         if !recovery.undeclared().is_empty() {
-            let message =
-                "nothing was changed. If what is absent will never run again, declare it lost";
+            let message = "nothing was changed. If the missing nodes or disks will never return, \
+                declare them lost";
             return Err(Refusal::conflict(format!("{message}:\n  {command}")).into());
         }
         if !args.yes && !is_agreed("Type yes to recover: ")? {
@@ -133,7 +135,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             print!("{}", recovery.run(args.open, false).await?);
             return Ok(ExitCode::SUCCESS);
         }
-        println!("Fetching the backup, and looking again.\n");
+        println!("Fetching the backup, and checking again.\n");
         recovery = recovery.fetch().await?;
     }
 }
@@ -174,8 +176,8 @@ async fn open(context: &CliContext, om_group: Option<OmGroupId>) -> anyhow::Resu
     let what = om_group.map_or("The store".to_owned(), |id| format!("OM group {id}"));
     match context.api.call(OpenStore { om_group }).await?.was_awaited {
         true => println!(
-            "{what} is open. If no newer metadata will turn up, repeat this command with --confirm \
-             in place of --open."
+            "{what} is open. If no newer metadata can be found, repeat this command with \
+             --confirm in place of --open."
         ),
         false => println!("{what} was open already."),
     }

@@ -33,6 +33,6 @@ fn execute_again() {
         let mut arguments = std::env::args_os();
         let name = arguments.next().unwrap_or_default();
         let error = Command::new(&path).arg0(name).args(arguments).exec();
-        tracing::warn!(%error, path = %path.display(), "could not execute the program again");
+        tracing::warn!(%error, path = %path.display(), "could not re-execute the binary");
     }
 }

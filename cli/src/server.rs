@@ -30,6 +30,7 @@ use wire::names::BucketName;
 use crate::connection::has_one_candidate;
 use crate::connection::registry::Registration;
 use crate::minio::MinioFlags;
+use crate::owner::{Owner, switch_to_owner};
 use crate::show::quoted;
 use crate::temporary::{self, TemporaryStore};
 use crate::{provision, ready, restart};
@@ -43,33 +44,32 @@ static IS_LOG_QUIET: AtomicBool = AtomicBool::new(false);
 /// Arguments of `ferrozone server`.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
-    /// The data directory, or one directory on each of two or more disks, such as /d{1...4}. With
-    /// several, any one disk may fail, and with five or more any two
-    /// [default: ./ferrozone-data].
+    /// The data directory, or one directory per disk, such as /d{1...4}. Two or more disks tolerate
+    /// 1 disk failure without data loss, and five or more tolerate 2 [default: ./ferrozone-data].
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
-    /// The data directory, as other commands take it.
+    /// The data directory, as an alternative to DIR.
     #[arg(long, value_name = "DIR", conflicts_with = "directories")]
     data_dir: Option<PathBuf>,
-    /// Allow a new store in several empty directories that lie on one device. Otherwise they are
-    /// taken for the mount points of disks that are not mounted.
+    /// Allow several directories on one device. By default they are assumed to be mount points
+    /// whose disks are not mounted.
     #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = FalseyValueParser::new())]
     one_device: bool,
-    /// TOML file of documented keys (docs/configuration.md).
+    /// Configuration file (docs/configuration.md).
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Address where S3 is served; port 0 picks a free port [default: 127.0.0.1:9000].
+    /// Listen address for S3. Port 0 picks a free port [default: 127.0.0.1:9000].
     #[arg(long, value_name = "HOST:PORT")]
     s3_addr: Option<SocketAddr>,
-    /// Address where health, metrics and the admin API are served [default: 127.0.0.1:9001].
+    /// Listen address for health checks, metrics and the admin API [default: 127.0.0.1:9001].
     #[arg(long, value_name = "HOST:PORT")]
     admin_addr: Option<SocketAddr>,
-    /// Address where the web console is served [default: 127.0.0.1:9003, or a free port if that one
-    /// is taken].
+    /// Listen address for the web console [default: 127.0.0.1:9003, or a free port if it is in
+    /// use].
     #[arg(long, value_name = "HOST:PORT")]
     console_addr: Option<SocketAddr>,
-    /// The name or address by which other machines reach this one. Without --join, the store
-    /// becomes the first node of a cluster, for good. All ports then listen on the network
+    /// The host name or address at which other nodes reach this one. Without --join, the store
+    /// permanently becomes the first node of a cluster. All ports then listen on the network
     /// (docs/cluster.md).
     #[arg(long, value_name = "HOST[:PORT]", env = "FERROZONE_ADVERTISE")]
     #[arg(value_parser = parse_address)]
@@ -78,15 +78,16 @@ pub(crate) struct ServerArgs {
     /// it.
     #[arg(long, value_name = "TOKEN", env = "FERROZONE_JOIN", hide_env_values = true)]
     join: Option<String>,
-    /// A file with the token, so that other users of this machine cannot see it.
+    /// Read the token from a file, which hides it from other users of this machine.
     #[arg(long, value_name = "FILE", env = "FERROZONE_JOIN_FILE", conflicts_with = "join")]
     join_file: Option<PathBuf>,
-    /// Nodes that start together, and share a secret in place of a token. The first founds the
-    /// cluster if all others are empty. After a move to new addresses, the address of any other node.
+    /// Nodes that start together and share a secret instead of a token. The first creates the
+    /// cluster if all others are empty. After an address change, the new address of any other node.
     #[arg(long, value_name = "HOSTS", env = "FERROZONE_PEERS", value_delimiter = ',')]
     #[arg(value_parser = parse_address)]
     peers: Vec<HostPort>,
-    /// Found a new cluster on empty disks, even if this machine seems to belong to an existing one.
+    /// Create a new cluster on empty disks, even if this machine appears to belong to an existing
+    /// one.
     #[arg(long, env = "FERROZONE_NEW_CLUSTER")]
     new_cluster: bool,
     /// Buckets to create, owned by the root user.
@@ -96,29 +97,35 @@ pub(crate) struct ServerArgs {
     /// Nothing is deleted (docs/provisioning.md).
     #[arg(long, value_name = "FILE", env = "FERROZONE_PROVISION")]
     provision: Option<PathBuf>,
-    /// Stand in for another server: take its flags, variables and defaults (docs/docker.md).
+    /// Act as a drop-in replacement for another server, with its flags, variables and defaults
+    /// (docs/docker.md).
     #[arg(long, value_name = "SERVER", value_parser = ["minio"], overrides_with = "compat")]
     compat: Option<String>,
     /// Unix socket on which the server answers `ferrozone ready`.
     #[arg(long, value_name = "FILE", env = ready::SOCKET_VARIABLE)]
     ready_socket: Option<PathBuf>,
-    #[command(flatten)]
-    minio: MinioFlags,
-    /// Run a store for tests: on free ports, in a fresh directory that is removed at the end.
-    /// Prints one line of JSON with the endpoint and the keys when it is ready (docs/testing.md).
+    /// Run a temporary store for tests, on free ports and in a directory that is deleted on exit.
+    /// When it is ready, it prints the endpoint and credentials as one line of JSON
+    /// (docs/testing.md).
     #[arg(long, conflicts_with_all = ["directories", "data_dir", "config"])]
     #[arg(conflicts_with_all = ["advertise", "join", "join_file"])]
     temporary: bool,
-    /// Stop when standard input is closed, so that the server never outlives the test that holds
-    /// the pipe.
+    /// Stop when standard input is closed, so that the server never outlives its parent process.
     #[arg(long)]
     stop_with_stdin: bool,
+    // It comes last, because its heading applies to all later options.
+    #[command(flatten)]
+    minio: MinioFlags,
 }
 
 /// Runs the server until a signal stops it.
 pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let store = args.temporary.then(TemporaryStore::create).transpose().context(SetupError)?;
     let config = configure(&args, store.as_ref()).context(SetupError)?;
+    // Root's own server, as in a container, may need root's secrets and ports.
+    if std::env::var_os("SUDO_USER").is_some() {
+        switch_to_owner(config.all_disks(), Owner::of_store).context(SetupError)?;
+    }
     start_logging(&config)?;
     let place = if config.is_minio() { "here" } else { "outside the drop-in mode" };
     for name in args.minio.ignored().map(str::to_owned).chain(config.ignored_variables.clone()) {
@@ -163,7 +170,7 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
         None => Config::load_with_directories(args.config.as_deref(), environment, &directories)?,
     };
     if args.minio.is_any_given() && !config.is_minio() {
-        bail!("flags of MinIO, such as --address and --console-address, need --compat minio");
+        bail!("MinIO options, such as --address and --console-address, need --compat minio");
     }
     if config.is_minio() {
         crate::minio::check(&config, !directories.is_empty())?;
@@ -210,7 +217,7 @@ fn start_logging(config: &Config) -> anyhow::Result<()> {
 /// Raises the limit of open files. This must come before anything takes a share of it.
 fn raise_open_files() {
     let (before, now) = open_files::raise_limit();
-    tracing::info!(before, now, "set the limit of open files");
+    tracing::info!(before, now, "raised the open file limit");
 }
 
 async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
@@ -283,11 +290,11 @@ async fn serve(mut config: Config, args: &ServerArgs) -> anyhow::Result<()> {
     }
 
     restart::forbid();
-    tracing::info!("stopping: finishing open requests; a second signal ends at once");
+    tracing::info!("stopping: finishing open requests; send a second signal to exit immediately");
     systemd::notify(systemd::STOPPING);
     tokio::select! {
         outcome = node.shutdown() => outcome?,
-        () = stop.wait() => bail!("a second signal: stopped without finishing"),
+        () = stop.wait() => bail!("received a second signal: stopped without finishing open requests"),
     }
     tracing::info!("stopped");
     eviction.map_or(Ok(()), Err)
@@ -309,8 +316,8 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
     let file = file.display();
     let keys = match origin {
         CredentialsOrigin::Generated => format!(
-            "Access key {}   Secret {}\n  (generated; shown once; kept readable by you alone in \
-             {file})",
+            "Access key {}   Secret {}\n  (generated; shown once; stored in {file}, which only \
+             you can read)",
             root.access_key, root.secret_key
         ),
         CredentialsOrigin::Kept => format!("Access key {}   Secret: in {file}", root.access_key),
@@ -320,16 +327,15 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
     };
 
     let admin = &endpoints.admin;
-    let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
-    let roles = if config.advertise.is_some() {
-        format!("{} of cluster node {}", roles.join(", "), config.node.name)
+    let kind = if config.advertise.is_some() {
+        format!("cluster node {}", config.node.name)
     } else if config.data_disk_count() > 1 {
-        format!("all roles on {} disks", config.data_disk_count())
+        format!("single server with {} disks", config.data_disk_count())
     } else {
-        "all roles in one process".to_owned()
+        "single server".to_owned()
     };
 
-    let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
+    let mut text = format!("ferrozone {}  {kind}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
     if !config.has_one_directory() && config.advertise.is_none() {
         text += &format!("  Disks    {}\n", node.summary().await?);
     }
@@ -339,14 +345,14 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
             "  Closed   after a recovery. Admit clients: ferrozone recover {arguments} --open\n"
         );
     }
-    let s3 = public_url(config, &endpoints.s3, false);
-    if let Some(console) = endpoints.console.as_ref().map(|url| public_url(config, url, true)) {
+    let s3 = config.public_url(&endpoints.s3, false);
+    if let Some(console) = endpoints.console.as_ref().map(|url| config.public_url(url, true)) {
         text +=
             &format!("  Console  {console}   sign in with the keys below   Help {console}/docs\n");
     }
-    let any = if config.s3.strict_region { "no" } else { "yes" };
+    let any = if config.s3.strict_region { "" } else { " (or any other)" };
     if config.has_role(Role::Gateway) {
-        text += &format!("  S3       {}   region {} (any accepted: {any})\n", s3, endpoints.region);
+        text += &format!("  S3       {}   region {}{any}\n", s3, endpoints.region);
     }
     text += &format!("  Health   {admin}/healthz/ready   Metrics {admin}/metrics\n");
     if config.has_role(Role::Gateway) {
@@ -366,7 +372,7 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
             text += &format!(
                 "  Add machines: ferrozone cluster token{here}\n  From elsewhere: ferrozone login \
                  {s3} --admin {}{}\n",
-                public_url(config, admin, true),
+                config.public_url(admin, true),
                 pin.unwrap_or_default()
             );
         }
@@ -382,19 +388,9 @@ async fn announce(node: &Node, is_registered: bool) -> anyhow::Result<()> {
     // The server goes on even if standard output is closed.
     let mut out = std::io::stdout().lock();
     if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err() {
-        tracing::debug!("nobody reads standard output");
+        tracing::debug!("standard output is closed");
     }
     Ok(())
-}
-
-/// Returns the URL by which other machines reach a port of a node that has joined a cluster.
-fn public_url(config: &Config, local: &str, has_tls: bool) -> String {
-    let Some((host, _)) = config.advertise.as_ref().and_then(|it| it.as_str().rsplit_once(':'))
-    else {
-        return local.to_owned();
-    };
-    let url = if has_tls { local.replace("http://", "https://") } else { local.to_owned() };
-    url.replace("://0.0.0.0:", &format!("://{host}:")).replace("://[::]:", &format!("://{host}:"))
 }
 
 /// The signals that stop the server: SIGTERM and SIGINT.

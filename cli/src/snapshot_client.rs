@@ -227,7 +227,7 @@ pub(crate) async fn buckets_without_links(
         let is_link = SnapshotClient { s3, bucket: &entry.name }.link_source().await.is_some();
         if is_link && !is_json {
             let name = printable(&entry.name);
-            eprintln!("ferrozone: s3://{name} is left out, because it is a link to a snapshot");
+            eprintln!("ferrozone: skipped s3://{name}, because it is a link to a snapshot");
         }
         (!is_link).then_some(entry)
     });

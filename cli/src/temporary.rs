@@ -37,7 +37,7 @@ impl TemporaryStore {
     pub(crate) fn create() -> anyhow::Result<Self> {
         let private = std::fs::Permissions::from_mode(0o700);
         let made = tempfile::Builder::new().prefix("ferrozone-").permissions(private).tempdir();
-        let dir = made.context("make a temporary directory; TMPDIR says where")?.keep();
+        let dir = made.context("create a temporary directory in TMPDIR")?.keep();
         Ok(Self { dir })
     }
 

@@ -42,7 +42,7 @@ Ctrl-C ends it.";
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct TopArgs {
-    /// Seconds between two looks.
+    /// Refresh interval in seconds.
     #[arg(
         long,
         value_name = "SECONDS",
@@ -50,10 +50,10 @@ pub(crate) struct TopArgs {
         value_parser = clap::value_parser!(u64).range(1..=3600)
     )]
     every: u64,
-    /// What access keys, buckets and addresses are ranked by.
+    /// Sort order of access keys, buckets and addresses.
     #[arg(long, value_enum, default_value = "requests")]
     by: Ranking,
-    /// How many of each are shown.
+    /// Number of rows for each.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=20))]
     rows: u8,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
         loop {
             let text = match fetch_overview(&api, &args).await {
                 Ok(text) => text,
-                Err(error) => format!("No answer: {error:#}\n"),
+                Err(error) => format!("No response: {error:#}\n"),
             };
             draw(&format!("{}   Ctrl-C ends\n\n{text}", time(clock::now_ms())))?;
             tokio::time::sleep(Duration::from_secs(args.every)).await;
@@ -123,7 +123,7 @@ async fn fetch_overview(api: &Client, args: &TopArgs) -> anyhow::Result<String> 
 /// Calls an endpoint that needs the leaders, without waiting long for them.
 pub(crate) async fn look<E: Endpoint>(api: &Client, request: E) -> Result<E::Response, String> {
     let response = tokio::time::timeout(LOOK_TIMEOUT, api.call(request)).await;
-    response.map_err(|_| "no answer in time")?.map_err(|refusal| refusal.message)
+    response.map_err(|_| "timed out")?.map_err(|refusal| refusal.message)
 }
 
 /// Returns each bottleneck with its remedy, or why none is named.
@@ -140,8 +140,10 @@ pub(crate) fn bottleneck_lines(
     lines.extend(silent.into_iter().map(unknown));
     if lines.is_empty() {
         let why = match is_quiet {
-            true => "hardly any request is open now",
-            false => "no CPU, disk or link is saturated, so clients could send more at once",
+            true => "almost no requests are in progress",
+            false => {
+                "no CPU, disk or link is saturated, so clients could send more concurrent requests"
+            }
         };
         lines.push((format!("none: {why}"), None));
     }
@@ -196,7 +198,7 @@ fn requests(activity: &Activity) -> String {
             )
         });
         format!(
-            "{:.1}/s, {} errors of clients, {} of the server; {}/s in, {}/s out{}",
+            "{:.1}/s, errors: {} client, {} server; {}/s in, {}/s out{}",
             per_second(period.requests, ms),
             period.client_errors,
             period.server_errors,
@@ -246,9 +248,8 @@ mod tests {
         let text = requests(&serde_json::from_str(&text).unwrap());
         assert_eq!(
             text,
-            "\nrequests now  5.0/s, 1 errors of clients, 0 of the server; 1.0 KiB/s in, 0 B/s \
-             out; half within 0.9 ms, 99% within 12.0 ms\nlast hour     2.5/s, 1 errors of \
-             clients, 0 of the server; 512 B/s in, 0 B/s out; half within 0.9 ms, 99% within \
+            "\nrequests now  5.0/s, errors: 1 client, 0 server; 1.0 KiB/s in, 0 B/s \
+             out; half within 0.9 ms, 99% within 12.0 ms\nlast hour     2.5/s, errors: 1 client, 0 server; 512 B/s in, 0 B/s out; half within 0.9 ms, 99% within \
              12.0 ms\n"
         );
     }

@@ -66,7 +66,7 @@ def changing_a_user(binary, data):
             words = ["user", verb, "user-1", "--bucket", "other"]
             words += ["--allow", "read"] if verb == "grant" else []
             try:
-                run(binary, "admin", "--data-dir", data, *words)
+                run(binary, *words, "--data-dir", data)
             except subprocess.CalledProcessError as error:
                 return failures.append(error)
             if ended.wait(CHANGE_INTERVAL_S) and verb == "revoke":

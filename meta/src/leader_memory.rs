@@ -279,7 +279,7 @@ impl LeaderMemory {
         };
         match tokio::time::timeout(SCM_TIMEOUT, call).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Failure::new(Status::Retry, "scm does not answer")),
+            Err(_) => Err(Failure::new(Status::Retry, "scm is not responding")),
         }
     }
 

@@ -24,6 +24,7 @@ use platform::worker::{self, Workers};
 use platform::{memory, task};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::cluster_key::ClusterKey;
+use wire::domain::NodeUrls;
 
 use crate::cluster::join::{Sponsor, common_settings};
 use crate::config::{Config, Role};
@@ -108,7 +109,7 @@ impl Node {
         let is_alone = identity.is_alone();
         if is_alone && !config.has_role(Role::Om) {
             let why =
-                "node.roles leaves out om or scm, which only a node that joins a cluster may do";
+                "node.roles omits om or scm, which is allowed only for a node that joins a cluster";
             return Err(anyhow!(why).context(SetupError));
         }
 
@@ -166,8 +167,13 @@ impl Node {
         });
 
         let tls = certificates.internal.clone();
+        let urls =
+            (config.advertise.is_some() && config.has_role(Role::Gateway)).then(|| NodeUrls {
+                s3: config.public_url(&endpoints.s3, false),
+                admin: config.public_url(&endpoints.admin, true),
+            });
         let context =
-            RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness };
+            RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness, urls };
         let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
 
         let root =

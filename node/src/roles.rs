@@ -22,7 +22,7 @@ use client::service::{Datanodes, GatewayService, NodeService};
 use platform::task::AbortOnDropHandle;
 use platform::worker::Workers;
 use tokio_util::sync::CancellationToken;
-use wire::domain::NodeHardware;
+use wire::domain::{NodeHardware, NodeUrls};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 
@@ -52,6 +52,7 @@ pub(crate) struct RoleContext<'a> {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) readiness: &'a Readiness,
+    pub(crate) urls: Option<NodeUrls>,
 }
 
 /// The roles that run in this process, and clients of all services.
@@ -80,7 +81,7 @@ impl Roles {
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        let RoleContext { config, keys, tls, workers, readiness } = &context;
+        let RoleContext { config, keys, tls, workers, readiness, urls } = &context;
         let cluster_key = keys.key.clone();
         let nodes = OtherNodes::of(config, &keys.node, &cluster_key, tls.clone());
         let surveys = ask_other_nodes(nodes.as_deref()).await.context(SetupError)?;
@@ -110,8 +111,11 @@ impl Roles {
 
         let (reported, rack) = (supervisor.clone(), config.node.rack.clone());
         let data_disks = Some(config.data_disk_count());
+        let (started_ms, urls) = (Some(wire::clock::now_ms()), urls.clone());
         let hardware = move || NodeHardware {
             data_disks,
+            started_ms,
+            urls: urls.clone(),
             rack: rack.clone(),
             drives: reported.node.disks.drives(),
             disk_set: reported.disk_status(),
@@ -250,7 +254,10 @@ async fn ask_other_nodes(nodes: Option<&OtherNodes>) -> anyhow::Result<NodeSurve
         bail!(why);
     }
     if let Some(other) = surveys.get(own) {
-        bail!("node {} answers at {own}, this node's own address. Correct --advertise", other.node);
+        bail!(
+            "node {} is running at {own}, this node's own address. Correct --advertise",
+            other.node
+        );
     }
     Ok(surveys)
 }

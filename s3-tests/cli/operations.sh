@@ -33,8 +33,8 @@ stop() {
 
 # Waits until there are three voters in each group, and no problem but the test's single device.
 well() {
-  until ferrozone status > ~/status && [ $(grep -c ' 3 voters' ~/status) = 2 ] &&
-    ! grep -E '^(WARNING|CRITICAL)' ~/status | grep -v 'on one device' > /dev/null; do
+  until ferrozone status --verbose > ~/status && [ $(grep -c ' 3 voters' ~/status) = 2 ] &&
+    ! grep -E '^(WARNING|CRITICAL)' ~/status | grep -v 'on the same device' > /dev/null; do
     sleep 0.5
   done
 }

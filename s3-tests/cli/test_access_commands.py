@@ -1,4 +1,4 @@
-"""The commands `ferrozone admin key | user | group | policy | account | bucket`."""
+"""The commands `ferrozone key | user | group | policy | account | bucket`."""
 
 import json
 import re
@@ -89,7 +89,7 @@ def test_a_new_key_says_what_else_its_user_may_do(server, root):
     admin(server, "group", "add", group, user)
 
     key, said = create(server, "key", "create", "--user", user, "--policy", "READONLY")
-    new, earlier = said.split("already may:")
+    new, earlier = said.split("existing permissions")
     assert "policy readonly" in new and "readonly" not in earlier
     assert f"delete s3://{bucket}/*" in earlier and f"group {group}: policy writeonly" in earlier
     assert f"The other keys of {user}" in earlier
@@ -124,13 +124,13 @@ def test_a_refused_key_leaves_nothing_behind(server, words, code):
     name = fresh_name()
     refused(server, code, "key", "create", "--user", name, *words.format(name).split())
     refused(server, 4, "user", "show", name)
-    assert name not in admin(server, "bucket", "list")
+    assert name not in admin(server, "bucket", "list", "--all")
 
 
 def test_a_key_is_imported_disabled_and_deleted(server, root, run, client_environment, tmp_path):
     user, bucket = fresh_name(), root.new_bucket()
     admin(server, "user", "create", user, "--policy", "readonly")
-    command = ["admin", *server.operated_by(), "key", "import", "--user", user]
+    command = ["key", *server.operated_by(), "import", "--user", user]
     ids = [fresh_name() for _ in range(3)]
 
     assert "FERROZONE_SECRET_KEY" in run(*command, ids[0], code=1)
@@ -240,7 +240,7 @@ def test_an_account_that_cannot_be_deleted_keeps_its_users(make_server):
 def test_a_monitoring_job_needs_no_cluster_key(server, tmp_path):
     def as_user(key, *words):
         environment = {"AWS_ACCESS_KEY_ID": key.access_key, "AWS_SECRET_ACCESS_KEY": key.secret_key}
-        command = [servers.binary(), "admin", "--admin", server.admin, *words]
+        command = [servers.binary(), "--admin", server.admin, *operator.command_of(words)]
         return subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True)
 
     def user_with(policy):
@@ -267,3 +267,11 @@ def test_a_monitoring_job_needs_no_cluster_key(server, tmp_path):
     assert as_user(full, "user", "show", name).returncode == 0
     assert as_user(full, "key", "delete", key["access_key"]).returncode == 0
     assert as_user(full, "key", "delete", "no-such=key").returncode == 4
+
+
+@pytest.mark.parametrize("path", ["log", "configuration", "targets"])
+def test_tenants_are_denied_logs_configuration_and_targets(root, alt_root, path):
+    everything = allow(["*", "admin:*"])
+    for tenant in (alt_root, alt_root.new_user(everything), root.new_user(allow("s3:*"))):
+        assert tenant.admin("GET", path).status == 403
+    assert root.admin("GET", path).status == 200

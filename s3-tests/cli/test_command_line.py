@@ -155,7 +155,7 @@ def test_several_sources_are_checked_before_the_first_copy(run, s3, bucket, tmp_
         ((a, tree, top), 2, "--recursive"),
         ((a, "-", top), 2, "needs a name"),
         ((a, f"{b}-absent", top), 1, "No such file"),
-        (("-r", f"{top}/x", f"{top}/t/x/y", f"{top}/t/"), 2, "lies where the copies go"),
+        (("-r", f"{top}/x", f"{top}/t/x/y", f"{top}/t/"), 2, "is inside the target"),
         ((a,), 2, "a source and a target"),
     ]:
         assert message in run(command, *words, code=code)
@@ -195,7 +195,7 @@ def test_a_closed_output_interrupts_no_work(s3, bucket, tmp_path, client_environ
     os.close(reader)
     for words, left in [
         (("cp", "-r", str(tmp_path), f"s3://{bucket}/"), 50),
-        (("rm", "-r", f"s3://{bucket}"), 0),
+        (("rm", "-rf", f"s3://{bucket}"), 0),
     ]:
         done = subprocess.run(
             [servers.binary(), *words],
@@ -253,7 +253,7 @@ def test_rm_deletes_only_the_folder(run, s3, bucket, folder):
     for key in [*BESIDE_PHOTOS, "photos/", "photos/a", "photos/b/c"]:
         s3.put_object(Bucket=bucket, Key=key, Body=b"")
     for _ in range(2):
-        run("rm", "-r", f"s3://{bucket}/{folder}")
+        run("rm", "-r", "--force", f"s3://{bucket}/{folder}")
         assert keys_of(s3, bucket) == BESIDE_PHOTOS
 
 
@@ -307,7 +307,7 @@ def test_content_under_the_name_of_a_folder_is_not_skipped_silently(
     run, s3, bucket, tmp_path, command
 ):
     s3.put_object(Bucket=bucket, Key="odd/", Body=b"content")
-    assert "cannot become a file" in run(
+    assert "cannot be saved as a file" in run(
         *command.split(), f"s3://{bucket}", str(tmp_path / "back"), code=1
     )
 
@@ -355,12 +355,12 @@ def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
     assert "both the source and the target" in run(
         "mv", f"s3://{bucket}/p/k", f"s3://{bucket}/p/", code=2
     )
-    assert "lies within" in run("mv", "-r", f"s3://{bucket}/p", f"s3://{bucket}/p/q", code=2)
+    assert "is inside" in run("mv", "-r", f"s3://{bucket}/p", f"s3://{bucket}/p/q", code=2)
     (tmp_path / "k").mkdir()
     assert "there is a folder" in run("mv", "-r", f"s3://{bucket}/p", str(tmp_path), code=1)
     # Two names can lead to the same bucket.
     link = fresh_name()
-    run("sh", "--data-dir", data_dir, "bucket", "link", f"s3://{bucket}", f"s3://{link}")
+    run("--data-dir", data_dir, "bucket", "link", f"s3://{bucket}", f"s3://{link}")
     assert "may be the same object" in run("mv", f"s3://{link}/p/k", f"s3://{bucket}/p/k", code=1)
     assert body_of(s3, bucket, "p/k") == b"x" and keys_of(s3, bucket) == ["p/../k", "p/k"]
 
@@ -452,7 +452,7 @@ def test_deleted_keys_come_back(run, text, s3, versioned):
     assert keys_of(s3, bucket) == ["p/a", "p/b", "pc"]
 
     s3.delete_object(Bucket=bucket, Key="never")
-    assert "cannot come back" in text("undelete", f"s3://{bucket}/never", code=1)
+    assert "cannot be restored" in text("undelete", f"s3://{bucket}/never", code=1)
     assert "has no versions" in text("undelete", f"s3://{bucket}/neve", code=4)
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Suspended"})
     assert "is not enabled" in text("undelete", f"s3://{bucket}/", code=3)
@@ -503,7 +503,7 @@ def test_a_locked_version_keeps_its_bucket(run, s3):
     assert (
         "held version" in error
         and "protected by object lock" in error
-        and "was not removed" in error
+        and "was not deleted" in error
     )
     assert keys_of(s3, bucket) == ["held"]
     s3.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "OFF"})
@@ -561,14 +561,14 @@ def test_a_link_fetches_and_stores(run, s3, bucket):
 def test_no_link_for_what_is_not_there(run, bucket):
     assert "does not exist" in run("share", f"s3://{bucket}/absent", code=4)
     assert "does not exist" in run("share", "--upload", f"s3://{fresh_name()}/new", code=4)
-    assert "names a bucket" in run("share", f"s3://{bucket}", code=2)
+    assert "is a bucket" in run("share", f"s3://{bucket}", code=2)
     assert "1 second to 7 days" in run("share", "--expires", "8d", f"s3://{bucket}/k", code=2)
 
 
 def test_the_cluster_is_watched(run, server, client_environment):
     words = ("top", *server.operated_by())
     once = run(*words).decode()
-    assert "datanodes" in once and "CONTAINERS" in once and "\x1b" not in once
+    assert "Health:" in once and "CONTAINERS" in once and "\x1b" not in once
 
     screen, terminal = pty.openpty()
     with subprocess.Popen(
@@ -590,7 +590,7 @@ def test_the_cluster_is_watched(run, server, client_environment):
 
 def test_what_is_wrong_is_said(run, bucket, tmp_path):
     assert "NoSuchKey" in run("cat", f"s3://{bucket}/absent", code=4)
-    assert "names a bucket" in run("rm", f"s3://{bucket}", code=2)
+    assert "is a bucket" in run("rm", f"s3://{bucket}", code=2)
     assert "neither side" in run("cp", "a", "b", code=2)
     assert "No such file" in run("cp", str(tmp_path / "absent"), f"s3://{bucket}", code=1)
 

@@ -88,11 +88,11 @@ def test_a_new_server_shows_its_banner_first_and_needs_no_flag(machine):
     assert machine("ferrozone cat s3://demo/hello.txt") == "hello\n"
     machine('ferrozone status; eval "$(ferrozone env)"; ferrozone ls; ferrozone status')
 
-    for words in ("env", "share s3://demo/hello.txt", "admin key create --user app"):
+    for words in ("env", "share s3://demo/hello.txt", "key create --user app"):
         assert "http://127.0.0.1:" in machine(f"ferrozone {words}")
 
     # The shell of an app does not get the cluster key.
-    machine('eval "$(ferrozone admin key create --user app)"; ferrozone status', code=2)
+    machine('eval "$(ferrozone key create --user app)"; ferrozone status', code=2)
     terminal.process.terminate()
     terminal.expect("stopped")
 
@@ -113,7 +113,7 @@ def test_a_server_is_found_while_its_configuration_is_edited(machine):
 
 def test_a_node_of_a_cluster_is_found_and_prints_its_advertised_address(machine):
     machine.serve(f"data --advertise 127.0.0.2:{free_ports(1)[0] + 2}")
-    assert "://127.0.0.2:" in machine("ferrozone admin key create --user app")
+    assert "://127.0.0.2:" in machine("ferrozone key create --user app")
     machine("ferrozone ls; ferrozone status --data-dir data")
 
 
@@ -154,6 +154,33 @@ def test_a_login_serves_all_commands(machine, server, bucket):
     assert not file.exists()
 
 
+def test_profiles_are_listed_and_one_is_the_default(machine, server, bucket):
+    machine.serve("local")
+    machine.log_in(Caller(server), "--name far")
+    machine.log_in(Caller(server), "--name other")
+    assert "--default" in machine("ferrozone ls", code=2)
+    machine("ferrozone login --name absent --default", code=4)
+
+    machine("ferrozone login --name far --default")
+    assert bucket in machine("ferrozone ls") and "demo" in machine("ferrozone --data-dir local ls")
+    listed = machine("ferrozone login --list --json")
+    assert [(it["name"], it["is_default"]) for it in json.loads(listed)] == [
+        ("far", True),
+        ("other", False),
+    ]
+    assert ROOT_SECRET_KEY not in listed
+
+    machine("ferrozone logout far")
+    machine.log_in(Caller(server), "--name far")
+    machine("ferrozone ls", code=2)
+
+
+def test_env_exports_a_login(machine, server, bucket):
+    machine.log_in(Caller(server), f"--admin {server.admin}")
+    assert f"AWS_ENDPOINT_URL={server.endpoint}\n" in machine("ferrozone env")
+    assert bucket in machine('eval "$(ferrozone env)"; ferrozone ls; ferrozone status')
+
+
 def test_a_login_that_fails_saves_nothing(machine, server):
     machine.log_in(Caller(server, "AKIAUNKNOWN", "secret"), code=5)
     machine.log_in(Caller(server), "--admin http://127.0.0.1:1", code=6)
@@ -190,12 +217,14 @@ def test_a_profile_of_the_aws_cli_counts_if_it_is_named_and_has_an_endpoint(mach
 
     machine("ferrozone ls", code=2)
     machine("AWS_PROFILE=default ferrozone ls; ferrozone ls --profile nested")
-    assert "means AWS" in machine("AWS_PROFILE=amazon ferrozone ls", code=2)
+    assert "refers to AWS" in machine("AWS_PROFILE=amazon ferrozone ls", code=2)
     assert "no keys of its own" in machine("ferrozone ls --profile role", code=2)
     assert "another --name" in machine.log_in(Caller(server), "--name amazon", code=2)
 
 
 def test_the_help_says_first_what_to_type(machine):
-    assert machine("ferrozone --help").split("\n\n")[1].startswith("To begin:\n  ferrozone server")
-    assert "\n  ferrozone admin user create alice" in machine("ferrozone admin user create -h")
+    assert (
+        machine("ferrozone --help").split("\n\n")[1].startswith("Quick start:\n  ferrozone server")
+    )
+    assert "\n  ferrozone user create alice" in machine("ferrozone user create -h")
     assert machine("ferrozone version") == machine("ferrozone --version")

@@ -51,13 +51,11 @@ ARGUMENTS = {
     "cp": ["s3://photos/key", "s3://other"],
     "mv": ["s3://photos/key", "s3://other"],
     "mirror": ["s3://", "--source-endpoint", "URL"],
-    "admin key create": ["--user", "u", "--allow", "read", "--bucket", "s3://photos"],
-    "admin policy attach": ["p", "--user", "u"],
-    "admin policy detach": ["p", "--user", "u"],
+    "key create": ["--user", "u", "--allow", "read", "--bucket", "s3://photos"],
+    "policy attach": ["p", "--user", "u"],
+    "policy detach": ["p", "--user", "u"],
     "admin om set-replication": ["one", "--bucket", "s3://photos"],
-    "sh volume setquota": ["/sales", "--space-quota", "1GiB"],
-    "sh bucket setquota": ["s3://photos", "--space-quota", "1GiB"],
-    "admin account quota": ["a", "--clear"],
+    "account quota": ["a", "--clear"],
     "admin coding set": ["off"],
     "admin target set": ["t", "nats://host/subject"],
     "bench": ["--bucket", "s3://photos"],
@@ -130,7 +128,7 @@ def write_data_dir(directory, url):
 def test_every_command_has_the_common_options():
     assert len(commands()) > 100
     for command, text in commands().items():
-        common = text.partition("Options of all commands:")[2]
+        common = text.partition("Connection options:")[2]
         assert sorted(re.findall(r"^ +(--[\w-]+) ", common, re.M)) == sorted(COMMON), command
 
 
@@ -188,12 +186,11 @@ def test_a_server_at_hand_does_not_stand_in_for_the_named_one(refusing, tmp_path
 
     elsewhere = {"AWS_ENDPOINT_URL": "https://s3.example.com"}
     assert error("status", AWS_ENDPOINT_URL=refusing)[:2] == (5, "denied")
-    assert "needs the admin port" in error("sh", "bucket", "delete", "s3://photos", **elsewhere)[2]
+    assert "needs the admin port" in error("bucket", "delete", "/s3v/photos", **elsewhere)[2]
     assert error("status", AWS_ENDPOINT_URL_S3=refusing, **elsewhere)[0] == 5
     assert "two servers" in error("ls", FERROZONE_DATA_DIR="ferrozone-data", **elsewhere)[2]
     assert "no server has run" in error("ls", "--data-dir", "absent", **elsewhere)[2]
     assert error("ls", "photos")[:2] == (2, "usage")
-    assert "ferrozone undelete s3://" in error("sh", "key", "undelete", "/s3v/photos/a")[2]
 
 
 def run_in(directory, line, **environment):

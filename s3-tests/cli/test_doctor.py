@@ -129,7 +129,7 @@ def test_a_proxy_that_changes_requests(doctor, server):
         assert "rewrites paths" in doctor(*data, "--public-url", url)["S3"]
     with Proxy(server.endpoint, lambda path, headers: (path, headers | {"Host": "backend"})) as url:
         assert "changes requests" in doctor(*data, "--public-url", url)["S3"]
-    assert "does not answer as S3" in doctor(*data, "--public-url", server.admin)["S3"]
+    assert "does not respond like an S3 server" in doctor(*data, "--public-url", server.admin)["S3"]
 
 
 def test_a_taken_port_and_an_address_of_another_machine(doctor, tmp_path):
@@ -230,7 +230,7 @@ def test_nodes_that_are_silent_or_live_in_another_time(doctor, tmp_path):
         file.write_text(json.dumps(record))
         found = doctor(*node.operated_by())
         late.shutdown()
-    assert "s behind this machine's" in found["node m1"] and "no answer" in found["node m2"]
+    assert "s behind this machine's" in found["node m1"] and "no response" in found["node m2"]
 
 
 def test_certificates_that_expire_or_do_not_fit(doctor, tmp_path):

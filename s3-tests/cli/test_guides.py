@@ -38,14 +38,15 @@ def test_three_machines_grow_and_lose_one(tmp_path):
         keys = "\n".join(guide.copied(r"Access key (\S+) +Secret (\S+)")) + "\n"
         wrong = laptop.run(f"ferrozone login http://node2:9000 --fingerprint {'0' * 64}", keys)
         assert "nothing was saved" in wrong.stderr and "fingerprint" in wrong.stderr
-        assert "http://node3:9000" in network["node3"]("ferrozone admin key create --user app")
+        assert "http://node3:9000" in network["node3"]("ferrozone key create --user app")
 
         guide.follow("Add a machine")
-        laptop.sees("ferrozone status", "8 of 8 live", "rs-2-2")
+        laptop.sees("ferrozone status --verbose", "8 of 8 live", "rs-2-2")
         network["node4"](f"ferrozone cp {laptop.home}/file s3://box/coded")
 
         network["node2"].kill()
-        laptop.sees("ferrozone status", "node2:/mnt/disk1 is dead", "node2:/mnt/disk2 is dead")
+        laptop.sees("ferrozone status", "node2 is down")
+        laptop.sees("ferrozone node show node2", "DEAD")
         guide.follow("Replace a machine")
         assert all("node2" not in group for group in voters(laptop))
         print(laptop("ferrozone status"))
@@ -146,4 +147,4 @@ def test_the_home_server(tmp_path):
         assert guide.follow("Start the server") + guide.follow("Use it") == 2
         nas("curl -sf http://nas:9003; test -e /mnt/disk1/cluster.json")
         assert "scheduled" in nas("ferrozone snapshot list s3://photos")
-        nas.sees("ferrozone status", "All is well")
+        nas.sees("ferrozone status", "Healthy")

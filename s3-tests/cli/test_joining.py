@@ -42,7 +42,7 @@ def test_a_server_becomes_a_cluster_and_is_not_needed_then(hosts, disks):
     token = first.start().token()
     for other in (second, third):
         other.start(f"--join {token}")
-    first.sees("ferrozone status", "Any one node may fail;")
+    first.sees("ferrozone status", "Tolerates 1 node failure\n")
     for name in ("cluster-node.json", "cluster.json", "credentials.json"):
         assert (second.home / "data" / name).stat().st_mode & 0o077 == 0
 
@@ -101,10 +101,10 @@ def test_each_bad_join_is_named_and_leaves_nothing(hosts):
         (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {join}", "cannot reach this node at"),
         (f"FERROZONE_NODE__NAME={first.ip} {join}", "set another node.name"),
         (f"FERROZONE_S3__REGION=mars {join}", "s3.region is us-east-1 in the cluster"),
-        (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {new.line}", "does not lead to this machine"),
+        (f"FERROZONE_INTERNAL__ADDRESS={new.ip}:9102 {new.line}", "does not point to this machine"),
         (f"{roles('om', 'scm')} {join}", "needs om, scm and datanode"),
-        (f"{roles('gateway')} {new.line}", "only a node that joins"),
-        (f"{roles('gateway')} ferrozone server data", "only a node that joins"),
+        (f"{roles('gateway')} {new.line}", "only for a node that joins"),
+        (f"{roles('gateway')} ferrozone server data", "only for a node that joins"),
         (f"{new.line} --peers {first.ip} --join short", "at least 32 characters"),
     ]
     if shutil.which("faketime"):
@@ -126,8 +126,8 @@ def test_each_bad_join_is_named_and_leaves_nothing(hosts):
         context = ssl._create_unverified_context()
         urllib.request.urlopen(f"https://{first.ip}:9002/", context=context, timeout=30)
     assert not isinstance(refusal.value, urllib.error.HTTPError)
-    keys = first("ferrozone admin key create --user boss --policy admin-full")
-    assert "only root" in new(f"{keys}\nferrozone cluster token --admin http://{first.ip}:9001", 5)
+    keys = first("ferrozone key create --user boss --policy admin-full")
+    assert "own key" in new(f"{keys}\nferrozone cluster token --admin http://{first.ip}:9001", 5)
 
 
 @pytest.mark.slow
@@ -169,10 +169,12 @@ def test_peers_start_together_and_an_empty_first_one_founds_nothing(hosts):
     for host in [host.launch(f"{host.line} {words}") for host in reversed(peers)]:
         host.banner()
     first = peers[0]
-    assert first("ferrozone status").count("3 voters") == 2, "no write is taken before that"
+    assert first("ferrozone status --verbose").count("3 voters") == 2, (
+        "no write is taken before that"
+    )
     first.sees("ferrozone status", *SAFE)
     store_hello(first)
-    stranger.launch(f"{stranger.line} {words}x").sees("cat log", "another secret")
+    stranger.launch(f"{stranger.line} {words}x").sees("cat log", "secret differs")
 
     for host in peers:
         host.kill()
@@ -184,7 +186,7 @@ def test_peers_start_together_and_an_empty_first_one_founds_nothing(hosts):
         host.launch(f"{host.line} {words}")
     first.banner()
     assert first("ferrozone cat s3://box/a") == "hello\n"
-    first.sees("ferrozone status", "is dead")
+    first.sees("ferrozone disk list", "DEAD")
     first(f"ferrozone node remove {first.ip}")
     first.sees("ferrozone status", *SAFE)
 
@@ -208,18 +210,18 @@ def test_alerts_outlive_the_leader_and_the_last_node_recovers(hosts):
     with Inbox() as inbox:
         first(f"ferrozone admin target set chat {inbox.url} --format slack")
         first.kill()
-        inbox.wait_for(f"datanode {first.ip}")
+        inbox.wait_for(f"{first.ip} is down")
 
         # Another leader does not repeat it. The next message shows that it has had the time.
         second("ferrozone admin om transfer-leader; ferrozone admin workers pause scrub")
         inbox.wait_for("scrub is paused")
-        assert inbox.text().count(f"Warning: datanode {first.ip}") == 1
+        assert inbox.text().count(f"Warning: {first.ip} is down") == 1
 
         second.kill()
         third.kill()
         third.launch("ferrozone server data")
-        inbox.wait_for("om does not answer")
-        assert "Ended: datanode" not in inbox.text()
+        inbox.wait_for("Quorum is lost")
+        assert f"Resolved: {first.ip}" not in inbox.text()
         assert all(json.loads(body)["text"] for _, body in inbox.messages)
 
         third.kill()
@@ -360,7 +362,7 @@ def test_nodes_with_fewer_roles_join_and_get_no_voters(hosts):
         host.start(f"--join {token}")
         host.restart()
     store_hello(gateway)
-    data.sees("ferrozone status", "4 of 4 live", *SAFE)
+    data.sees("ferrozone status --verbose", "4 of 4 live", *SAFE)
 
     # The voter of a node that leaves does not wait for a successor that cannot come.
     second(f"ferrozone node drain {first.ip} --wait")
@@ -374,7 +376,7 @@ def test_a_node_without_voters_leaves_backups_to_others_and_its_doctor_sees_them
     first, second, third, fourth, _ = hosts
     token, backups = joined(first, second, third), "FERROZONE_BACKUP__DIR=backups"
     fourth.launch(f"{backups} {fourth.line} --join {token}").banner()
-    first.sees("ferrozone status", "set backup.dir on all nodes")
+    first.sees("ferrozone status", "Set backup.dir on all nodes")
     second.restart(backups)
     second.sees("ls backups", ".backup")
     first.sees("ferrozone status", *SAFE)
@@ -382,6 +384,32 @@ def test_a_node_without_voters_leaves_backups_to_others_and_its_doctor_sees_them
     third.kill()
     fourth.sees(
         "ferrozone doctor",
-        f"{first.ip}:9002 answers, and its clock agrees",
-        f"no answer from {third.ip}",
+        f"{first.ip}:9002 responds, and its clock agrees",
+        f"no response from {third.ip}",
     )
+
+
+def test_a_login_survives_the_loss_of_its_node(hosts):
+    first, second, third, laptop, _ = hosts
+    joined(first, second, third)
+    store_hello(first)
+    fingerprint = json.loads(first("ferrozone status --json"))["fingerprint"]
+    assert fingerprint in first("ferrozone cluster token")
+
+    keys = first.file("credentials.json")
+    login = f"ferrozone login {first.endpoint} --fingerprint {fingerprint}"
+    laptop(login, stdin=f"{keys['access_key']}\n{keys['secret_key']}\n")
+    first.kill()
+    assert laptop("ferrozone cat s3://box/a") == "hello\n"
+    laptop.sees("ferrozone status", f"{first.ip} is down")
+
+
+@pytest.mark.slow
+def test_doctor_does_not_call_a_removed_node(hosts):
+    first, second, third, *_ = hosts
+    joined(first, second, third)
+    third.kill()
+    assert f"node {third.ip}" in first.run("ferrozone doctor").stdout
+    first.sees(f"ferrozone node show {third.ip}", "DEAD")
+    first(f"ferrozone node remove {third.ip}")
+    assert f"node {third.ip}:" not in first.run("ferrozone doctor").stdout

@@ -724,7 +724,7 @@ def test_changes_of_a_whole_bucket_are_announced(mirror, source, s3, bucket):
     for words in (["--dry-run"], []):
         assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
         notes = str(mirror(*words, f"s3://{name}/x", f"s3://{bucket}/x")["notes"])
-        assert "gets versioning" in notes and "gets the object lock" in notes
+        assert "gets versioning" in notes and "Object Lock is permanently enabled" in notes
 
 
 def expire(client, bucket, prefix=""):

@@ -156,9 +156,8 @@ def test_a_policy_that_is_understood_stays_as_it_is_written(imported, target):
 
 
 def test_what_the_target_has_is_never_used(imported, target, run):
-    admin = ["admin", *target.operated_by()]
-    run(*admin, "key", "create", "--user", "Ann", "--policy", "AdministratorAccess")
-    run(*admin, "group", "create", "team", "--policy", "readwrite")
+    run(*target.operated_by(), "key", "create", "--user", "Ann", "--policy", "AdministratorAccess")
+    run(*target.operated_by(), "group", "create", "team", "--policy", "readwrite")
     _, left = imported(
         users={name: USER for name in ("ann", "ben", servers.ROOT_ACCESS_KEY)},
         groups={"team": {"status": "enabled", "members": ["ben"]}},
@@ -214,7 +213,7 @@ def test_a_service_account_follows_its_parent_and_ends_with_it(imported, target)
 
 def is_admin(server, key):
     keys = {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": SECRET}
-    words = [servers.binary(), "admin", "user", "list", "--admin", server.admin]
+    words = [servers.binary(), "user", "list", "--admin", server.admin]
     return subprocess.run(words, env=keys, capture_output=True).returncode == 0
 
 

@@ -45,7 +45,7 @@ def test_a_single_server_says_nothing_of_groups(tmp_path):
         assert "a single server" in refusal(server, "om-group add --nodes a,b,c")
         assert "open" in refusal(server, "om-group close 0")
         assert "om_groups" not in admin(server, "status", "--json")
-        assert "OM group" not in admin(server, "status")
+        assert "OM group" not in admin(server, "status", "--verbose")
         assert "om_group" not in scrape(server.admin)
     finally:
         server.end()
@@ -56,7 +56,7 @@ def test_bad_input_changes_nothing(store):
         "om-group add --nodes node0": "node0 already holds OM group 0. No node is free",
         "om-group add --nodes node2": "node2 already holds OM group 1",
         "om-group add --nodes node9": "node9 is unknown",
-        "om-group add --nodes a,b,a": "a is named twice",
+        "om-group add --nodes a,b,a": "a is specified twice",
         "om-group add --nodes a,b,c,d,e,f": "1 to 5 nodes",
         "om-group move 1 --nodes node0": "node0 already holds OM group 0",
         "om-group move 7 --nodes node2": "no OM group 7",
@@ -65,7 +65,7 @@ def test_bad_input_changes_nothing(store):
         "om-group volume s3v 7": "no OM group 7",
         "om-group volume absent 1": "no such volume",
         "om members --group 7": "no OM group 7",
-        "om confirm-time --group 1": "for all OM groups",
+        "om confirm-time --group 1": "applies to all OM groups",
     }.items():
         assert reason in refusal(store, command), command
     assert [group["members"] for group in store.listed()] == [["node0"], ["node2"]]
@@ -85,7 +85,7 @@ def test_reports_cover_every_group(store):
     assert group["volumes"] == ["s3v"] and group["commands_per_second"] is not None
 
     wait_until("a healthy store", lambda: is_healthy(store), DEADLINE_S, 0.5)
-    status = admin(store, "status")
+    status = admin(store, "status", "--verbose")
     assert "\nom1 " in status and "2 objects in 2 buckets" in status
     shown = json.loads(admin(store, "om", "show", "--group", "1", "--json"))
     assert (shown["group"]["group"], shown["overview"]["keys"]) == ("om1", 1)
@@ -93,7 +93,7 @@ def test_reports_cover_every_group(store):
     assert "the newest" in admin(store, "upgrade", "finalize")
     admin(store, "om", "confirm-time")
     for number, name in enumerate(["near", "far"]):
-        info = ferrozone("sh", *store.operated_by(), "bucket", "info", f"s3://{name}")
+        info = ferrozone(*store.operated_by(), "bucket", "show", f"/s3v/{name}")
         assert info.stdout.split()[-3:] == ["om", "group", str(number)]
 
     metrics = metrics_with_group_1(store, 1)
@@ -125,13 +125,13 @@ def test_a_group_that_is_down_is_named_and_no_total_is_shown(store, outage):
         assert "node2" in critical[0]["action"] and time.monotonic() - began < 10
 
         assert [group["keys"] for group in store.listed()] == [1, None]
-        assert "unknown until every OM group answers" in admin(store, "status")
-        assert "OM group 1 does not answer" in admin(store, "damage")
-        assert "OM group 1 is down" in admin(store, "bucket", "list")
+        assert "unknown until every OM group responds" in admin(store, "status", "--verbose")
+        assert "OM group 1 is not responding" in admin(store, "damage")
+        assert "OM group 1 is down" in admin(store, "bucket", "list", "--all")
         assert "OM group 1" in refusal(store, "get /api/v1/volumes/s3v/buckets/far")
         assert "no bucket early" in refusal(store, "get /api/v1/volumes/s3v/buckets/early")
-        assert "om1 does not answer" in admin(store, "upgrade", "status")
-        assert "om1 does not answer" in refusal(store, "upgrade finalize")
+        assert "om1 is not responding" in admin(store, "upgrade", "status")
+        assert "om1 is not responding" in refusal(store, "upgrade finalize")
         for command in "om confirm-time", "om show", "target list":
             assert "OM group 1" in refusal(store, command)
         for command in "workers list", "account list", f"user create {outage}", "key list":

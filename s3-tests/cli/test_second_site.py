@@ -35,4 +35,4 @@ def test_all_buckets_are_replicated_unless_that_would_do_harm(tmp_path, request)
     states = [line.split(": ")[1] for line in done.stdout.splitlines()]
     assert states == ["failed", "set up", "unchanged", "failed", "unchanged", "failed"], done
     assert done.returncode == 1
-    assert second("ferrozone admin key list").count("@first-site") == 3
+    assert second("ferrozone key list").count("@first-site") == 3

@@ -112,7 +112,7 @@ def test_a_schedule_and_the_held_space_are_shown(run, snapshot, bucket, taken):
 )
 def test_a_rollback_can_be_undone(run, snapshot, names, s3, bucket, taken, below, flags, expected):
     assert "would restore" in snapshot("rollback", "a", "--dry-run", *flags, below=below)
-    assert "give --yes" in snapshot("rollback", "a", *flags, below=below, code=3)
+    assert "add --yes" in snapshot("rollback", "a", *flags, below=below, code=3)
     assert (contents(s3, bucket), names()) == (AFTER, ["a"])
 
     said = snapshot("rollback", "a", "--yes", *flags, below=below)
@@ -182,7 +182,7 @@ def test_an_interrupted_rollback_says_how_far_it_came(run, make_server, tmp_path
     run("mb", "s3://many", *server.served_by())
     run("cp", "-r", str(tmp_path / "tree"), "s3://many", *server.served_by())
     run("snapshot", "create", "s3://many", "a", *server.served_by())
-    run("rm", "-r", "s3://many", *server.served_by())
+    run("rm", "-rf", "s3://many", *server.served_by())
 
     words = ["snapshot", "rollback", "s3://many", "a", "--yes"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
@@ -237,7 +237,7 @@ def test_undelete_says_that_it_skipped_snapshots(
 def test_restore_without_versioning_is_a_rollback(run, snapshot, s3, bucket, taken):
     snapshot("create", "later")
     assert "no snapshot from" in run("restore", f"s3://{bucket}/", "--at", "1d", code=4)
-    assert b"until then is a," in run("restore", f"s3://{bucket}/", "--at", taken)
+    assert b"before that time is a," in run("restore", f"s3://{bucket}/", "--at", taken)
     assert contents(s3, bucket) == BEFORE
 
 

@@ -117,7 +117,7 @@ def test_nothing_is_deleted_in_doubt(sync, s3, bucket, tree, tmp_path):
     s3.put_object(Bucket=bucket, Key="t/../x", Body=b"x")
     (tree / "mine").write_bytes(b"mine")
     error = sync(f"s3://{bucket}/t", tree, "--delete", code=1)
-    assert "cannot become a file" in error and "not everything could be copied" in error
+    assert "cannot be saved as a file" in error and "not everything could be copied" in error
     assert (tree / "mine").exists() and not (tmp_path / "x").exists()
 
 
@@ -189,7 +189,7 @@ def test_a_long_download_is_continued_and_verified(sync, s3, bucket, tmp_path):
     etag = s3.put_object(Bucket=bucket, Key="long", Body=data)["ETag"].strip('"')
     part = tmp_path / f".long.{etag[:16]}.part"
     part.write_bytes(bytes(PART))
-    assert "not those that the server has stored" in sync(f"s3://{bucket}", tmp_path, code=1)
+    assert "does not match the stored object" in sync(f"s3://{bucket}", tmp_path, code=1)
     assert not part.exists() and not (tmp_path / "long").exists()
     part.write_bytes(data[:PART])
     assert sync(f"s3://{bucket}", tmp_path)["copied"] == 1

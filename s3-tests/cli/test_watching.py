@@ -91,7 +91,7 @@ def test_callers_are_ranked_and_buckets_counted(make_server):
     assert (callers["buckets"][0]["name"], callers["addresses"][0]["name"]) == (bucket, "127.0.0.1")
     shown = top(server, "--by", "bytes", "--rows", "1")
     assert heavy.access_key in shown and denied.access_key not in shown
-    assert "Bottleneck: none: hardly any request" in shown
+    assert "Bottleneck: none: almost no requests" in shown
 
     metrics = urllib.request.urlopen(f"{server.admin}/metrics").read().decode()
     assert f'ferrozone_gateway_bucket_errors_total{{bucket="{bucket}"}} 20' in metrics
@@ -197,7 +197,7 @@ def test_a_busy_cpu_and_a_greedy_key_are_named(make_server):
     with running([["sh", "-c", "while :; do :; done"]] * 2 * os.cpu_count()):
         assert "Bottleneck: none" in top(server), "no request waits"
         with repeating(lambda: root.writes(bucket), 2):
-            assert "other programs" in bottleneck(server, "the CPU of")
+            assert "other processes" in bottleneck(server, "the CPU of")
 
     keys = {"AWS_ACCESS_KEY_ID": greedy.access_key, "AWS_SECRET_ACCESS_KEY": greedy.secret_key}
     words = "bench get --sizes 4KiB --connections 64 --requests 9000000 --objects 10 --endpoint"
@@ -234,15 +234,17 @@ def test_a_dead_disk_is_announced_and_the_message_restores_redundancy(make_disk_
         admin(server, "target", "set", "phone", inbox.url, "--format", "ntfy")
         began = time.monotonic()
         lose(server, [lost])
-        headers, text = inbox.wait_for(f"disk {lost} is not in use")
+        headers, text = inbox.wait_for(f"Disk {lost} is not in use")
         print(f"after {time.monotonic() - began:.0f} s: {headers['title']}\n{text}")
 
         assert ferrozone(*re.search("run: ferrozone (disk .*)", text)[1].split()).returncode == 0
-        progress = lambda: re.search("rebuild .* done, about .* left", admin(server, "status"))
+        progress = lambda: re.search(
+            "rebuild .* done, about .* left", admin(server, "status", "-v")
+        )
         print(wait_until("the time left", progress, 120)[0])
         server.wait_for_redundancy(server.disks)
-        inbox.wait_for(f"Ended: disk {lost}")
-        assert inbox.text().count(f"Warning: disk {lost} is not in use") == 1
+        inbox.wait_for(f"Resolved: Disk {lost}")
+        assert inbox.text().count(f"Warning: Disk {lost} is not in use") == 1
 
         server.kill()
         for disk in server.disks[:2]:
@@ -262,8 +264,8 @@ def test_a_problem_that_ends_while_the_webhook_is_down_arrives(make_server):
         assert "secret-topic" not in admin(server, "status") + server.log()
         admin(server, "workers", "resume", "scrub")
         inbox.status = 200
-        inbox.wait_for("Warning: the worker scrub is paused")
-        inbox.wait_for("Ended: the worker scrub is paused")
+        inbox.wait_for("Warning: The background job scrub is paused")
+        inbox.wait_for("Resolved: The background job scrub is paused")
 
 
 def test_a_target_for_alerts_is_tested_and_closed_to_buckets(make_server):

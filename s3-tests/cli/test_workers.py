@@ -44,7 +44,7 @@ def status(server):
 
 
 def warns_of(server, name):
-    return any(f"worker {name} is paused" in problem["what"] for problem in problems(server))
+    return any(f"job {name} is paused" in problem["what"] for problem in problems(server))
 
 
 def free_a_block(server):

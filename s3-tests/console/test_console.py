@@ -227,8 +227,8 @@ def test_a_user_sees_what_s3_would_show(page, s3, bucket):
 
 def test_the_overview_says_how_the_store_is(page, s3, bucket):
     page.sign_in()
-    page.sees("1 datanode")
-    page.sees("live")
+    page.sees("free of")
+    assert page.find("header .user").text == "root"
     page.click("Sign out")
     page.find("[name=access]")
 
@@ -298,7 +298,7 @@ def test_a_bucket_is_made_keeps_versions_and_is_deleted(page, s3):
     page.click(bucket)
     page.click("Settings")
     page.click("Enable versioning")
-    page.sees("can come back")
+    page.sees("can be restored")
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
     page.click("Delete bucket")
     page.press("dialog .danger")
@@ -322,9 +322,9 @@ def test_it_works_behind_a_proxy_under_a_path(browser, console, s3, bucket):
 
 def test_an_operator_is_told_why_a_datanode_must_stay(page):
     page.sign_in()
-    page.open("cluster")
-    page.sees("All datanodes answer.")
-    for action in ("Maintenance", "Decommission"):
+    page.open("advanced")
+    page.sees("All datanodes are online.")
+    for action in ("Maintenance", "Drain"):
         page.click(action)
         page.sees("would stay below their redundancy")
     page.sees("live")
@@ -361,7 +361,7 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
 
     page.press("[aria-label='Choose all shown']")
     page.click("Delete")
-    page.sees("Delete 60 objects, 420 B, for good")
+    page.sees("Delete 60 objects, 420 B permanently")
     page.click("Delete 60 objects")
     page.sees("Nothing here yet")
     assert keys_of(s3, bucket) == []

@@ -147,7 +147,7 @@ def test_a_faulty_form_says_why_and_creates_nothing(page, admin, s3):
     fill(page, user=user, bucket="Not_A_Bucket")
     page.press("[name=allow][value=read]")
     page.click("Create key")
-    page.sees("Choose at least one thing")
+    page.sees("Choose at least one permission")
 
     page.press("[name=allow][value=read]")
     page.click("Create key")
@@ -283,7 +283,7 @@ def test_inline_and_ready_made_policies_of_a_user_are_changed(page, server, admi
     assert refusal(put, app, bucket, "a", b"") == DENIED
 
     page.click("readonly")
-    page.sees("This policy is ready-made")
+    page.sees("This policy is built in")
     page.sees("s3:GetObject*")
 
 
@@ -349,13 +349,13 @@ def test_a_user_with_one_prefix_finds_its_objects(page, admin, s3, bucket):
 
 def test_a_monitoring_user_sees_the_cluster_and_no_more(page, admin, bucket):
     page.sign_in(*new_key(admin, policies=["admin-monitoring"]))
-    page.sees("1 datanode")
+    page.sees("free of")
     page.sees("Recent activity")
-    assert pages_of(page) == ["Overview", "Buckets", "Space", "Access", "Cluster", "Activity"]
+    assert pages_of(page) == "Overview Buckets Space Access Nodes Activity Advanced".split()
     assert alerts_of(page) == []
 
-    page.click("Cluster")
-    page.sees("All datanodes answer.")
+    page.click("Advanced")
+    page.sees("All datanodes are online.")
     page.find("[aria-label=Workers] tbody tr")
     buttons = page.browser.find_elements("css selector", "main button:not(.command *)")
     assert [button.text for button in buttons] == ["Show essential workers"]
@@ -369,8 +369,8 @@ def test_a_monitoring_user_sees_the_cluster_and_no_more(page, admin, bucket):
 def test_a_user_with_all_admin_actions_has_all_pages(page, admin):
     user = fresh_name()
     page.sign_in(*new_key(admin, user=user, policies=["admin-full"]))
-    page.click("Cluster")
-    page.sees("Decommission")
+    page.click("Advanced")
+    page.sees("Drain")
     page.open(f"users?name={user}")
     page.sees("It has 1 policy.")
 

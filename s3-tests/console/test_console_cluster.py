@@ -73,7 +73,11 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
         "users?setting=new",
         "groups",
         "policies?name=readonly",
-        "cluster",
+        "nodes",
+        "alerts",
+        "logs",
+        "configuration",
+        "advanced",
         "activity",
     ]
 
@@ -110,8 +114,8 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
 
     page = Page(browser, cluster.console())
     page.sign_in()
-    page.open("cluster")
-    page.sees("All datanodes answer.")
+    page.open("advanced")
+    page.sees("All datanodes are online.")
 
     page.open(f"objects?bucket={bucket}")
     page.find("[aria-label='Folder to upload']").send_keys(str(folder))
@@ -123,19 +127,19 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
     node = cluster.of_role("datanode")[0]
     node.kill()
     page.sees(f"Uploaded {FILES + 1:,} files")
-    page.open("cluster")
-    page.sees("1 of 3 datanodes does not answer.")
+    page.open("advanced")
+    page.sees("1 of 3 datanodes is not responding.")
     assert body_of(s3, bucket, film.name) == film.read_bytes()
 
     node.launch()
-    page.sees("All datanodes answer.")
+    page.sees("All datanodes are online.")
     page.sees("All have their replicas.")
 
 
 def test_a_worker_is_paused_and_resumed_in_the_table(browser, cluster):
     page = Page(browser, cluster.console())
     page.sign_in()
-    page.open("cluster")
+    page.open("advanced")
 
     def state_of(name):
         cell = f"//*[@aria-label='Workers']//tr[td[1]='{name}']/td[3]"
@@ -143,7 +147,7 @@ def test_a_worker_is_paused_and_resumed_in_the_table(browser, cluster):
 
     page.press("[aria-label='Pause deletion']")
     page.wait("the pause", lambda: state_of("deletion").startswith("paused"))
-    page.sees("worker deletion is paused")
+    page.sees("job deletion is paused")
 
     page.press("[aria-label='Resume deletion']")
     page.wait("the end of the pause", lambda: state_of("deletion") in ("idle", "busy"))

@@ -35,8 +35,8 @@ def test_shards_are_drawn_and_lost_ones_are_marked(browser, make_disk_server):
     page.sign_in()
     page.open("overview")
     page.sees("4 data and 2 parity shards")
+    page.open("advanced")
     page.sees("usable space is free. That assumes rs-4-2")
-    page.open("cluster")
     page.sees("any 4 of 6 shards are enough to read")
     page.wait("the row", lambda: "rs-4-2" in page.find("[aria-label='Stored data']").text)
 

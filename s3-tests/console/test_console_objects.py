@@ -175,7 +175,7 @@ def test_an_upload_asks_before_it_overwrites_for_good(size, page, s3, bucket, tm
     )
 
     page.find("[type=file]").send_keys(str(file))
-    page.sees("Replace report for good")
+    page.sees("Replace report permanently")
     page.click("Keep")
     page.sees("Cancelled")
     assert body_of(s3, bucket, "report") == b"old"
@@ -338,18 +338,18 @@ def test_ctrl_k_finds_every_setting_by_its_label(page, s3, bucket):
 
 def test_a_problem_links_to_what_it_affects_and_to_its_remedy(page, console):
     page.sign_in()
-    page.open("cluster")
+    page.open("advanced")
     page.press("[aria-label='Pause deletion']")
     try:
         page.open("overview")
-        page.sees("worker deletion is paused")
+        page.sees("job deletion is paused")
         assert "ferrozone admin workers resume deletion" in texts(page, ".problems .command")
         page.find(".problems a[href='docs/operations#pause-background-work']")
         page.click("Show workers")
         main, workers = page.find("main"), page.find("#workers")
         page.wait("the table", lambda: workers.rect["y"] < main.rect["y"] + main.rect["height"])
     finally:
-        page.open("cluster")
+        page.open("advanced")
         page.press("[aria-label='Resume deletion']")
         page.find("[aria-label='Pause deletion']")
 

@@ -17,12 +17,12 @@ def test_a_group_that_is_down_is_named(browser, tmp_path):
         page.sign_in()
         page.open(f"bucket?bucket={bucket}")
         page.sees("It belongs to OM group 1.")
-        page.open("cluster?section=metadata")
-        page.sees("names (om1)")
+        page.open("advanced?section=metadata")
+        page.sees("Object metadata (om1)")
 
         with store.killed(1):
-            page.sees("OM group 1 does not answer.")
+            page.sees("OM group 1 is not responding.")
             table = page.find("[aria-label='OM groups']").text
-            assert "1 does not answer node2 open unknown unknown" in " ".join(table.split())
+            assert "1 not responding node2 open unknown unknown" in " ".join(table.split())
             page.open("overview")
-            page.sees("Some data cannot be read. OM group 1 does not answer.")
+            page.sees("Some data cannot be read. OM group 1 is not responding.")

@@ -104,7 +104,7 @@ def test_a_notification_rule_is_added_tested_and_removed(page, s3, bucket, make_
     page.click("Add a notification")
     fill(page, target=bucket, suffix=".jpg", url=webhook.url)
     page.click("Save")
-    page.sees("is told when *.jpg is created")
+    page.sees("is notified when *.jpg is created")
     page.click("Send a test event")
     page.sees("accepted it")
     put(s3, bucket, "cat.jpg", b"")
@@ -114,7 +114,7 @@ def test_a_notification_rule_is_added_tested_and_removed(page, s3, bucket, make_
     look(page, "notifications", "[aria-label='Event notifications']")
     fill(page, target=bucket, suffix=".png")
     page.click("Save")
-    page.sees("is told when *.png is created")
+    page.sees("is notified when *.png is created")
     page.wait("the form's end", lambda: "Target of a new rule" not in page.text())
     page.press("#open-notifications")
     page.press("[name=remove0]")
@@ -160,8 +160,8 @@ def test_top_callers_are_ranked(page, root, bucket):
     page.open("activity")
     page.wait("the key", lambda: user.access_key in page.find(".callers").text)
     look(page, "callers", "[aria-label='Top callers']")
-    page.open("cluster")
-    look(page, "drives", "#disks")
+    page.open("nodes")
+    look(page, "drives", ".nodes")
 
 
 def test_a_prefix_from_a_bucket_policy_is_asked_for(browser, console, root, bucket):

@@ -25,7 +25,7 @@ def test_the_cluster_page_shows_what_a_scrub_found(browser, make_server):
 
     page = Page(browser, json.loads((server.data / "endpoints.json").read_text())["console"])
     page.sign_in()
-    page.open("cluster")
+    page.open("advanced")
     page.click("Start a scrub")
     page.sees("1 block, 98 KiB")
     page.sees("lost: no replica has all of its data intact")

@@ -111,7 +111,7 @@ def test_each_setting_has_a_form(page, s3, bucket):
     assert rule["AllowedMethods"] == ["GET", "PUT"]
 
     page.click("Enable versioning")
-    page.sees("can come back")
+    page.sees("can be restored")
     forms.open("lock")
     forms.page.press(".setting select option[value=GOVERNANCE]")
     forms.fill("length", "7")
@@ -152,7 +152,7 @@ def test_lifecycle_rules_show_a_preview(page, s3, bucket):
     page.click("What would they delete?")
     page.sees("now nothing, within 30 days 1 object (2.0 KiB). For example tmp/<i>old</i>.")
     forms.save()
-    page.sees("Objects whose names begin with tmp/ are deleted after 7 days.")
+    page.sees("Objects whose names start with tmp/ are deleted after 7 days.")
 
     [first, second] = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
     assert (first["Filter"], first["Expiration"]) == ({"Prefix": "tmp/"}, {"Days": 7})
@@ -401,7 +401,7 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
     forms.open("log")
     page.press(".setting option[value=false]")
     forms.save()
-    page.sees("Off. Requests to this bucket are not written down.")
+    page.sees("Off. Requests to this bucket are not logged.")
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
     assert page.errors() == []
 

@@ -203,10 +203,10 @@ def test_sign_in_in_the_browser_with_oidc_provider(browser, tmp_path):
     ):
         page = Page(browser, store.url)
         browser.get(f"{store.url}/?code=planted&state=planted")
-        page.sees("This sign-in was not begun in this tab")
+        page.sees("This sign-in was not started in this tab")
         page.click(SINGLE_SIGN_ON)
         page.click("[ Cancel ]")
-        page.sees("The issuer refused the sign-in with the error access_denied")
+        page.sees("The issuer rejected the sign-in with the error access_denied")
 
         # The person returns to the address that they had opened.
         address = f"{store.url}/#/objects?bucket={store.bucket}&key=k"
@@ -218,7 +218,7 @@ def test_sign_in_in_the_browser_with_oidc_provider(browser, tmp_path):
         page.click("Continue")
         page.sees("You have temporary keys")
         assert browser.current_url == address
-        assert "rita" in page.find("header.top").text and "Cluster" not in page.find("nav").text
+        assert "rita" in page.find("header.top").text and "Nodes" not in page.find("nav").text
 
         store.root.remove_role({"RoleName": "readers"})
         page.open("objects")

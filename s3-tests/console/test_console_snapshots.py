@@ -144,7 +144,7 @@ def test_the_history_restores_an_object_and_a_folder_from_a_snapshot(page, s3, c
 
     s3.delete_object(Bucket=changed, Key="taxes/same")
     page.click("Restore this folder")
-    page.sees("This brings back 3 objects. Nothing is replaced")
+    page.sees("This restores 3 objects. Nothing is replaced")
     page.click("Restore objects")
     page.sees("The restore has changed 3 objects.")
     assert [one["kind"] for one in snapshots(changed)["snapshots"]] == ["manual", "rollback"]

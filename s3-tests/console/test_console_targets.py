@@ -21,14 +21,14 @@ def test_a_target_that_fails_is_shown_with_its_error(browser, make_server, make_
 
     page = Page(browser, json.loads((server.data / "endpoints.json").read_text())["console"])
     page.sign_in()
-    page.open("cluster")
+    page.open("advanced")
 
     def shows(*texts):
         page.wait(
             texts[0], lambda: all(it in page.find("[aria-label=Targets]").text for it in texts)
         )
 
-    shows("Failing", target.name, bucket, "the webhook answered 503")
+    shows("Failing", target.name, bucket, "the webhook returned 503")
     webhook.answer = lambda *_: 200
     shows("Up to date")
     assert page.errors() == []

@@ -159,7 +159,7 @@ def test_secrets_of_docker_and_several_drives(start, tmp_path):
 
     s3 = container.client("from-a-file", "also-from-a-file")
     s3.create_bucket(Bucket="demo")
-    assert writes_and_reads(s3, "demo") and "all roles on 4 disks" in container.log()
+    assert writes_and_reads(s3, "demo") and "single server with 4 disks" in container.log()
 
 
 @pytest.mark.parametrize(

@@ -419,7 +419,7 @@ def test_variables_that_protect_data_are_not_ignored(run, client_environment, tm
 
 
 def test_the_mode_has_no_default_directory(run):
-    assert "name the directory" in run("server", "--compat", "minio", code=78)
+    assert "specify the data directory" in run("server", "--compat", "minio", code=78)
 
 
 def test_without_the_mode_refusals_name_the_setting(server, s3, raw, bucket):

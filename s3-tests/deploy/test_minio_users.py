@@ -448,7 +448,7 @@ def test_without_the_mode_the_answers_are_those_of_aws(root):
 
 def test_without_the_mode_a_user_with_grants_lists_their_buckets(root, server, run):
     own, _, name = root.new_bucket(), root.new_bucket(), fresh_name()
-    words = ["admin", "key", "create", "--user", name, "--bucket", own, "--allow", "read", "--json"]
+    words = ["key", "create", "--user", name, "--bucket", own, "--allow", "read", "--json"]
     keys = json.loads(run(*words, *server.operated_by()))
     user = Caller(server, keys["access_key"], keys["secret_key"])
     assert bucket_names(user) == [own]

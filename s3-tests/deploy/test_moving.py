@@ -441,7 +441,7 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
     shell(export)
     planned = shell(dry_run, code=1)
     assert "encryption-key create my-key" in planned and new.list_buckets()["Buckets"] == []
-    assert "alice" not in shell("ferrozone admin user list")
+    assert "alice" not in shell("ferrozone user list")
     keyless = left(shell("ferrozone mirror s3://sealed", code=1))
     assert {"s3://sealed/kms", "s3://sealed/kms-parts"} <= keyless.keys()
     assert sorted(versions(new, "sealed")) == ["plain", "s3", "s3-parts"]

@@ -37,7 +37,7 @@ def test_a_damaged_block_without_another_copy_is_critical_and_names_its_key(make
     assert read_outcome(s3, "hurt") is None
     problem = wait_until("the key's name in the status", lambda: critical(server, "box/hurt"))
     assert "box/well" not in problem["what"]
-    assert not any("repair restores" in problem["action"] for problem in problems(server))
+    assert not any("Repair restores" in str(problem) for problem in problems(server))
 
     # It is still reported after a restart, before the key is read again.
     server.stop()

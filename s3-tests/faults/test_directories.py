@@ -25,7 +25,7 @@ def test_one_disk_keeps_its_metadata_on_another(make_disk_server, tmp_path):
     server, ssd, disk = with_metadata_dir(make_disk_server, tmp_path)
     bodies = fill(server.start(), ServerSideEncryption="AES256")
     assert server.voters() == [{str(ssd)}] * 2 and not (ssd / "disk1").exists()
-    assert server.status()["summary"].startswith("No disk may fail")
+    assert server.status()["summary"].startswith("No redundancy: objects")
     assert {problem["code"] for problem in problems(server)} <= {
         "shared_device",
         "disk_nearly_full",
@@ -89,7 +89,9 @@ def test_the_metadata_of_one_disk_moves_is_recovered_restored_and_grows(make_dis
 
     server.disks += [tmp_path / "second", tmp_path / "third"]
     server.start()
-    is_whole = lambda: server.status()["summary"].startswith(("Any one", "Some directories"))
+    is_whole = lambda: server.status()["summary"].startswith(
+        ("Tolerates", "No redundancy: several")
+    )
     wait_until("three replicas of everything", is_whole, DEADLINE_S)
     server.stop()
     with unmounted([disk]):
@@ -97,7 +99,7 @@ def test_the_metadata_of_one_disk_moves_is_recovered_restored_and_grows(make_dis
         server.stop()
 
     del server.disks[1:]
-    assert "only one is named" in server.refusal()
+    assert "only one is specified" in server.refusal()
 
 
 @pytest.mark.slow

@@ -249,7 +249,7 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)
         actions = [problem["action"] for problem in problems(server)]
-        assert any("come free by themselves within" in action for action in actions), actions
+        assert any("is freed automatically within" in action for action in actions), actions
         assert not any("delete objects" in action for action in actions), "none is left"
         server.stop()
 

@@ -52,7 +52,7 @@ def names_in(directory):
 def test_the_server_starts_without_any_one_disk(make_disk_server):
     server = make_disk_server().start()
     assert "usable space is free" in server.out_path.read_text()
-    assert any("lie on one device" in problem["what"] for problem in problems(server))
+    assert any("on the same device" in problem["what"] for problem in problems(server))
     bodies = fill(server, ServerSideEncryption="AES256")
     server.stop()
     server.check_log()
@@ -68,7 +68,7 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
         server.start()
         check(server, bodies)
         bodies |= fill(server, 2)
-        assert any(f"disk {disk} is not in use" in problem["what"] for problem in problems(server))
+        assert any(f"Disk {disk} is not in use" in problem["what"] for problem in problems(server))
         server.kill()
         disk.rmdir()
         away.rename(disk)
@@ -142,7 +142,7 @@ def versioned_plain_server(make_disk_server):
     s3.put_bucket_versioning(Bucket="box", VersioningConfiguration={"Status": "Enabled"})
     bodies = fill(server, ServerSideEncryption="AES256")
     versions = versions_of(server)
-    assert "No disk may fail" in server.status()["summary"]
+    assert "No redundancy: objects" in server.status()["summary"]
     server.stop()
     return server, bodies, versions
 
@@ -262,7 +262,9 @@ def test_two_disks_lose_nothing_with_one(make_disk_server, lost):
 
     def is_mirrored():
         whole = all(len(voters) == 2 for voters in server.voters())
-        return whole and server.status()["summary"].startswith(("Either disk", "Some dir"))
+        return whole and server.status()["summary"].startswith(
+            ("Mirrored", "No redundancy: several")
+        )
 
     wait_until("two replicas of everything", is_mirrored, DEADLINE_S)
     assert len(json.loads((server.disks[0] / "disks.json").read_text())["paths"]) == 2
@@ -321,9 +323,9 @@ def test_mistakes_with_disks_change_nothing(make_disk_server, tmp_path):
     shutil.copytree(d3, copy)
     before = [(disk / "disks.json").read_text() for disk in disks]
     for given, message in [
-        ([d1, d2, d3, d2], "named twice"),
+        ([d1, d2, d3, d2], "specified twice"),
         ([d1, d2, d3, link], "the same directory"),
-        ([d1, d2, d3, d1 / "below"], "one lies in the other"),
+        ([d1, d2, d3, d1 / "below"], "one is inside the other"),
         ([d1, d2, d3, copy], "one is a copy of the other"),
         ([new, d1, d2, d3, other.disks[0]], "different stores"),
     ]:
@@ -536,8 +538,8 @@ def server_on_volumes(tmp_path, request):
 @pytest.mark.benchmark
 def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volumes, fault, number):
     server = server_on_volumes
-    assert "Any one disk may fail" in server.out_path.read_text()
-    assert "1 without a stop, 2 without a loss" in server.status()["summary"]
+    assert "Tolerates 1 disk failure" in server.out_path.read_text()
+    assert "1 without downtime, 2 without data loss" in server.status()["summary"]
     left = server.disks[number + 1 :] + server.disks[:number]
     with Writers(server) as writers:
         writers.wait_for_more(60)
@@ -559,7 +561,7 @@ def test_any_disk_may_fail_under_load_and_a_second_after_repair(server_on_volume
 @pytest.mark.parametrize("fault", FAULTS)
 def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault):
     server = server_on_volumes
-    assert server.status()["summary"].startswith("Any two disks may fail")
+    assert server.status()["summary"].startswith("Tolerates 2 disk failures")
     with Writers(server) as writers:
         writers.wait_for_more(60)
         for disk in server.disks[:2]:
@@ -570,7 +572,7 @@ def test_two_of_five_disks_may_fail_at_once_under_load(server_on_volumes, fault)
     print(f"longest pause {writers.longest_pause():.1f} s, {len(writers.errors)} errors")
     check(server, writers.bodies)
     assert writers.errors == []
-    assert "1 without a stop, 2 without a loss" in server.status()["summary"]
+    assert "1 without downtime, 2 without data loss" in server.status()["summary"]
     assert "the server restarts" not in server.log()
 
 
@@ -604,7 +606,7 @@ def test_the_start_does_not_wait_for_a_disk_that_hangs_or_is_read_only(server_on
     remount(disk)
     signal_disk(disk, signal.SIGSTOP)
     check(server.start(), bodies)
-    assert "has not answered" in server.status()["disk_set"]["unused"][0]["why"]
+    assert "has not responded" in server.status()["disk_set"]["unused"][0]["why"]
 
 
 @pytest.mark.slow
@@ -707,7 +709,7 @@ def test_disks_of_different_sizes_fill_up_and_lose_nothing(tmp_path):
             if answer == (503, "SlowDown"):
                 return False
             assert answer == (503, "ServiceUnavailable")
-            return any("metadata is full" in it["what"] for it in problems(server))
+            return any("stores the metadata is full" in it["what"] for it in problems(server))
 
         wait_until("a problem", is_reported_as_full, DEADLINE_S)
 

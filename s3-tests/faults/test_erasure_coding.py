@@ -588,7 +588,7 @@ def test_power_cuts_during_coding_lose_nothing(tmp_path):
             for disk in disks[:2]:
                 cut_power(disk)
             check_with_ranges(server, bodies)
-            done = [server.log().count(it) for it in ("coded a container", "began to rebuild")]
+            done = [server.log().count(it) for it in ("coded a container", "started to rebuild")]
             assert all(done)
             print(f"{cuts} power cuts, {len(bodies)} objects, {done} conversions and rebuilds")
         finally:

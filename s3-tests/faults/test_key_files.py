@@ -66,7 +66,7 @@ def test_joining_and_rotating_keep_secrets_off_the_disks(hosts):
     second("ferrozone cluster rotate-key")
     second.restart()
     third.start(f"--join {second.token()}")
-    first.sees("ferrozone status", "Any one node may fail;")
+    first.sees("ferrozone status", "Tolerates 1 node failure\n")
     kill(nodes)
     after = secrets_of(third)
     assert after[:3] == secrets_of(first)[:3] and not set(after[:3]) & set(before)
@@ -131,8 +131,8 @@ def test_a_key_file_that_outlives_the_disks_founds_no_second_store(hosts):
     bucket = put_encrypted(first)
 
     first.wipe()
-    assert "Let it join again" in first(first.line, 78)
-    second.sees("ferrozone status", "is dead")
+    assert "Rejoin it" in first(first.line, 78)
+    second.sees("ferrozone disk list", "DEAD")
     second(f"ferrozone node remove {first.ip}")
     first.start(f"--join {second.token()}")
     assert body_of(first.root("keys").s3, bucket, "k") == b"secret"

@@ -207,7 +207,7 @@ def test_a_disk_that_is_mounted_late_keeps_its_newer_key(hosts):
     knows_peer = lambda: len(node.file("cluster-node.json")["datanodes"]) == 2
     wait_until("the peer in the node's record", knows_peer, DEADLINE_S)
     # OM and SCM both need their third voter, or one of them has no quorum without the first disk.
-    has_all_voters = lambda: node.run("ferrozone status").stdout.count("3 voters") == 2
+    has_all_voters = lambda: node.run("ferrozone status --verbose").stdout.count("3 voters") == 2
     wait_until("three voters in both groups", has_all_voters, DEADLINE_S)
     node.kill()
     disks = [node.home / name for name in ("data", "d2", "d3")]
@@ -290,7 +290,7 @@ def test_a_node_is_killed_at_each_step(hosts, victim):
 
             # The nodes work together in every mix of phases.
             killed.restart()
-            caller.sees("ferrozone status", "3 of 3 live")
+            caller.sees("ferrozone status --verbose", "3 of 3 live")
             secrets.append(Secrets(nodes[2].root()))
             secrets[-1].check(*nodes)
             caller(ROTATE)
@@ -320,7 +320,7 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
     assert "majority" in first.run(f"{ROTATE} --without {second.ip},{away.ip}").stderr
     assert "no node" in first.run(f"{ROTATE} --without nobody").stderr
     away.kill()
-    first.sees("ferrozone status", "2 of 3 live")
+    first.sees("ferrozone status --verbose", "2 of 3 live")
     assert "--without NODE" in first.run(ROTATE).stderr
     assert first.file("cluster.json") == old
 
@@ -341,7 +341,7 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
         second.launch(second.line)
     away.restart()
 
-    first.sees("ferrozone status", "3 of 3 live", *SAFE)
+    first.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
     assert have_one_key(nodes, old)
     first.kill()
     away.restart()

@@ -68,8 +68,8 @@ def test_nodes_with_swapped_disks_do_not_start_and_change_nothing(hosts):
     token = first.start().token()
     for node in serviced:
         node.start(f"--join {token}")
-    is_whole = ("6 of 6 live", "Any one node may fail")
-    first.sees("ferrozone status", *is_whole)
+    is_whole = ("6 of 6 live", "Tolerates 1 node failure")
+    first.sees("ferrozone status --verbose", *is_whole)
     first.wait_for_voters(3)
     first("ferrozone mb s3://box; echo early | ferrozone cp - s3://box/early")
 
@@ -96,7 +96,7 @@ def test_nodes_with_swapped_disks_do_not_start_and_change_nothing(hosts):
     swap()
     for node in serviced:
         node.launch(node.line)
-    first.sees("ferrozone status", *is_whole)
+    first.sees("ferrozone status --verbose", *is_whole)
     first.kill()
     serviced[0].sees("ferrozone cat s3://box/early", "early")
 
@@ -111,7 +111,7 @@ def test_a_working_machine_of_three_is_replaced_without_erasure_coding(hosts):
     assert "ferrozone node replace" in first(f"ferrozone node drain {old.ip}", 3)
 
     new.start(f"--join {token}")
-    first.sees("ferrozone status", "4 of 4 live", "rs-2-2 would save space")
+    first.sees("ferrozone status --verbose", "4 of 4 live", "rs-2-2 would save space")
     s3.put_object(Bucket="box", Key="during", Body=LONG)
     assert "still holds data" in first(f"ferrozone node remove {old.ip}", 3)
     assert "not its successor" in first(f"ferrozone node replace {new.ip} {old.ip}", 3)
@@ -123,7 +123,7 @@ def test_a_working_machine_of_three_is_replaced_without_erasure_coding(hosts):
     assert old.processes[-1].wait(60) == 78 and "was removed from its cluster" in old.log()
     assert "has replaced" in first(replace)
 
-    assert "would save space" not in first.sees("ferrozone status", "3 of 3 live", *SAFE)
+    assert "would save space" not in first.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
     assert coding(first)["code"] is None
     for key in ("before", "during"):
         assert (code_of(first, key), body_of(new.root().s3, "box", key)) == (None, LONG)
@@ -136,7 +136,7 @@ def test_the_code_follows_the_nodes_only_until_the_first_object(hosts):
     first("ferrozone mb s3://box; echo first | ferrozone cp - s3://box/first")
 
     late.start(f"--join {token}")
-    first.sees("ferrozone status", "5 of 5 live", "rs-3-2 is recommended")
+    first.sees("ferrozone status --verbose", "5 of 5 live", "rs-3-2 is recommended")
     assert coding(first)["code"] == "rs-2-2"
     first("ferrozone admin coding set auto")
     assert coding(first)["code"] == "rs-3-2"
@@ -162,7 +162,7 @@ def test_the_survivor_of_two_nodes_names_the_remedy_for_its_writes(hosts):
     error = error_of(s3.put_object, Bucket="box", Key="late", Body=b"late")["Error"]
     remedy = "ferrozone admin om set-replication one"
     assert error["Code"] == "ServiceUnavailable" and remedy in error["Message"], error
-    first.sees("ferrozone status", "writes are rejected", remedy)
+    first.sees("ferrozone status", "Writes are rejected", remedy)
 
     first(remedy)
     first.sees("echo late | ferrozone cp - s3://box/late; ferrozone cat s3://box/late", "late")
@@ -175,20 +175,20 @@ def test_a_write_names_the_dead_nodes_and_works_when_one_returns(hosts):
     for node in others:
         node.line = f"""FERROZONE_NODE__ROLES='["datanode", "admin"]' {node.line}"""
         node.start(f"--join {first.token()}")
-    first.sees("ferrozone status", "3 of 3 live")
+    first.sees("ferrozone status --verbose", "3 of 3 live")
     s3 = first.root().s3
     s3.create_bucket(Bucket="box")
     s3.put_object(Bucket="box", Key="early", Body=b"early")
 
     for node in others:
         node.kill()
-    first.sees("ferrozone status", "writes are rejected")
+    first.sees("ferrozone status", "Writes are rejected")
     error = error_of(s3.put_object, Bucket="box", Key="late", Body=b"late")["Error"]
     assert error["Code"] == "ServiceUnavailable", error
     assert [node.ip in error["Message"] for node in hosts[:3]] == [False, True, True], error
 
     others[0].restart()
-    first.sees("ferrozone status", "2 of 3 live")
+    first.sees("ferrozone status --verbose", "2 of 3 live")
     first.sees("echo late | ferrozone cp - s3://box/late; ferrozone cat s3://box/late", "late")
 
 
@@ -279,7 +279,7 @@ def test_a_reinstalled_founder_does_not_found_a_second_store(hosts):
     before = nodes_of(second)
     first.start(f"--join {second.token()}")
     assert "has replaced" in second(f"ferrozone node replace {first.ip}")
-    second.sees("ferrozone status", "3 of 3 live", *SAFE)
+    second.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
     after = nodes_of(second)
     assert len(after) == 3 and len(after.keys() & before.keys()) == 2
     third.kill()
@@ -331,7 +331,7 @@ def test_a_clone_is_rejected_and_reported(hosts):
     processes = [node.processes[-1] for node in (third, clone)]
     ended = lambda: [process.poll() for process in processes].count(78) == 1
     wait_until("the end of one of the two", ended, 120)
-    first.sees("ferrozone status", "3 of 3 live")
+    first.sees("ferrozone status --verbose", "3 of 3 live")
     assert body_of(first.root().s3, "box", "long") == LONG
 
 
@@ -354,7 +354,7 @@ def test_a_removed_node_does_not_rejoin_until_its_disk_is_adopted(hosts):
     lost("ferrozone disk adopt data")
     assert "disk adopt" in lost("ferrozone server data", 78)
     lost.start()
-    first.sees("ferrozone status", "3 of 3 live", *SAFE)
+    first.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
     second.kill()
     assert body_of(lost.root().s3, "box", "long") == LONG
 
@@ -370,7 +370,7 @@ def test_a_replaced_node_that_returns_first_does_not_stop_its_successor(hosts):
     new.start(f"--join {token}")
     assert "has replaced" in first("ferrozone node replace third")
     assert "Nothing was changed" in first("ferrozone node replace third")
-    first.sees("ferrozone status", "3 of 3 live", *SAFE)
+    first.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
 
     # After a power cut, there is no leader yet that could reject the old node.
     for node in (first, second, new):
@@ -383,7 +383,7 @@ def test_a_replaced_node_that_returns_first_does_not_stop_its_successor(hosts):
         node.launch(node.line)
 
     assert old.processes[-1].wait(120) == 78
-    first.sees("ferrozone status", "3 of 3 live", *SAFE)
+    first.sees("ferrozone status --verbose", "3 of 3 live", *SAFE)
     assert new.processes[-1].poll() is None
 
 
@@ -395,7 +395,7 @@ def test_a_dead_node_is_not_removed_while_an_om_group_needs_its_voter(hosts):
     first.sees(f"ferrozone node show {needed.ip}", "om1")
     needed.kill()
     first.sees("ferrozone node list", "DEAD")
-    assert "om1 are no working majority" in first(f"ferrozone node remove {needed.ip}", 3)
+    assert "om1 do not form a quorum" in first(f"ferrozone node remove {needed.ip}", 3)
 
 
 def test_a_disk_moves_to_another_node_with_its_blocks(hosts):
@@ -445,7 +445,7 @@ def test_a_node_without_disks_is_listed_until_it_is_removed(hosts):
     gateway.launch(f"{roles} {gateway.line} --join {first.start().token()}").banner()
     first.sees("ferrozone node list", "gateway,admin")
     gateway.kill()
-    first.sees("ferrozone status", f"node {gateway.ip} is down")
+    first.sees("ferrozone status", f"{gateway.ip} is down")
     first(f"ferrozone node remove {gateway.ip}")
     assert gateway.ip not in first("ferrozone status")
     first("ferrozone cluster rotate-key")

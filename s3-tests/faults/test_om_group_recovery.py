@@ -221,10 +221,10 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
             assert sealed not in warnings(store, "metadata_lost"), "the recovery has kept its key"
             assert root.writes(name, "new")[0] == 503
 
-            assert "OM group 2 did not answer" in fails(store, "--open")
+            assert "OM group 2 did not respond" in fails(store, "--open")
             wait_for_writes(store, name)
             done = store.recover("--confirm")
-            assert done.returncode != 0 and "OM group 2 did not answer" in done.stderr, done
+            assert done.returncode != 0 and "OM group 2 did not respond" in done.stderr, done
             assert all(it in done.stdout for it in expected)
             assert not warnings(store, "restore_unconfirmed")
 

@@ -84,7 +84,7 @@ def test_the_server_survives_as_many_disks_as_it_says(on_devices, count, losses)
 
     wait_until("the reports", is_reported, DEADLINE_S)
     assert max(row["disk_losses"] for row in stored(server)) == losses
-    sentence = {1: "Any one disk may fail;", 2: "Any two disks may fail;"}[losses]
+    sentence = {1: "Tolerates 1 disk failure;", 2: "Tolerates 2 disk failures;"}[losses]
     wait_until("the same in status", lambda: server.status()["summary"].startswith(sentence))
 
     voters = server.voters()[0]
@@ -100,7 +100,7 @@ def test_voters_that_cannot_take_entries_do_not_count(on_devices):
     server = on_devices(5)
     s3 = client_of(server)
     s3.put_object(Bucket="box", Key="first", Body=b"x")
-    wait_until("the promise", lambda: server.status()["summary"].startswith("Any two disks"))
+    wait_until("the promise", lambda: server.status()["summary"].startswith("Tolerates 2 disk"))
 
     for disk in server.disks[3:]:
         size = shutil.disk_usage(disk).used + 4 * MIB
@@ -116,15 +116,15 @@ def test_voters_that_cannot_take_entries_do_not_count(on_devices):
 
 
 def check_that_one_of_four_has_failed(server):
-    wait_until("the report", lambda: "3 of 4 live" in admin(server, "status"))
-    assert "3 of 4 live; 1 of 4 disks failed" in admin(server, "status")
+    wait_until("the report", lambda: "3 of 4 live" in admin(server, "status", "--verbose"))
+    assert "3 of 4 live; 1 of 4 disks failed" in admin(server, "status", "--verbose")
     doctor = ferrozone("doctor", "--data-dir", server.disks[0])
     assert doctor.returncode == 11 and "1 of 4 disks failed" in doctor.stdout, doctor.stdout
 
 
 def test_a_failed_disk_is_counted(make_disk_server):
     server = make_disk_server().start()
-    assert "disks failed" not in admin(server, "status")
+    assert "disks failed" not in admin(server, "status", "--verbose")
     assert ferrozone("doctor", "--data-dir", server.disks[0]).returncode == 0
 
     lose(server, server.disks[3:])
@@ -158,4 +158,4 @@ def test_a_file_system_counts_once(tmp_path):
         raw_bytes = json.loads(admin(server, "coding", "status", "--json"))["raw_bytes"]
         assert raw_bytes == 3 << 30
         assert "of 2.0 GiB usable space is free" in server.status()["summary"]
-        assert re.search(r"6 of 6 live; .* of 3.0 GiB free", admin(server, "status"))
+        assert re.search(r"6 of 6 live; .* of 3.0 GiB free", admin(server, "status", "--verbose"))

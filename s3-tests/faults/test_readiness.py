@@ -40,7 +40,7 @@ def test_the_health_check_of_a_container_says_whether_the_node_can_serve(hosts):
     check = lambda: first.run("ferrozone ready --socket ready")
 
     second.kill()
-    first.sees("ferrozone status", "2 of 3 live")
+    first.sees("ferrozone status --verbose", "2 of 3 live")
     assert check().returncode == 0
     third.kill()
     wait_until("the failure", lambda: "waiting for a quorum" in check().stderr)
@@ -65,7 +65,7 @@ def test_a_node_has_caught_up_only_when_it_can_stand_in_for_another(hosts):
     joined(first, second, third)
     third.wipe()
     root = first.root()
-    first.sees("ferrozone status", "2 of 3 live")
+    first.sees("ferrozone status --verbose", "2 of 3 live")
     bucket = root.new_bucket()
 
     # It serves before it has a voter again.

@@ -158,7 +158,7 @@ def test_a_damaged_row_does_not_make_the_replay_refuse_commits(make_server, tabl
     store.check()
     store.write(1)
     wait_until("the rebuild", lambda: store.metric("rebuilds", "om") == 1)
-    assert "rebuilt after damage 1 time" in admin(server, "status")
+    assert "rebuilt after damage 1 time" in admin(server, "status", "--verbose")
     assert is_healthy(server)
 
 
@@ -181,7 +181,7 @@ def test_without_a_backup_a_damaged_row_stops_the_replay_and_recover_names_the_l
         assert Raw(server.address).request("GET", f"/box/{key}").body != store.bodies[key]
         store.request("PUT", f"/box/{key}", body=store.bodies[key])
     store.check()
-    assert any("protection of its state file is off" in p["what"] for p in problems(server))
+    assert any("is not protected against corruption" in p["what"] for p in problems(server))
 
 
 @pytest.mark.parametrize("group", [pytest.param("om", marks=pytest.mark.slow), "scm"])
@@ -221,7 +221,7 @@ def test_a_page_that_a_request_finds_damaged_is_rebuilt_in_the_same_process(make
 
 def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tmp_path):
     def unprotected():
-        return [p for p in problems(server) if "protection of its state file is off" in p["what"]]
+        return [p for p in problems(server) if "is not protected against corruption" in p["what"]]
 
     with small_disk(tmp_path / "disk", 256 * MIB) as disk:
         server = make_server(SMALL_SIZES, directory=disk / "server")
@@ -308,7 +308,7 @@ def damage_range(path, begin, length, draw):
 
 def what_followed(log):
     for words, outcome in (
-        ("The process starts again and rebuilds", "rebuilt after a restart by itself"),
+        ("The process restarts and rebuilds", "rebuilt after a restart by itself"),
         ("was rebuilt from its backup", "rebuilt at the start"),
         ("the log was damaged, and nothing is lost", "new log"),
         ("the backup in ", "new backup"),

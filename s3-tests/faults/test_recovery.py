@@ -156,7 +156,7 @@ def test_disks_that_die_under_load_cost_no_key(make_disk_server, tmp_path, count
         bodies = put(server, SIZES, "coded", **ENCRYPTED)
         if code:
             code_all(server, f"rs-{code}")
-        said = f"{1 if count < 5 else 2} without a stop, 2 without a loss"
+        said = f"{1 if count < 5 else 2} without downtime, 2 without data loss"
         wait_until(said, lambda: said in server.status()["summary"])
         with Writers(server) as writers:
             writers.wait_for_more(20)
@@ -303,7 +303,9 @@ def test_a_voter_that_differed_is_set_aside_and_no_block_is_freed(make_disk_serv
     (disk / "om" / "unsound").write_text(reason)
     check_all(server.start(), bodies)
     wait_until("its files", lambda: list(disk.glob("replaced-*/om/state.redb")), DEADLINE_S)
-    assert any(f"om on {disk} had other rows" in each["what"] for each in problems(server))
+    assert any(
+        f"om on {disk} differed from the majority" in each["what"] for each in problems(server)
+    )
 
     key = middle_sized(bodies)
     gone = {key: bodies.pop(key)}
@@ -376,7 +378,7 @@ def test_a_trial_on_a_copy_leaves_the_original_alone(make_disk_server, tmp_path)
 
     # One of its disks is put into the original by mistake.
     swap(server.disks[2:3], copies[:1])
-    assert "take the copy out" in server.refusal()
+    assert "remove the copy" in server.refusal()
     swap(server.disks[2:3], copies[:1])
     check_all(server.start(), bodies)
     wait_until_well(server)
@@ -411,10 +413,10 @@ def test_bad_input_is_refused_before_anything_is_written(make_disk_server, tmp_p
     wipe(server.disks[:2])
     before = contents(server.disks)
     for words, message in [
-        (["--only", foreign], "not of this store"),
+        (["--only", foreign], "from another store"),
         (["--from", short], "cannot be used"),
         (["--from", other.disks[0]], "cannot be used"),
-        (["--from", tmp_path / "missing"], "no file"),
+        (["--from", tmp_path / "missing"], "not a file"),
         ([other.disks[0]], "different stores"),
         (["--lost", server.disks[2]], "is not absent"),
     ]:
@@ -439,7 +441,7 @@ def test_a_recovery_without_room_changes_nothing(make_disk_server, tmp_path):
         with open(disk / "filler", "wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, stat.f_bavail * stat.f_frsize - (1 << 20))
 
-        assert "Make room" in server.recover("--only", tmp_path / "backup", "--yes").stderr
+        assert "Free space" in server.recover("--only", tmp_path / "backup", "--yes").stderr
         assert contents(server.disks) == before
         (disk / "filler").unlink()
         recovers(server, "--only", tmp_path / "backup", "--yes")
@@ -455,7 +457,7 @@ def test_a_cluster_that_has_lost_two_of_three_nodes_is_recovered(make_three_node
     bodies = fill(cluster, **ENCRYPTED)
 
     a.kill()
-    wait_until("a leader", lambda: "the store serves" in a.recover("--yes").stderr, DEADLINE_S)
+    wait_until("a leader", lambda: "the store is running" in a.recover("--yes").stderr, DEADLINE_S)
     a.start()
     cluster.wait_for_redundancy()
     cluster.kill()

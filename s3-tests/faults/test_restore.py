@@ -138,7 +138,7 @@ def test_a_single_server_is_backed_up_and_restored_by_one_command_each(make_serv
         flip(backup, offset)
         assert "nothing was changed" in server.recover("--only", backup, "--yes").stderr
         flip(backup, offset)
-    assert "name it with --only" in server.recover("--from", backup, "--yes").stdout
+    assert "specify it with --only" in server.recover("--from", backup, "--yes").stdout
     assert not list(server.data.rglob("replaced-*"))
 
     restored = server.recover("--only", backup, "--yes", "--open")
@@ -260,7 +260,7 @@ def test_scheduled_backups_are_bounded_warn_when_they_fail_and_restore(make_serv
         return obstacle.is_dir()
 
     wait_until("a moment between two backups", obstruct)
-    failure = wait_until("the warning", lambda: problem_about(server, "scheduled backups of node"))
+    failure = wait_until("the warning", lambda: problem_about(server, "Scheduled backups of node"))
     assert "the last good backup is from" in failure["what"]
     assert len(backups()) == 2 and foreign.exists()
     obstacle.rmdir()
@@ -519,7 +519,8 @@ def test_a_replica_that_the_backup_shows_as_copying_may_be_the_only_one(make_clu
     # The only replica stays away until SCM has given up its datanode, and the operator confirms.
     target.kill()
     restore_cluster(cluster, backup)
-    wait_until("its death", lambda: problem_about(cluster, f"{target.name} is dead"), DEADLINE_S)
+    dead = lambda: [it["subject"] for it in problems(cluster) if it["code"] == "datanode_dead"]
+    wait_until("its death", lambda: target.name in dead(), DEADLINE_S)
     recover_meta(cluster, "--confirm")
     target.start()
 

@@ -103,7 +103,7 @@ def test_overwrites_do_not_fill_the_disk(make_disk_server, disk):
 
     wait_until("the space", lambda: used_mib(disk) < 100, DEADLINE_S)
     print(f"120 overwrites of 10 MiB: at most {peak} MiB used, {used_mib(disk)} MiB in the end")
-    assert "cannot punch holes" in admin(server, "status") and is_healthy(server)
+    assert "cannot punch holes" in admin(server, "status", "--verbose") and is_healthy(server)
     doctor = [binary(), "doctor", "--config", server.config_path]
     found = subprocess.run(doctor, capture_output=True, text=True, cwd=server.directory).stdout
     assert "cannot punch holes" in found, found
@@ -166,7 +166,7 @@ def test_a_disk_that_everybody_can_read_gets_no_key_and_no_backup(make_disk_serv
     s3.put_object(Bucket="box", Key="key", Body=b"body")
 
     wait_until("a warning", lambda: "backup could not be made" in admin(server, "status"))
-    assert server.log().count("backup was not begun") == 1 and "umask=077" in server.log()
+    assert server.log().count("backup could not be created") == 1 and "umask=077" in server.log()
     assert not [
         *disk.rglob("cluster.json"),
         *disk.rglob("credentials.json"),

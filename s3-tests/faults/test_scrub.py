@@ -199,7 +199,7 @@ def test_a_single_server_repairs_a_header_and_says_so(make_server):
 
     assert "No damage is left." in admin(server, "scrub", "start", "--wait")
     assert scrub_of(server)["repairs"]["blocks"] == 1
-    assert "1 block repaired" in admin(server, "status")
+    assert "1 block repaired" in admin(server, "status", "--verbose")
     assert metric(server, "disk_repaired_bytes_total") == len(BODIES["hurt"])
     assert body_of(s3, "box", "hurt") == BODIES["hurt"]
 
@@ -269,7 +269,7 @@ def test_status_while_datanodes_are_away(cluster):
     away.kill()
     wait_until(
         "a warning although the absence is planned",
-        lambda: any("does not report" in problem["what"] for problem in problems(cluster)),
+        lambda: any("is not reporting" in problem["what"] for problem in problems(cluster)),
     )
     done = run(cluster, "scrub", "start", "--wait-seconds", "10")
     assert done.returncode == 10 and re.search(f"Not verified: .*{away.name}", done.stdout), done

@@ -122,7 +122,7 @@ def test_one_command_undoes_all_that_a_stolen_key_can_do(make_disk_server):
     numbers = range(20, repetitions(1_200, 10_000))
     small = {f"{number % 7}/{number}": pattern(3000, number) for number in numbers}
     bodies = large | small
-    set_quota(server, "box", "--space-quota", f"{sum(map(len, bodies.values())) // MIB + 16}MiB")
+    set_quota(server, "box", "--bytes", f"{sum(map(len, bodies.values())) // MIB + 16}MiB")
     to_code = put_apart(server, app.s3, large)
     # boto3 reuses its connections. One for each request would use up the machine's ports.
     client = app.s3

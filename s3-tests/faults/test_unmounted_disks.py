@@ -178,5 +178,5 @@ def test_a_note_that_cannot_be_kept_stops_nothing(make_disk_server, tmp_path, mo
     found(server)
     reopen(server)
     server.check_log()
-    assert ("did not note" in server.log()) == (home != "damaged")
+    assert ("could not record" in server.log()) == (home != "damaged")
     assert len(list(notes.glob("*"))) == (2 if home == "damaged" else 0)

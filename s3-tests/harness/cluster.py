@@ -31,7 +31,10 @@ SOLE_VOTER = ("om", "scm", "admin")
 # for one another.
 EXPECTED_WARNINGS = [
     (r"waiting for the ozone manager", "a node that starts before there is a leader says so"),
-    (r"peers::sender: a member takes no messages", "voters start and stop one after another"),
+    (
+        r"peers::sender: a member is not accepting messages",
+        "voters start and stop one after another",
+    ),
     (
         r"raft: cannot campaign at term \d+ since there are still \d+ pending configuration",
         "after a kill, a voter applies the joins in its log again",
@@ -236,7 +239,9 @@ class Cluster:
         def is_spread():
             repair = self.ask("repair")
             return (
-                self.status()["summary"].startswith(("Any one node may fail", "Some directories"))
+                self.status()["summary"].startswith(
+                    ("Tolerates 1 node failure", "No redundancy: several")
+                )
                 and not repair["under_replicated"]
                 and not repair["misplaced"]
             )

@@ -99,7 +99,7 @@ class DiskServer(Server):
                 and all(group and len(group["members"]) == (members or active) for group in groups)
                 and all(len(voters & names) == active for voters in self.voters())
                 and status["summary"].startswith(
-                    ("Any one disk", "Any two disks", "Some directories share")
+                    ("Tolerates 1 disk", "Tolerates 2 disk", "No redundancy: several")
                 )
             )
 

@@ -1,6 +1,8 @@
 """Named machines in network namespaces, each with its own /mnt and home. Needs root."""
 
+import concurrent.futures
 import contextlib
+import ctypes
 import os
 import pathlib
 import re
@@ -92,6 +94,22 @@ class Network(dict):
 
     def tool(self, verb, *words):
         subprocess.run([TOOL, verb, self.directory, *map(str, words)], check=True)
+
+    def inside(self, number, function):
+        """Calls a function whose sockets must belong to the host with this number."""
+        return in_network_namespace(f"/run/netns/{self.directory.name}-{number}", function)
+
+
+def in_network_namespace(path, function):
+    """Calls a function in a thread of its own that has entered a network namespace."""
+
+    def call():
+        with open(path) as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
+        return function()
+
+    with concurrent.futures.ThreadPoolExecutor(1) as thread:
+        return thread.submit(call).result()
 
 
 @contextlib.contextmanager

@@ -7,9 +7,9 @@ from harness.waiting import wait_until
 
 
 class Inbox(http.server.ThreadingHTTPServer):
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}/secret-topic"
+    def __init__(self, host="127.0.0.1"):
+        super().__init__((host, 0), Handler)
+        self.url = f"http://{host}:{self.server_port}/secret-topic"
         self.messages, self.status = [], 200
         threading.Thread(target=self.serve_forever, daemon=True).start()
 

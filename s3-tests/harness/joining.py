@@ -11,7 +11,7 @@ from harness.iam import Caller
 from harness.waiting import wait_until
 
 NUMBERS = itertools.count(1)
-SAFE = ("All is well", "Any one node may fail;")
+SAFE = ("Healthy", "Tolerates 1 node failure\n")
 
 
 class Node(Host):
@@ -67,7 +67,8 @@ class Node(Host):
         shutil.rmtree(self.home / "data")
 
     def wait_for_voters(self, count):
-        has = lambda: re.findall(r"(\d) voters?, \S+ leads", self.run("ferrozone status").stdout)
+        status = lambda: self.run("ferrozone status --verbose").stdout
+        has = lambda: re.findall(r"(\d) voters?, \S+ leads", status())
         wait_until(f"{count} voters", lambda: has() == [str(count)] * 2, 120, 0.5)
 
 
@@ -75,5 +76,5 @@ def joined(first, *others):
     token = first.start().token()
     for other in [other.launch(f"{other.line} --join {token}") for other in others]:
         other.banner()
-    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Any two nodes may fail"]))
+    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Tolerates 2 node failures"]))
     return token

@@ -95,5 +95,5 @@ def bodies_of(s3, bucket):
 
 
 def set_quota(server, bucket, *words):
-    done = ferrozone("sh", *server.operated_by(), "bucket", "setquota", f"/s3v/{bucket}", *words)
+    done = ferrozone("bucket", *server.operated_by(), "quota", f"/s3v/{bucket}", *words)
     assert done.returncode == 0, done.stderr

@@ -196,9 +196,7 @@ def test_a_bucket_without_acls_takes_private_only_for_new_things(s3):
 def test_a_bucket_link_is_judged_by_its_source(server, run, s3, alt, bucket):
     link, second = fresh_name(), fresh_name()
     for source, name in ((bucket, link), (link, second)):
-        run(
-            "sh", "--data-dir", str(server.data), "bucket", "link", f"/s3v/{source}", f"/s3v/{name}"
-        )
+        run("--data-dir", str(server.data), "bucket", "link", f"/s3v/{source}", f"/s3v/{name}")
     put(s3, link, "k", b"x")
 
     statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject"}

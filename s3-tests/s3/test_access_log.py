@@ -102,8 +102,8 @@ def test_the_logs_say_who_did_what(make_server, tmp_path):
         ("issued temporary credentials", of_user.access_key, user_arn, "127.0.0.1"),
         ("issued temporary credentials", job.access_key, SUBJECT),
         ("changed access", made.access_key, user_arn),
-        ("denied an operator's call", "BlockBucket", user_arn),
-        ("an operator's call", "BlockBucket", "is_blocked=true", "127.0.0.1"),
+        ("denied an admin request", "BlockBucket", user_arn),
+        ("an admin request", "BlockBucket", "is_blocked=true", "127.0.0.1"),
     ]:
         assert any(all(word in line for word in words) for line in log.splitlines()), words
     secrets = [token, made.secret_key, job.secret_key, job.token, of_user.token]

@@ -348,7 +348,7 @@ def test_a_refused_event_is_listed_and_sent_again(site, s3, bucket, subscribe):
     (failure,) = target.failures()
     assert (failure["key"], failure["event"]) == ("bad", "ObjectCreated:Put")
     assert any(f"1 events of {bucket}" in problem["what"] for problem in problems(site))
-    assert f"{bucket} to {target.name}: 1 failed" in admin(site, "status")
+    assert f"{bucket} to {target.name}: 1 failed" in admin(site, "status", "--verbose")
     if not servers.is_cluster():
         assert values(scrape(site.admin), "ferrozone_target_errors_total", target=target.name)
 
@@ -482,7 +482,7 @@ def test_the_token_in_the_url_of_a_webhook_is_never_shown(site, s3, bucket, make
     assert new_secret("hunter2?token=hunter2") is new_secret("***") is None
     assert new_secret("hunter3")
     refused = run_admin(site, "target", "set", fresh_name(), f"{origin}/***")
-    assert "give its whole URL" in refused.stderr
+    assert "specify its full URL" in refused.stderr
     webhook.answer = lambda *_: 200
 
 

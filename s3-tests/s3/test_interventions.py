@@ -1,4 +1,4 @@
-"""What `admin bucket block` pauses, and what `admin bucket take-over` removes."""
+"""What `bucket block` pauses, and what `bucket take-over` removes."""
 
 import pytest
 

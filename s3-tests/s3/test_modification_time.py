@@ -70,7 +70,7 @@ def test_others_may_not_set_it(server, run, s3, bucket):
     def user(*policies):
         words = [word for policy in policies for word in ("--policy", policy)]
         create = ["key", "create", "--json", "--user", fresh_name(), *words]
-        key = json.loads(run("admin", *server.operated_by(), *create))
+        key = json.loads(run(*server.operated_by(), *create))
         return dating(client_of(server, key["access_key"], key["secret_key"]), PAST)
 
     alt, own = client_of(server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY), fresh_name()

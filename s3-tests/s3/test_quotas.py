@@ -10,9 +10,9 @@ EXCEEDED = (403, "QuotaExceeded")
 MIB = 1 << 20
 
 
-def sh(server, *words):
+def operate(server, *words):
     done = subprocess.run(
-        [binary(), "sh", *server.operated_by(), *words], capture_output=True, text=True, timeout=90
+        [binary(), *server.operated_by(), *words], capture_output=True, text=True, timeout=90
     )
     assert done.returncode == 0, done.stderr
 
@@ -33,7 +33,7 @@ def add_part(s3, upload, number, size):
 
 
 def test_parts_count_until_their_upload_ends(server, s3, bucket):
-    sh(server, "bucket", "setquota", f"/s3v/{bucket}", "--space-quota", "1KiB")
+    operate(server, "bucket", "quota", f"/s3v/{bucket}", "--bytes", "1KiB")
     first, second = begin(s3, bucket, "a"), begin(s3, bucket, "b")
     add_part(s3, first, 1, 600)
     assert refusal(add_part, s3, first, 2, 425) == EXCEEDED
@@ -52,7 +52,7 @@ def test_parts_count_until_their_upload_ends(server, s3, bucket):
 
 
 def test_an_upload_counts_as_a_key(server, s3, bucket):
-    sh(server, "bucket", "setquota", f"/s3v/{bucket}", "--namespace-quota", "2")
+    operate(server, "bucket", "quota", f"/s3v/{bucket}", "--objects", "2")
     put(s3, bucket, "a", b"old")
     new = begin(s3, bucket, "b")
     for key in ("b", "c"):
@@ -70,7 +70,7 @@ def test_an_upload_counts_as_a_key(server, s3, bucket):
 
 
 def test_a_long_part_is_refused_before_its_body(server, raw, s3, bucket):
-    sh(server, "bucket", "setquota", f"/s3v/{bucket}", "--space-quota", "2MiB")
+    operate(server, "bucket", "quota", f"/s3v/{bucket}", "--bytes", "2MiB")
     put(s3, bucket, "source", b"x" * MIB)
     upload = begin(s3, bucket, "k")
     add_part(s3, upload, 1, MIB)
@@ -95,7 +95,7 @@ def test_a_volume_counts_parts_over_a_crash_and_until_their_bucket_is_deleted(ma
     for bucket in ("one", "two"):
         s3.create_bucket(Bucket=bucket)
     add_part(s3, begin(s3, "one", "k"), 1, 1000)
-    sh(server, "volume", "setquota", "/s3v", "--space-quota", "1KiB")
+    operate(server, "volume", "quota", "/s3v", "--bytes", "1KiB")
     server.kill()
 
     s3 = client_of(server.start())

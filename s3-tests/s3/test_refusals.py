@@ -34,7 +34,7 @@ def test_a_refusal_is_explained_by_its_request_id(
 def test_a_request_that_was_not_refused_is_unknown(server, s3, bucket):
     answered = s3.head_bucket(Bucket=bucket)["ResponseMetadata"]["RequestId"]
     done = run(server, "access", "explain", answered)
-    assert (done.returncode, "asked: " in done.stderr) == (4, True), done.stderr
+    assert (done.returncode, "searched: " in done.stderr) == (4, True), done.stderr
 
 
 def test_operators_ask_what_a_user_may_do(server, bucket):

@@ -336,7 +336,7 @@ def test_parts_and_encryption_stay_whatever_the_buckets_default_is(s3, bucket, w
 
 
 def test_it_works_at_a_full_quota(server, root, s3, bucket):
-    set_quota(server, bucket, "--space-quota", "1KiB", "--namespace-quota", "1")
+    set_quota(server, bucket, "--bytes", "1KiB", "--objects", "1")
     put(s3, bucket, "a", bytes(1024))
     assert rename(s3, bucket) == OK
     assert root.writes(bucket, "a") == (403, "QuotaExceeded")

@@ -403,7 +403,7 @@ def test_a_clone_can_be_resumed_and_outlives_its_source(root, s3, bucket, snapsh
 
 
 def test_held_bytes_count_for_a_quota_that_stops_no_rollback(server, root, s3, bucket, snapshots):
-    set_quota(server, bucket, "--space-quota", "1KiB", "--namespace-quota", "2")
+    set_quota(server, bucket, "--bytes", "1KiB", "--objects", "2")
     put(s3, bucket, "k", bytes(1000))
     snapshots.call("create", "a")
     assert refusal(put, s3, bucket, "k", bytes(25)) == EXCEEDED
@@ -426,7 +426,7 @@ def test_held_bytes_count_for_a_quota_that_stops_no_rollback(server, root, s3, b
 
 
 def test_saved_objects_count_for_the_quota_of_keys(server, s3, bucket, snapshots):
-    set_quota(server, bucket, "--namespace-quota", "3")
+    set_quota(server, bucket, "--objects", "3")
     for name in "ab":
         snapshots.call("create", name)
         put(s3, bucket, "k", b"")
@@ -444,7 +444,7 @@ def test_rollbacks_end_at_twice_the_quota(server, s3, bucket, snapshots):
     set_versioning(s3, bucket, "Enabled")
     put(s3, bucket, "k", bytes(1000))
     snapshots.call("create", "a")
-    set_quota(server, bucket, "--space-quota", "1KiB")
+    set_quota(server, bucket, "--bytes", "1KiB")
 
     for expected in (OK, EXCEEDED):
         delete(s3, bucket)
@@ -457,8 +457,8 @@ def test_a_rollback_stays_within_the_quota_of_the_volume(make_server):
     root = Caller(make_server().start())
     plain, versioned = (Snapshots(root, root.new_bucket()) for _ in range(2))
     set_versioning(root.s3, versioned.bucket, "Enabled")
-    words = ("volume", "setquota", "/s3v", "--space-quota", "1KiB")
-    assert ferrozone("sh", *root.server.operated_by(), *words).returncode == 0
+    words = ("volume", "quota", "/s3v", "--bytes", "1KiB")
+    assert ferrozone(*root.server.operated_by(), *words).returncode == 0
     for each in (plain, versioned):
         put(root.s3, each.bucket, "k", bytes(500))
         each.call("create", "a")
@@ -475,7 +475,7 @@ def test_a_clone_counts_for_the_quota(server, root, bucket, snapshots):
     snapshots.call("create", "a")
     clone = Snapshots(root, fresh_name())
     snapshots.call("clone", "a", bucket=clone.bucket)
-    set_quota(server, clone.bucket, "--space-quota", "1KiB")
+    set_quota(server, clone.bucket, "--bytes", "1KiB")
     assert clone.outcome("clone", "a", key="k", source=bucket) == EXCEEDED
 
 

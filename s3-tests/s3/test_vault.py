@@ -135,7 +135,7 @@ def test_named_keys_are_in_vault(make_server, tmp_path):
                 "AccessDenied",
             )
         unused = admin.run(server, "encryption-key", "create", "unused")
-        assert unused.returncode != 0 and "Vault has the named keys" in unused.stderr
+        assert unused.returncode != 0 and "named keys are stored in Vault" in unused.stderr
         detour = {**KMS, "SSEKMSKeyId": "../encrypt/reports"}
         assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **detour) == (
             400,

@@ -69,7 +69,7 @@ class Cluster:
         self.wait_until_safe()
 
     def wait_until_safe(self):
-        is_safe = lambda: "Any one node may fail;" in self.first.run("ferrozone status").stdout
+        is_safe = lambda: "Tolerates 1 node failure\n" in self.first.run("ferrozone status").stdout
         try:
             wait_until("redundancy", is_safe, DEADLINE_S, 1)
         except AssertionError:

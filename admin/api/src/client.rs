@@ -219,23 +219,26 @@ impl Client {
         match error {
             Error::Timeout(limit) => Refusal::new(
                 "outcome_unknown",
-                format!("{address} did not answer within {} s", limit.as_secs()),
+                format!("{address} did not respond within {} s", limit.as_secs()),
             ),
             Error::Transport(_) if *method != Method::GET => Refusal::new(
                 "outcome_unknown",
-                format!("the connection to {address} broke during the call: {}", error.reason()),
+                format!(
+                    "the connection to {address} was lost during the request: {}",
+                    error.reason()
+                ),
             ),
             _ => Refusal::new(
                 "bad_response",
-                format!("the answer of {address} broke off: {}", error.reason()),
+                format!("the response from {address} was truncated: {}", error.reason()),
             ),
         }
     }
 
     fn unreachable(&self, reason: &str) -> Refusal {
         let message = format!(
-            "no answer from {}: {reason}; is the node up, and is this its operators' port \
-             (admin.address)?",
+            "no response from {}: {reason}. Check that the node is running and that this is its \
+             admin port (admin.address)",
             self.address
         );
         Refusal::new("unreachable", message)
@@ -243,8 +246,8 @@ impl Client {
 
     fn wrong_port(&self, status: StatusCode) -> Refusal {
         let message = format!(
-            "{} answered {status}, not as the admin API does: is it the operators' port of a node \
-             whose node.roles has admin, and has it started?",
+            "unexpected response from {} (status {status}). Check that this is the admin port of \
+             a running node with the admin role",
             self.address
         );
         Refusal::new("unreachable", message)
@@ -252,7 +255,10 @@ impl Client {
 }
 
 fn version_mismatch(error: serde_json::Error) -> Refusal {
-    let message = format!("the node answers in another form: are both of one version?: {error}");
+    let message = format!(
+        "cannot decode the response; check that the client and the node have the same version: \
+         {error}"
+    );
     Refusal::new("bad_response", message)
 }
 

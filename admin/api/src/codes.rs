@@ -45,7 +45,7 @@ pub enum ProblemCode {
     ClockJumped,
     /// The clock of OM's leader is behind a time that it has seen.
     ClockBehind,
-    /// A node without data disks has been silent for `scm.dead_after`.
+    /// A node is down. One without disks is reported only after `scm.dead_after`.
     NodeDown,
     /// A second process with a node's identity was rejected in the last ten minutes.
     NodeDuplicate,
@@ -65,7 +65,7 @@ pub enum ProblemCode {
     DiskFailing,
     /// A disk is many times slower than it was, and than the others.
     DiskSlow,
-    /// Some nodes cannot reach a datanode that sends heartbeats.
+    /// A node is running, but some other nodes cannot reach it.
     LinkDown,
     /// A disk of a server with several has failed, or was left out at the start.
     DiskUnused,

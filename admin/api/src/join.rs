@@ -29,6 +29,8 @@ pub struct NewJoinToken {
     pub token: Secret,
     /// When it expires.
     pub expires_ms: UnixMs,
+    /// The fingerprint of the cluster's CA, for `ferrozone login --fingerprint`.
+    pub fingerprint: String,
     /// What follows when more nodes join, for people.
     pub consequences: Vec<String>,
 }

@@ -9,6 +9,7 @@ use wire::block::Replication;
 use wire::domain::{DiskSetStatus, Drive, FailureDomain};
 use wire::group::GroupInfo;
 use wire::ids::OmGroupId;
+use wire::node::NodeInfo;
 use wire::om::TargetInfo;
 use wire::operator::{
     CodingInfo, DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview,
@@ -53,7 +54,7 @@ pub enum Severity {
     Warning,
 }
 
-/// A problem of the cluster.
+/// A problem of the cluster. Those in a status are root causes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Problem {
@@ -66,12 +67,46 @@ pub struct Problem {
     pub what: String,
     /// What to do.
     pub action: String,
-    /// The disk, datanode, group, worker or target that it is about. Empty for the whole store.
+    /// The node, disk, Raft group, worker or target that it is about. Empty for the whole store.
     #[serde(default)]
     pub subject: String,
+    /// What users cannot do because of it, in complete sentences. May be empty.
+    #[serde(default)]
+    pub impact: String,
+    /// What the system is doing about it and when, in complete sentences. May be empty.
+    #[serde(default)]
+    pub response: String,
+    /// The problems that it explains. They have no consequences of their own, and several causes may
+    /// share one.
+    #[serde(default)]
+    pub consequences: Vec<Problem>,
 }
 
 impl Problem {
+    /// Returns a problem without a subject or consequences. The texts have no final period.
+    pub fn new(
+        code: ProblemCode,
+        severity: Severity,
+        what: impl Into<String>,
+        action: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            severity,
+            what: what.into(),
+            action: action.into(),
+            subject: String::new(),
+            impact: String::new(),
+            response: String::new(),
+            consequences: Vec::new(),
+        }
+    }
+
+    /// Returns this problem, and then its consequences.
+    pub fn with_consequences(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.consequences)
+    }
+
     /// Sets its subject.
     #[must_use]
     pub fn about(self, subject: impl Into<String>) -> Self {
@@ -81,10 +116,10 @@ impl Problem {
 
 /// The cluster at a glance. A part that did not answer is missing here and listed among the
 /// problems.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
-    /// Problems, the worst first. Empty if there are none.
+    /// One problem for each root cause, the most severe first. Empty if there are none.
     pub problems: Vec<Problem>,
     /// OM's Raft group. If there are several, that of group 0.
     pub om_group: Option<GroupInfo>,
@@ -94,6 +129,13 @@ pub struct ClusterStatus {
     pub om: Option<OmOverview>,
     /// SCM.
     pub scm: Option<ScmOverview>,
+    /// All nodes, including those that are down or were removed.
+    #[serde(default)]
+    pub nodes: Vec<NodeInfo>,
+    /// The fingerprint of the cluster's CA, for `ferrozone login --fingerprint`. A single server has
+    /// none.
+    #[serde(default)]
+    pub fingerprint: Option<String>,
     /// Datanodes.
     pub datanodes: Vec<DatanodeInfo>,
     /// The replication manager.

@@ -176,7 +176,7 @@ pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerR
     let to = proxy::target_of(call.request.uri())?;
     let selection = console.selections.find(&call.session, to.as_str());
     let selection =
-        selection.ok_or(ConsoleError::BadRequest("This download has expired. Begin it again."))?;
+        selection.ok_or(ConsoleError::BadRequest("This download has expired. Start it again."))?;
     let reader = ArchiveReader::new(console, call)?;
 
     let folder = selection.prefix.strip_suffix('/').and_then(|path| path.rsplit('/').next());

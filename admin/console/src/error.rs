@@ -31,7 +31,7 @@ pub(crate) enum ConsoleError {
     TooSlow,
     #[error("The console has no such route.")]
     NoRoute,
-    #[error("The store does not answer yet. Nothing was changed.")]
+    #[error("The store is not responding yet. Nothing was changed.")]
     Unavailable,
 }
 

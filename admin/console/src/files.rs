@@ -49,7 +49,7 @@ static FILES: LazyLock<[StaticFile; 5]> = LazyLock::new(|| {
 pub(crate) fn handle(head: &Parts) -> Response {
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
-        return (StatusCode::NOT_FOUND, "There is no such page. The console begins at /\n")
+        return (StatusCode::NOT_FOUND, "There is no such page. The console is at /\n")
             .into_response();
     };
     if ![Method::GET, Method::HEAD].contains(&head.method) {

@@ -20,7 +20,7 @@ use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use client::http::{Holder, UserSlot};
+use client::http::{Holder, SignerName, UserSlot};
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
@@ -133,7 +133,7 @@ async fn handle(console: Arc<Console>, request: Request) -> Response {
 
     let path = format!("/api/{name}");
     let mut response = dispatch(console, &path, request).await.unwrap_or_else(|refusal| {
-        tracing::debug!(path, %refusal, "refused a request of a browser");
+        tracing::debug!(path, %refusal, "rejected a browser request");
         refusal.into_response()
     });
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -253,7 +253,11 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerRe
     };
 
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
-    Ok(begin_session(console, &head.headers, SignedIn::by_keys(keys, holder)))
+    let mut user = SignedIn::by_keys(keys, holder);
+    if let Some(SignerName(name)) = response.extensions().get() {
+        user.name.clone_from(name);
+    }
+    Ok(begin_session(console, &head.headers, user))
 }
 
 /// Replaces the session of a request, if it has one, by a new one for `user`.

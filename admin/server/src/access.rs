@@ -70,7 +70,7 @@ pub(crate) fn call_all<C: GatewayCall + Clone>(
         async move {
             let response = timeout(GATEWAY_TIMEOUT, call_gateway(&*gateway, request)).await;
             let late = |_| {
-                let message = format!("no answer within {} s", GATEWAY_TIMEOUT.as_secs());
+                let message = format!("no response within {} s", GATEWAY_TIMEOUT.as_secs());
                 Err(Failure::new(Status::Retry, message).into())
             };
             (name, response.unwrap_or_else(late))
@@ -96,15 +96,15 @@ async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<R
         return Err(ApiError::NotFound(
             Reason::NoSuchRequest,
             format!(
-                "request {id} among the latest that the gateways refused with status 403; \
-                 asked: {}",
+                "request {id} among the recent requests that the gateways denied with status 403; \
+                 searched: {}",
                 asked.join(", ")
             ),
         ));
     }
 
     let message = format!(
-        "no answer from {}; no other gateway refused request {id} lately",
+        "no response from {}; no other gateway denied request {id} recently",
         silent.join(", ")
     );
     Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
@@ -116,7 +116,7 @@ pub(crate) async fn check(
     request: CheckAccess,
 ) -> ApiResult<AccessDecision> {
     let mut responses = call_all(gateways(context).await?, &request);
-    let mut failure = Failure::new(Status::Retry, "no gateway answers");
+    let mut failure = Failure::new(Status::Retry, "no gateway is responding");
     while let Some((name, response)) = responses.next().await {
         match response {
             Ok(decision) => return Ok(decision),

@@ -44,9 +44,9 @@ pub(crate) fn access_log_problems(reports: &[NodeWorkers]) -> Vec<Problem> {
             problems.push(
                 warning(
                     ProblemCode::AccessLogFailing,
-                    format!("the access log of node {} fails: {error}", report.node),
-                    "requests go on without a record. Check the directory of s3.access_log and the \
-                 free space there; the log goes on by itself",
+                    format!("The access log of node {} is failing: {error}", report.node),
+                    "Requests are served but not logged. Check the directory of s3.access_log and \
+                     its free space. Logging resumes automatically",
                 )
                 .about(&report.node),
             );
@@ -188,7 +188,7 @@ async fn list_requests(context: &AdminContext, request: ListRequests) -> ApiResu
     let digits = status.trim_end_matches(['x', 'X']);
     if status.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(ApiError::BadRequest(format!(
-            "status={status}: give a status like 404, or 4xx"
+            "status={status}: expected a status such as 404 or 4xx"
         )));
     }
 

@@ -273,7 +273,7 @@ impl AdminContext {
 pub(crate) async fn with_timeout<T>(call: impl Future<Output = ApiResult<T>>) -> Result<T, String> {
     match timeout(CALL_TIMEOUT, call).await {
         Ok(outcome) => outcome.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", CALL_TIMEOUT.as_secs())),
     }
 }
 

@@ -38,7 +38,9 @@ async fn get(context: &AdminContext, request: GetBackup) -> ApiResult<Body> {
     let absent = || {
         ApiError::Conflict(
             Reason::RoleAbsent,
-            format!("no replica of {group} runs here: ask one of `admin {group} members`"),
+            format!(
+                "no replica of {group} runs here. Use a node listed by `admin {group} members`"
+            ),
         )
     };
     let mut pieces =

@@ -102,7 +102,7 @@ async fn get(context: &AdminContext, _: GetBottlenecks) -> ApiResult<Bottlenecks
         match outcome {
             Ok(Ok(load)) => drop(all.nodes.insert(name, load)),
             Ok(Err(failure)) => silent.push(format!("{name}: {failure}")),
-            Err(_) => silent.push(format!("{name}: no answer in time")),
+            Err(_) => silent.push(format!("{name}: timed out")),
         }
     }
     Ok(Bottlenecks { is_quiet: all.is_quiet(), found: all.judge(), silent })
@@ -150,11 +150,15 @@ impl Measurements {
         let percent = |count| 100 * self.sum(count) / self.sum(|it| it.open);
         if let share @ 50.. = percent(|it| it.rate_limit) {
             let what = format!("rate limits hold back {share}% of the open requests");
-            all.push(found(BottleneckKind::RateLimit, what, "see them: ferrozone admin limit"));
+            all.push(found(
+                BottleneckKind::RateLimit,
+                what,
+                "to list them, run: ferrozone admin limit",
+            ));
         }
         if let share @ 75.. = percent(|it| it.client) {
             let what = format!("{share}% of the open requests wait for clients to send or to read");
-            let action = "look at the clients, their network, and any proxy on the way";
+            let action = "check the clients, their network, and any proxy in between";
             all.push(found(BottleneckKind::Clients, what, action));
         }
         all
@@ -172,8 +176,8 @@ impl Measurements {
         let action = match names.len() {
             0 => return None,
             busy if 2 * busy <= count => {
-                "the other disks have time left, so look at SMART data, at the kernel's log, and \
-                 for other programs that use it"
+                "the other disks are not saturated, so check its SMART data, the kernel log, and \
+                 other processes that use it"
             }
             _ => "add disks, or move the metadata to SSDs (docs/sizing.md)",
         };
@@ -204,16 +208,17 @@ impl Measurements {
                 format!("a probe between {one} and {other} takes {ms} ms")
             })),
         }
-        let action = "look at the speed and the errors of the interface (ethtool), at its cable \
-                      and switch, and for other traffic. Distance and a busy CPU delay probes too";
+        let action = "check the interface's speed and errors (ethtool), its cable and switch, and \
+            other traffic. Distance and a busy CPU also delay probes";
         (!parts.is_empty()).then(|| found(BottleneckKind::Link, listed(&parts), action))
     }
 
     fn background(&self) -> Option<Bottleneck> {
         let (what, action) = match self.saturated_disks().find(|it| self.scrubbed.contains(it.0)) {
             _ if self.copies > 0 => (
-                format!("repair, balancing or coding is making {} copies meanwhile", self.copies),
-                "it ends by itself, and scm.repair_bandwidth limits it: ferrozone admin repair",
+                format!("repair, balancing or erasure coding is running {} transfers", self.copies),
+                "it finishes automatically, and scm.repair_bandwidth limits it: ferrozone admin \
+                 repair",
             ),
             Some((disk, _)) => (
                 format!("a scrub is reading {disk} meanwhile"),
@@ -227,8 +232,8 @@ impl Measurements {
     fn memory(&self) -> Option<Bottleneck> {
         let short = self.gateways.iter().filter(|(_, it)| it.memory >= u64::from(SAMPLES));
         let names = Vec::from_iter(short.map(|(name, _)| name.clone()));
-        let what = format!("requests wait for the memory for bodies at {}", listed(&names));
-        let action = "raise s3.body_memory, or send fewer large requests at once";
+        let what = format!("requests are waiting for body memory at {}", listed(&names));
+        let action = "raise s3.body_memory, or send fewer large requests concurrently";
         (!names.is_empty()).then(|| found(BottleneckKind::Memory, what, action))
     }
 
@@ -247,7 +252,9 @@ impl Measurements {
 
         let (who, action) = match &caller.principal {
             Some(arn) => (format!("the access key {} ({arn}) has", caller.name), limit_advice(arn)),
-            None => ("unsigned requests have".into(), "see from where: ferrozone top".into()),
+            None => {
+                ("unsigned requests have".into(), "to see its source, run: ferrozone top".into())
+            }
         };
         let what = format!("{who} {share}% of the {unit} of the last minute");
         Some(found(BottleneckKind::Caller, what, action))
@@ -270,8 +277,8 @@ fn limit_advice(arn: &str) -> String {
 
 fn cpu(name: &str, &NodeLoad { cpu, own_cpu, .. }: &NodeLoad) -> Option<Bottleneck> {
     let action = match 2 * own_cpu >= cpu {
-        true => "give it more processors, or spread the clients over more nodes",
-        false => "other programs take most of it: look at `top` on that machine",
+        true => "add CPU cores, or spread the clients over more nodes",
+        false => "other processes use most of it: run `top` on that machine",
     };
     let what = format!(
         "the CPU of {name} is {cpu}% busy, and the server uses {own_cpu}% of what it may use"

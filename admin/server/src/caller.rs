@@ -57,9 +57,9 @@ impl AdminCaller {
             && context.key_issuer.get().is_some_and(|issuer| issuer.is_root_exposed())
         {
             return Err(ApiError::Denied(
-                "root's secret is older than the cluster key, so it can neither make join tokens nor \
-                 rotate that key. Run this on a node, or restart one with new FERROZONE_ROOT_USER \
-                 and FERROZONE_ROOT_PASSWORD"
+                "root's secret is older than the cluster key, so it can neither create join \
+                 tokens nor rotate that key. Run this on a node, or restart one with new \
+                 FERROZONE_ROOT_USER and FERROZONE_ROOT_PASSWORD"
                     .into(),
             ));
         }
@@ -69,7 +69,8 @@ impl AdminCaller {
         // A join token is worth the cluster key, and would outlive its maker's rights.
         if ["CreateJoinToken", "RotateClusterKey"].contains(&endpoint) {
             return Err(ApiError::Denied(
-                "only root's own key or the cluster key makes join tokens and rotates that key"
+                "creating join tokens and rotating the cluster key require root's own key or the \
+                 cluster key"
                     .into(),
             ));
         }
@@ -93,10 +94,10 @@ impl AdminCaller {
         let reason = match identity.iam() {
             Some(principal) if principal.is_s3_only => "these credentials are valid for S3 only",
             Some(principal) if !principal.may_administer => {
-                "a session has no admin actions if an IAM user or role began it or has changed its \
-                 provider, or if one of its managed session policies names none"
+                "a session has no admin actions if an IAM user or role created it or has changed \
+                 its provider, or if one of its managed session policies lists none"
             }
-            _ => "a policy must allow it by a name that begins with `admin:`",
+            _ => "a policy must allow it with an action that starts with `admin:`",
         };
         Err(ApiError::Denied(format!("{} may not call {action}: {reason}", identity.name())))
     }

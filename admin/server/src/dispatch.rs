@@ -60,7 +60,7 @@ pub fn api_router(context: Arc<AdminContext>) -> Router {
         let handler = |context: State<Arc<AdminContext>>, parameters, request: Request| async move {
             let (method, uri) = (request.method().clone(), request.uri().clone());
             serve(&route, &context, parameters, request).await.inspect_err(|error| {
-                tracing::debug!(%method, path = uri.path(), %error, "refused an operator's call");
+                tracing::debug!(%method, path = uri.path(), %error, "rejected an admin request");
             })
         };
         router = router.route(path, on(method, handler));
@@ -89,7 +89,7 @@ async fn serve(
     if is_logged {
         let (method, path, of) = (&head.method, head.uri.path(), subject_of(&fields));
         let address = address_of(&head).map(tracing::field::display);
-        tracing::info!(%method, path, by, operation, of, address, "an operator's call");
+        tracing::info!(%method, path, by, operation, of, address, "an admin request");
     }
 
     let response = (route.handler)(context, fields);
@@ -97,7 +97,7 @@ async fn serve(
     ACTOR.scope(by.clone(), VERIFIED_UNDER.scope(oldest_key, response)).await.inspect_err(|error| {
         // The message could quote the body.
         if is_logged {
-            tracing::info!(by, operation, error = error.code(), "an operator's call failed");
+            tracing::info!(by, operation, error = error.code(), "an admin request failed");
         }
     })
 }
@@ -147,7 +147,7 @@ async fn authenticate(
             if is_logged(&head, endpoint) {
                 let (by, address) =
                     (caller.name(), conditions.address.map(tracing::field::display));
-                tracing::info!(by, operation = endpoint, address, "denied an operator's call");
+                tracing::info!(by, operation = endpoint, address, "denied an admin request");
             }
         })
     };
@@ -158,7 +158,7 @@ async fn authenticate(
     let body =
         tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let body =
-        body.map_err(|_| ApiError::BadRequest("the body did not arrive in time".to_owned()))?;
+        body.map_err(|_| ApiError::BadRequest("timed out reading the request body".to_owned()))?;
     let body = body.map_err(|error| {
         if error.is::<LengthLimitError>() {
             ApiError::TooLarge(BODY_BYTES_MAX)

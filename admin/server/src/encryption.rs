@@ -16,8 +16,8 @@ async fn change(context: &AdminContext, request: ChangeEncryptionKey) -> ApiResu
     // The cluster's keys from before Vault still open their objects, so they can be changed.
     if request.change == EncryptionKeyChange::Create && context.uses_vault() {
         return Err(ApiError::BadRequest(
-            "Vault has the named keys, so nothing would use a key in the cluster: create it in \
-             Vault's transit engine (docs/encryption.md)"
+            "named keys are stored in Vault, so a key in the cluster would be unused. Create it \
+             in Vault's transit engine (docs/encryption.md)"
                 .to_owned(),
         ));
     }
@@ -29,7 +29,7 @@ async fn change(context: &AdminContext, request: ChangeEncryptionKey) -> ApiResu
         }
         (_, None) => None,
         (_, Some(_)) => {
-            return Err(ApiError::BadRequest("a key keeps the account that it has".to_owned()));
+            return Err(ApiError::BadRequest("the account of a key cannot be changed".to_owned()));
         }
     };
     context.om(wire::om::ChangeEncryptionKey { key, change, owner }).await

@@ -19,7 +19,7 @@ pub enum ApiError {
     Unauthenticated(&'static str),
     /// The signature covers another challenge than this node's.
     #[error(
-        "the call was made for another node, or for this one before it was started anew: ask \
+        "the request was signed for another node, or for this one before it restarted. Request \
          /api/v1/challenge again"
     )]
     WrongChallenge,

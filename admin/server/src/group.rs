@@ -94,8 +94,8 @@ fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
     let then = survived(rest().filter(active).count(), rest().count());
     (then < now).then(|| {
         format!(
-            "without replica {raft_id} {} would be left with {} voters and survive {then} \
-             failures, not {now}: add another one first, or force it",
+            "without replica {raft_id}, {} would have {} voters and tolerate {then} failures \
+             instead of {now}. Add another one first, or force it",
             group.group,
             rest().count()
         )
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn member_that_is_needed_stays_and_a_lost_one_may_go() {
         let refusal = fault_tolerance_loss(&voters(3, &[]), 2).expect("a refusal");
-        assert!(refusal.contains("2 voters and survive 0 failures, not 1"), "{refusal}");
+        assert!(refusal.contains("2 voters and tolerate 0 failures instead of 1"), "{refusal}");
         assert!(fault_tolerance_loss(&voters(5, &[]), 2).is_some());
 
         for (count, silent, removed) in

@@ -312,7 +312,7 @@ async fn get_entity(context: &AdminContext, request: GetEntity) -> ApiResult<Ent
 async fn change_entities(context: &AdminContext, request: ChangeEntities) -> ApiResult<()> {
     let mut edits = request.changes.iter().flat_map(|change| &change.edits);
     if edits.any(|edit| matches!(edit, Edit::Key(KeyEdit::Add { .. }))) {
-        let message = "access keys are created and imported by calls of their own";
+        let message = "access keys are created and imported with separate operations";
         return Err(ApiError::BadRequest(message.to_owned()));
     }
     let account = account_of(context, &request.account).await?;
@@ -362,10 +362,10 @@ async fn create_key(context: &AdminContext, request: CreateAccessKey) -> ApiResu
     let CreateAccessKey { account, user, is_root, grant, policies, expires_s } = request;
     let refuse = |message: &str| Err(ApiError::BadRequest(message.to_owned()));
     if expires_s.is_some_and(|seconds| !(1..=KEY_LIFETIME_MAX_S).contains(&seconds)) {
-        return refuse("a key expires after at least a second and at most a hundred years");
+        return refuse("a key's lifetime must be between 1 second and 100 years");
     }
     if grant.as_ref().is_some_and(|grant| grant.allow.is_empty()) {
-        return refuse("name at least one thing that the key may do in the bucket");
+        return refuse("specify at least one action that the key is allowed in the bucket");
     }
 
     let account = account_of(context, &account).await?;
@@ -377,9 +377,9 @@ async fn create_key(context: &AdminContext, request: CreateAccessKey) -> ApiResu
             return edit_account(context, account, vec![AccountEdit::Key(add)]).await.map(|()| key);
         }
         (None, true) => {
-            return refuse("a key of the root may do everything, and cannot be limited");
+            return refuse("a root key has full access, and cannot be limited");
         }
-        _ => return refuse("name either a user or the root"),
+        _ => return refuse("specify either a user or the root"),
     };
 
     let mut edits = vec![Edit::CreateIfMissing, Edit::Key(add)];
@@ -417,9 +417,9 @@ async fn check_no_other_grant(
         return Err(ApiError::Conflict(
             Reason::GrantDiffers,
             format!(
-                "user {user} has other rights for {} already, and all its keys share them. \
-                 Give this key its own user, or change the rights first with `ferrozone admin \
-                 user grant`",
+                "user {user} already has different permissions for {}, and all its keys share \
+                 them. Give this key its own user, or change the permissions first with \
+                 `ferrozone user grant`",
                 grant.place()
             ),
         ));

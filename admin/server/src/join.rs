@@ -31,8 +31,8 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
     let Some((TokenIssuer { key, address }, fingerprint)) =
         context.token_issuer.get().zip(fingerprint)
     else {
-        let message = "no machine can join this server. Start it again with --advertise HOST, the \
-                       name by which others reach it.";
+        let message = "no machine can join this server. Restart it with --advertise HOST, the \
+            name at which other nodes reach it.";
         return Err(ApiError::Conflict(Reason::RoleAbsent, message.to_owned()));
     };
     // A rotation can end at any time after the caller was verified. The token must not outlast it.
@@ -60,23 +60,24 @@ async fn create(context: &AdminContext, request: CreateJoinToken) -> ApiResult<N
     let addresses = [address.clone()].into_iter().chain(others).take(ADDRESSES_MAX).collect();
     let expires_ms = claim.expires_ms;
     let token = JoinToken { addresses, fingerprint: fingerprint.0, claim, secret };
-    Ok(NewJoinToken { token: Secret(token.encode()), expires_ms, consequences })
+    let fingerprint = fingerprint.to_string();
+    Ok(NewJoinToken { token: Secret(token.encode()), expires_ms, fingerprint, consequences })
 }
 
 /// Says what an operator should know before a cluster of this many nodes grows.
 fn consequences(nodes: usize, coding: &CodingInfo) -> Vec<String> {
     let all = [
-        (nodes < 2, "From the second node on, objects with one replica get up to three."),
+        (nodes < 2, "When the second node joins, objects with one replica get up to three."),
         (
             nodes < 3,
-            "With two nodes the store can stop when either does. From three on, any one may fail.",
+            "A two-node cluster can stop when either node fails. Three nodes tolerate 1 node failure.",
         ),
         (
             coding.choice == CodeChoice::Auto && coding.is_forming,
-            "The first object determines the erasure code. With four nodes by then, or three with three \
-             disks each, large objects are erasure-coded over the nodes. That cannot be undone, and \
-             the cluster cannot shrink below the width of its code. To keep replicas, first run \
-             `ferrozone admin coding set off`.",
+            "The first object determines the erasure code. With four nodes by then, or three with \
+             three disks each, large objects are erasure-coded over the nodes. That cannot be \
+             undone, and the cluster cannot shrink below the width of its code. To keep replicas, \
+             first run `ferrozone admin coding set off`.",
         ),
     ];
     all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()

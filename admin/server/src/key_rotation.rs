@@ -35,18 +35,18 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The secrets that a stolen disk has given away for good, and how to replace them.
 const STILL_KNOWN: [&str; 4] = [
-    "Root's secret: restart one node with new FERROZONE_ROOT_USER and \
-     FERROZONE_ROOT_PASSWORD. Until then, only commands on a node make join tokens.",
-    "The secrets of access keys: `ferrozone admin key create` and `ferrozone admin key delete`. \
-     If a provisioning file declares them, change that. Also look for users, keys and policies that \
-     you have not made.",
+    "Root's secret: restart one node with new FERROZONE_ROOT_USER and FERROZONE_ROOT_PASSWORD. \
+     Until then, join tokens can be created only on a node.",
+    "The secrets of access keys: `ferrozone key create` and `ferrozone key delete`. If a \
+     provisioning file declares them, change that. Also check for users, keys and policies that \
+     you did not create.",
     "The secrets and URLs of targets: change them at the other end, then `ferrozone admin target \
      set`.",
     "Encryption keys: `ferrozone admin encryption-key rotate KEY`, also for aws/s3. That protects \
      new objects. To protect an old one, write it again.",
 ];
-const SHARED_SECRET: &str = "The secret of --peers, if the thief or a node that you distrust has it. \
-     It admits machines, so change it on all other nodes, and then rotate again.";
+const SHARED_SECRET: &str = "The secret of --peers, if an attacker or an untrusted node has it. \
+    It admits machines, so change it on all other nodes, and then rotate again.";
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![Route::new(rotate)]
@@ -126,7 +126,7 @@ async fn call_all<C: NodeCall + Clone>(
         match outcome {
             Ok(Ok(reply)) => replies.push(reply),
             Ok(Err(failure)) => failures.push(format!("{node}: {}", failure.message)),
-            Err(_) => failures.push(format!("{node}: no answer in time")),
+            Err(_) => failures.push(format!("{node}: timed out")),
         }
     }
     if failures.is_empty() { Ok(replies) } else { Err(stopped(&failures.join("; "))) }
@@ -135,7 +135,7 @@ async fn call_all<C: NodeCall + Clone>(
 fn stopped(why: &str) -> ApiError {
     let message = format!(
         "the old key may still be accepted, because the rotation has stopped ({why}). Run it \
-         again, on a node. If a node is lost or away, leave it out by --without NODE"
+         again, on a node. If a node is lost or down, exclude it with --without NODE"
     );
     ApiError::Failed { service: "a node", failure: Failure::new(Status::Retry, message) }
 }
@@ -145,8 +145,8 @@ pub(crate) fn problem(processes: &[ProcessInfo]) -> Option<Problem> {
     processes.iter().any(|process| process.is_rotating_key).then(|| {
         warning(
             ProblemCode::KeyRotationUnfinished,
-            "a rotation of the cluster key has not ended, so the old key is still accepted",
-            "if this lasts, run it again: ferrozone cluster rotate-key",
+            "A rotation of the cluster key has not finished, so the old key is still accepted",
+            "If this persists, run it again: ferrozone cluster rotate-key",
         )
     })
 }

@@ -22,6 +22,7 @@
 //! * `join`, `key_rotation`: join tokens, and the replacement of the cluster key.
 //! * `upgrade`: the programs of all nodes, and the finalization of an upgrade.
 //! * `workers`: lists, pauses and resumes the background workers of all nodes.
+//! * `diagnostics`: the nodes' recent warnings and their configuration.
 //! * `error`: errors with status, code and message.
 //!
 //! Invariants:
@@ -42,6 +43,7 @@ mod backup;
 mod bottleneck;
 mod caller;
 mod damage;
+mod diagnostics;
 mod dispatch;
 mod encryption;
 mod error;
@@ -93,6 +95,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         backup::routes(),
         bottleneck::routes(),
         damage::routes(),
+        diagnostics::routes(),
         encryption::routes(),
         group::routes(),
         iam::routes(),

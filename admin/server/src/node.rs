@@ -9,9 +9,7 @@ use admin_api::{
 use futures_util::try_join;
 use wire::group::GroupInfo;
 use wire::node::{self, ListNodes, NodeInfo, NodeState};
-use wire::operator::{
-    DatanodeChange, DatanodeInfo, ListDatanodes, LivenessInfo, OperationalInfo, SetDatanode,
-};
+use wire::operator::{DatanodeChange, DatanodeInfo, ListDatanodes, OperationalInfo, SetDatanode};
 
 use crate::api::{AdminContext, with_timeout};
 use crate::error::{ApiError, ApiResult};
@@ -97,7 +95,11 @@ async fn list(context: &AdminContext, _: GetNodes) -> ApiResult<Vec<NodeStatus>>
 }
 
 /// Finds the node that an operator means. If several match, `prefers_live` chooses among them.
-async fn find(context: &AdminContext, text: &str, prefers_live: bool) -> ApiResult<NodeStatus> {
+pub(crate) async fn find(
+    context: &AdminContext,
+    text: &str,
+    prefers_live: bool,
+) -> ApiResult<NodeStatus> {
     let mut found = list(context, GetNodes {}).await?;
     found.retain(|it| it.node.is_named(text));
 
@@ -224,13 +226,13 @@ async fn check_groups_survive(context: &AdminContext, found: &NodeStatus) -> Api
     let name = &found.node.name;
     let needed = |what: String| {
         let message = format!(
-            "{what}, so node {name} may still be needed. Start the nodes that are down. If they are \
-             lost, run `ferrozone recover` first"
+            "{what}, so node {name} may still be needed. Start the nodes that are down. If they \
+             are lost, run `ferrozone recover` first"
         );
         Err(ApiError::Conflict(Reason::ToleranceLost, message))
     };
     let Some(groups) = &found.groups else {
-        return needed("the metadata does not answer".to_owned());
+        return needed("the metadata service is not responding".to_owned());
     };
 
     let om_groups =
@@ -242,29 +244,19 @@ async fn check_groups_survive(context: &AdminContext, found: &NodeStatus) -> Api
         if groups.iter().any(|it| it == group)
             && !with_timeout(group::info(context, service)).await.is_ok_and(survives)
         {
-            return needed(format!("the other voters of {group} are no working majority"));
+            return needed(format!("the other voters of {group} do not form a quorum"));
         }
     }
     Ok(())
 }
 
-/// Returns the problems of nodes that the problems of their disks do not show.
-pub(crate) fn problems(nodes: &[NodeInfo]) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for node in nodes.iter().filter(|node| node.state != NodeState::Removed) {
-        let name = &node.name;
-        if let Some(address) = &node.duplicate_at {
-            let what = format!("a second process has claimed to be node {name}, from {address}");
-            let action = "it was rejected. If that machine is a clone, wipe its disks and let it join \
-                          with a token";
-            problems.push(warning(ProblemCode::NodeDuplicate, what, action).about(name));
-        }
-        if node.datanodes.is_empty() && node.liveness == LivenessInfo::Dead {
-            let action =
-                format!("start it. If it is gone permanently: ferrozone node remove {name}");
-            let what = format!("node {name} is down");
-            problems.push(warning(ProblemCode::NodeDown, what, action).about(name));
-        }
-    }
-    problems
+/// Returns a problem for each node whose identity a second process has claimed.
+pub(crate) fn duplicates(nodes: &[NodeInfo]) -> impl Iterator<Item = Problem> {
+    nodes.iter().filter(|node| node.state != NodeState::Removed).filter_map(|node| {
+        let (name, address) = (&node.name, node.duplicate_at.as_ref()?);
+        let what = format!("A second process has claimed to be node {name}, from {address}");
+        let action = "It was rejected. If that machine is a clone, wipe its disks and join it \
+            with a token";
+        Some(warning(ProblemCode::NodeDuplicate, what, action).about(name))
+    })
 }

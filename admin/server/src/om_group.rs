@@ -148,7 +148,7 @@ async fn check_role(context: &AdminContext, nodes: &[String]) -> ApiResult<()> {
         records.iter().any(|it| it.name == **node && it.is_live() && !it.roles.contains(&Role::Om))
     };
     nodes.iter().find(lacks_role).map_or(Ok(()), |node| {
-        let message = format!("node {node} cannot take a voter of group 0: it needs the role om");
+        let message = format!("node {node} cannot host a voter of group 0: it needs the role om");
         Err(ApiError::Conflict(Reason::RoleAbsent, message))
     })
 }
@@ -176,7 +176,7 @@ fn check_names(nodes: &[String]) -> ApiResult<()> {
     }
     let mut seen = BTreeSet::new();
     match nodes.iter().find(|node| !seen.insert(*node)) {
-        Some(node) => Err(ApiError::BadRequest(format!("node {node} is named twice"))),
+        Some(node) => Err(ApiError::BadRequest(format!("node {node} is specified twice"))),
         None => Ok(()),
     }
 }
@@ -262,7 +262,7 @@ impl ClusterNodes {
         let free = self.running.iter().filter(|node| self.obstacle(node, None).is_none());
         let free: Vec<&str> = free.take(NODES_NAMED_MAX).map(String::as_str).collect();
         let mut text = match free.is_empty() {
-            true => "No node is free, so let more machines join".to_owned(),
+            true => "No node is free, so add more machines".to_owned(),
             false => format!("Free nodes: {}", free.join(", ")),
         };
 
@@ -291,17 +291,17 @@ pub(crate) fn problems(status: &ClusterStatus) -> Vec<Problem> {
     let (full, others): (Vec<_>, Vec<_>) = open.partition(|(_, om)| om.keys >= NEARLY_FULL_KEYS);
     let first_step = match others.is_empty() {
         true => {
-            "add an OM group on three more nodes: ferrozone admin om-group add --nodes A,B,C. \
-                 Then "
+            "Add a metadata group on three more nodes: ferrozone admin om-group add --nodes A,B,C. "
         }
         false => "",
     };
     for (id, om) in full {
         let (name, millions) = (id.name(), om.keys / 1_000_000);
-        let what =
-            format!("{name} has {millions} million objects, and should stay below a billion");
+        let what = format!(
+            "Metadata group {id} has {millions} million objects, and should stay below a billion"
+        );
         let action = format!(
-            "{first_step}close this group to new buckets: ferrozone admin om-group close {id}. \
+            "{first_step}Close this group to new buckets: ferrozone admin om-group close {id}. \
              Its own buckets stay there (docs/sizing.md)"
         );
         problems.push(warning(ProblemCode::OmGroupNearlyFull, what, action).about(name));
@@ -317,34 +317,32 @@ fn problems_of(group: &OmGroupStatus) -> impl Iterator<Item = Problem> {
         false => Vec::from_iter(nodes).join(", "),
     };
 
-    let silent = group.error.as_ref().map(|error| {
-        let error = error.trim_start_matches("om: ");
+    let silent = group.error.as_ref().map(|_| {
         critical(
             ProblemCode::ServiceSilent,
-            format!("{name} does not answer, so its buckets cannot be used: {error}"),
+            format!("Metadata group {id} is not responding, so its buckets are unavailable"),
             format!(
-                "start {nodes} and look at the logs: a majority of OM group {id} must run. If that \
-                 majority is lost: ferrozone recover --om-group {id} (docs/recovery.md)"
+                "Start {nodes}, and check their logs. If a majority of them is lost, run: \
+                 ferrozone recover --om-group {id} (docs/recovery.md)"
             ),
         )
     });
     let not_founded = (!group.is_founded).then(|| {
         warning(
             ProblemCode::OmGroupNotFounded,
-            format!("{name} is not founded yet, so it gets no buckets"),
+            format!("Metadata group {id} has not started yet, so it gets no buckets"),
             format!(
-                "if this lasts, start {nodes} and look at the logs. To use other nodes: ferrozone \
-                 admin om-group move {id} --nodes A,B,C"
+                "If this persists, start {nodes} and check their logs. To use other nodes: \
+                 ferrozone admin om-group move {id} --nodes A,B,C"
             ),
         )
     });
     let unlisted = group.is_unlisted.then(|| {
         critical(
             ProblemCode::OmGroupUnlisted,
-            format!("{name} has not named its buckets since the recovery, so none can be created"),
+            format!("Metadata group {id} has not reported its buckets since the recovery, so none can be created"),
             format!(
-                "start {nodes}; the group then does that by itself. If it is lost for \
-                 good: ferrozone admin om-group close {id}"
+                "Start {nodes}. If the group is permanently lost, run: ferrozone admin om-group close {id}"
             ),
         )
     });

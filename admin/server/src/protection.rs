@@ -9,7 +9,7 @@ use wire::group::{GroupInfo, ProtectionState};
 use wire::upgrade::ProcessInfo;
 use wire::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
 
-use crate::wording::{size, warning};
+use crate::wording::{metadata_of, size, warning};
 
 /// Returns the problems of the groups' state files.
 pub(crate) fn problems<'a>(
@@ -20,9 +20,7 @@ pub(crate) fn problems<'a>(
     let groups = Vec::from_iter(groups);
     for group in &groups {
         let found = unprotected(group).into_iter().chain(worker_failures(group, &groups, reports));
-        // Alerts tell the problems of several OM groups apart by their subjects.
-        let subject = if matches!(&*group.group, "om" | "scm") { "" } else { &group.group };
-        problems.extend(found.chain(snapshot_failures(group)).map(|it| it.about(subject)));
+        problems.extend(found.chain(snapshot_failures(group)).map(|it| it.about(&group.group)));
     }
     problems
 }
@@ -32,13 +30,13 @@ pub(crate) fn problems<'a>(
 pub(crate) fn needs_ssd(process: &ProcessInfo) -> Option<Problem> {
     let memory = process.hardware.state_memory?;
     let what = format!(
-        "node {} has {} of metadata on hard disks and {} of memory. Once the metadata does not stay \
-         in memory, each request waits for several seeks",
+        "Node {} has {} of metadata on hard disks and {} of memory. When the metadata no longer fits \
+         in memory, each request needs several seeks",
         process.node,
         size(memory.rotating_bytes),
         size(memory.memory_bytes)
     );
-    let action = "put the metadata on SSDs with metadata_dirs, or give the node more memory \
+    let action = "Put the metadata on SSDs with metadata_dirs, or give the node more memory \
                   (docs/sizing.md)";
     (memory.rotating_bytes > memory.memory_bytes / 2)
         .then(|| warning(ProblemCode::MetadataNeedsSsd, what, action))
@@ -50,9 +48,9 @@ fn snapshot_failures(group: &GroupInfo) -> impl Iterator<Item = Problem> {
     active.filter_map(|info| {
         let (node, reason) = (&info.member.node, info.snapshot_failure.as_ref()?);
         let what =
-            format!("{}: the last snapshot for {node} did not arrive: {reason}", group.group);
-        let action = "it is sent again by itself. If this lasts, look at the free space and the \
-                      logs of that node and of the leader";
+            format!("The transfer of the {} to {node} failed: {reason}", metadata_of(&group.group));
+        let action = "It is retried automatically. If this persists, check the free space and the \
+                      log of that node";
         Some(warning(ProblemCode::SnapshotFailing, what, action))
     })
 }
@@ -62,26 +60,28 @@ fn unprotected(group: &GroupInfo) -> Option<Problem> {
         ProtectionState::On | ProtectionState::HasPeers => return None,
         ProtectionState::Copying => (
             "its backup is not finished yet",
-            "the backup is made by itself; see its progress with ferrozone admin workers",
+            "It finishes automatically. To see its progress, run: ferrozone admin workers list",
         ),
         ProtectionState::NoSpace => (
             "its disk has too little free space for a backup",
-            "free space on that disk, and a backup is made by itself. Until then, damage to that \
-             file may lose metadata (docs/recovery.md)",
+            "Free space on that disk, and a backup is made automatically. Until then, corruption \
+             could lose metadata (docs/recovery.md)",
         ),
         ProtectionState::Damaged => (
-            "the file is already damaged, so no backup can be made",
-            "see ferrozone admin damage. A backup is made when the damaged rows are deleted. If \
-             they cannot be deleted, see docs/recovery.md",
+            "it is already damaged, so no backup can be made",
+            "A backup is made when the damaged records are deleted. If they cannot be deleted, see \
+             docs/recovery.md. To list them, run: ferrozone admin damage",
         ),
         ProtectionState::Failed => (
             "its backup could not be made",
-            "the server's log says why. It tries again every ten minutes",
+            "Check the server's log. The backup is retried every ten minutes",
         ),
     };
 
-    let what =
-        format!("{}: the protection of its state file is off, because {reason}", group.group);
+    let what = format!(
+        "The {} is not protected against corruption, because {reason}",
+        metadata_of(&group.group)
+    );
     Some(warning(ProblemCode::StateUnprotected, what, action))
 }
 
@@ -98,16 +98,20 @@ fn worker_failures(group: &GroupInfo, all: &[&GroupInfo], reports: &[NodeWorkers
     let reports = reports.iter().filter(|it| is_scm || om_group_on(&it.node, all) == group.group);
     let action = match group.protection.state {
         ProtectionState::HasPeers => {
-            "look after that disk. A damaged replica is replaced from the others by itself"
+            "Check that disk. A damaged replica is replaced from the others automatically"
         }
-        _ => "look after that disk, and make a backup (docs/backup.md)",
+        _ => "Check that disk, and make a backup (docs/backup.md)",
     };
 
     let mut problems = Vec::new();
     for report in reports.filter(|report| report.age_ms < REPORT_STALE_MS) {
         let workers = report.workers.iter().filter(|worker| worker.name == name);
         for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
-            let what = format!("{} on node {}: {error}", group.group, report.node);
+            let what = format!(
+                "The check of the {} on node {} failed: {error}",
+                metadata_of(&group.group),
+                report.node
+            );
             problems.push(warning(ProblemCode::StateCheckFailed, what, action));
         }
     }

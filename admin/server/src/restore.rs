@@ -17,15 +17,15 @@ use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::wording::{critical, warning};
+use crate::wording::{critical, metadata_of, warning};
 
 /// Milliseconds without a finished turn after which scheduled backups are overdue. A worker that is
 /// well finishes one every minute, unless it is making a backup.
 const BACKUP_SILENCE_MS: u64 = 3600 * 1000;
 
 /// What to do about a group that missed the confirmation. It may wait for a reason of its own.
-const CONFIRM_LATER: &str =
-    "read in `ferrozone status` what it waits for. Then confirm it with --confirm --om-group N";
+const CONFIRM_LATER: &str = "check in `ferrozone status` what it is waiting for. Then confirm it \
+    with --confirm --om-group N";
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -89,8 +89,8 @@ async fn confirm(context: &AdminContext, request: ConfirmRestore) -> ApiResult<R
     }
     check_one_reason(&groups)?;
     if groups.iter().any(|(_, it)| it.hold == Some(OrphanHold::Restore) && it.last_pass.is_none()) {
-        let message = "the metadata was not compared with the datanodes yet: ferrozone admin \
-                       reconcile start --wait";
+        let message = "the metadata has not been compared with the disks yet: ferrozone admin \
+            reconcile start --wait";
         return Err(ApiError::Conflict(Reason::Refused, message.to_owned()));
     }
 
@@ -122,7 +122,7 @@ fn check_one_reason(groups: &[(OmGroupId, ReconciliationStatus)]) -> ApiResult<(
     let reasons = waiting.iter().map(|(id, reason)| format!("OM group {id}: {reason}. "));
     let message = format!(
         "nothing was confirmed, because the groups wait for different reasons. {}Confirm each \
-         by itself: ferrozone recover DIR... --confirm --om-group N",
+         separately: ferrozone recover DIR... --confirm --om-group N",
         String::from_iter(reasons)
     );
     Err(ApiError::Conflict(Reason::Refused, message))
@@ -131,7 +131,9 @@ fn check_one_reason(groups: &[(OmGroupId, ReconciliationStatus)]) -> ApiResult<(
 /// Returns why a group's metadata may lack something, apart from a recovery.
 fn doubt_of(om: &ReconciliationStatus) -> Option<&str> {
     let began_anew = om.hold == Some(OrphanHold::Salvage);
-    om.doubt.as_deref().or(began_anew.then_some("the metadata began anew beside older data"))
+    om.doubt
+        .as_deref()
+        .or(began_anew.then_some("the metadata was created empty, but older data exists"))
 }
 
 /// Fails if some groups were not reached. `state` is what the others are now, and `next` is what to
@@ -147,8 +149,8 @@ fn unless_missed(
     }
     let names = Vec::from_iter(missed.iter().map(|id| format!("OM group {id}"))).join(", ");
     let message = format!(
-        "{names} did not answer. All other groups are {state}. Start or recover what is down, and \
-         {next}"
+        "{names} did not respond. All other groups are {state}. Start or recover the nodes that \
+         are down, and {next}"
     );
     Err(ApiError::Conflict(Reason::Refused, message))
 }
@@ -185,10 +187,10 @@ pub(crate) fn era_problems(
         let only = if is_alone { format!(" --om-group {id}") } else { String::new() };
         problems.push(critical(
             ProblemCode::StoreClosed,
-            "the store is closed after a recovery. Only the root user can read, and change access \
-             and locks",
+            "The store is closed after a recovery. Only the root user can read objects and change \
+             permissions and locks",
             format!(
-                "repeat the revocations of access keys and the object locks that were lost. Then \
+                "Repeat any revocations of access keys and any object locks that were lost. Then \
                  admit clients: ferrozone recover DIR... --open{only}"
             ),
         ));
@@ -196,18 +198,19 @@ pub(crate) fn era_problems(
     if let Some(doubt) = doubt_of(&om) {
         problems.push(warning(
             ProblemCode::MetadataLost,
-            format!("{doubt}. Until the present metadata is confirmed, data that it does not know is kept"),
-            "if you have better metadata, stop the store and run ferrozone recover DIR... --only \
-             PATH. Otherwise run ferrozone recover DIR... --confirm (docs/recovery.md)",
+            format!("The metadata may be incomplete: {doubt}. Unreferenced data is kept until you confirm it"),
+            "If you have newer metadata, stop the store and run: ferrozone recover DIR... --only \
+             PATH. Otherwise run: ferrozone recover DIR... --confirm (docs/recovery.md)",
         ));
     }
     if om.hold == Some(OrphanHold::Restore) || is_scm_unconfirmed {
         problems.push(warning(
             ProblemCode::RestoreUnconfirmed,
-            "the metadata was recovered, and that is not confirmed. Until it is, no space is freed, \
-             no damaged replica is replaced in place, and neither lifecycle rules nor replication run",
-            "start all datanodes, because containers may count as missing until then. See which \
-             objects are lost: ferrozone admin damage. Then run ferrozone recover DIR... \
+            "The metadata was recovered, and that is not confirmed. Until it is, no space is \
+             freed, no damaged replica is replaced in place, and neither lifecycle rules nor \
+             replication run",
+            "Start all nodes, because data may count as missing until then. To list the lost \
+             objects, run: ferrozone admin damage. Then run: ferrozone recover DIR... \
              --confirm, which deletes the data of the writes that were lost",
         ));
     }
@@ -215,14 +218,15 @@ pub(crate) fn era_problems(
     if !om.affected_buckets.is_empty() {
         problems.push(warning(
             ProblemCode::MetadataLost,
-            format!("the recovery has affected buckets: {}", om.affected_buckets.join("; ")),
-            "they keep their objects, also after the confirmation. If you have newer metadata, \
+            format!("The recovery has affected buckets: {}", om.affected_buckets.join("; ")),
+            "They keep their objects, even after the confirmation. If you have newer metadata, \
              recover from that instead (docs/recovery.md)",
         ));
     }
 
     for problem in problems.iter_mut().filter(|_| !id.is_first()) {
-        problem.what = format!("{}: {}", id.name(), problem.what.replace("the store", "the group"));
+        problem.what =
+            format!("Metadata group {id}: {}", problem.what.replace("The store", "The group"));
     }
     problems
 }
@@ -238,9 +242,9 @@ fn no_backup_node(nodes: &[NodeWorkers]) -> Option<Problem> {
     workers.all(has_no_voter).then(|| {
         warning(
             ProblemCode::BackupFailing,
-            "no scheduled backups are made, because no node with backup.dir has the metadata"
+            "No scheduled backups are made, because no node with backup.dir stores metadata"
                 .to_owned(),
-            "set backup.dir on all nodes, because the metadata moves between them",
+            "Set backup.dir on all nodes, because the metadata moves between them",
         )
     })
 }
@@ -262,8 +266,8 @@ fn groups_without_backups(nodes: &[NodeWorkers], groups: &[OmGroupInfo]) -> Vec<
     let problem = |group: &OmGroupInfo| {
         warning(
             ProblemCode::BackupFailing,
-            format!("no scheduled backups of OM group {} are made", group.id),
-            "set backup.dir on all nodes, because each saves only the group that it holds",
+            format!("No scheduled backups of metadata group {} are made", group.id),
+            "Set backup.dir on all nodes, because each saves only the group that it holds",
         )
         .about(group.id.name())
     };
@@ -273,18 +277,18 @@ fn groups_without_backups(nodes: &[NodeWorkers], groups: &[OmGroupInfo]) -> Vec<
 /// Returns the problems with the stamps and the automatic backups of a group. Those of a sole voter's
 /// own backup are reported as its protection.
 pub(crate) fn group_problems(group: &GroupInfo) -> Vec<Problem> {
-    let (name, recovery) = (&group.group, &group.recovery);
+    let (name, recovery) = (metadata_of(&group.group), &group.recovery);
     let mut problems = Vec::new();
     if !recovery.conflicts.is_empty() {
         problems.push(critical(
             ProblemCode::MetadataRolledBack,
             format!(
-                "{name} lacks changes that {} knows of, so it has stopped",
+                "The {name} lacks changes that {} knows of, so the store has stopped",
                 recovery.conflicts.join(", ")
             ),
-            "start all meta nodes with their newest disks. Take out a disk that comes from a copy \
-             of this store. If the newest metadata is lost, stop a meta node and run there: \
-             ferrozone recover --config FILE (docs/recovery.md)",
+            "Start all nodes with their newest disks. Remove any disk that comes from a copy of \
+             this store. If the newest metadata is lost, stop a node that stores metadata and run \
+             there: ferrozone recover --config FILE (docs/recovery.md)",
         ));
     }
 
@@ -296,8 +300,8 @@ pub(crate) fn group_problems(group: &GroupInfo) -> Vec<Problem> {
         };
         problems.push(warning(
             ProblemCode::BackupFailing,
-            format!("the automatic backup of {name} on {} cannot be used: {why}", backup.disk),
-            "free space on that disk, and look at the log of its node",
+            format!("The automatic backup of the {name} on {} cannot be used: {why}", backup.disk),
+            "Free space on that disk, and check the log of its node",
         ));
     }
     problems
@@ -307,9 +311,9 @@ fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<P
     if let Some(error) = &worker.last_error {
         return Some(warning(
             ProblemCode::BackupFailing,
-            format!("scheduled backups of node {node} fail: {error}"),
-            "check its backup.dir and the free space there; it tries again within minutes. To make \
-             a backup now: ferrozone admin backup FILE",
+            format!("Scheduled backups of node {node} are failing: {error}"),
+            "Check its backup.dir and the free space there. It retries within minutes. To make \
+             a backup now, run: ferrozone admin backup FILE",
         ));
     }
 
@@ -317,9 +321,9 @@ fn backup_problem(node: &str, worker: &WorkerStatus, now_ms: UnixMs) -> Option<P
     (is_silent || worker.backlog > Some(0)).then(|| {
         warning(
             ProblemCode::BackupOverdue,
-            format!("a scheduled backup of node {node} is overdue"),
-            "they wait while they are paused and while backup.dir hangs: ferrozone admin workers \
-             list. To make a backup now: ferrozone admin backup FILE",
+            format!("A scheduled backup of node {node} is overdue"),
+            "Check that backups are not paused and that backup.dir does not hang. To make a backup \
+             now, run: ferrozone admin backup FILE",
         )
     })
 }
@@ -367,7 +371,7 @@ mod tests {
         let what = |worker: &WorkerStatus, now_ms| {
             backup_problem("n1", worker, now_ms).map(|problem| problem.what)
         };
-        let overdue = Some("a scheduled backup of node n1 is overdue".to_owned());
+        let overdue = Some("A scheduled backup of node n1 is overdue".to_owned());
 
         assert_eq!(what(&well, BACKUP_SILENCE_MS), None);
         assert_eq!(what(&well, 2 * BACKUP_SILENCE_MS), overdue);

@@ -82,7 +82,7 @@ impl Route {
 fn json_response(value: serde_json::Result<Value>) -> ApiResult<Response> {
     let value = value.map_err(|error| ApiError::Failed {
         service: "admin",
-        failure: Failure::new(Status::Internal, format!("the answer is no JSON: {error}")),
+        failure: Failure::new(Status::Internal, format!("the response is not JSON: {error}")),
     })?;
     Ok(Json(value).into_response())
 }

@@ -132,7 +132,7 @@ async fn find_among(
             let ids: Vec<String> = several.iter().map(|one| one.datanode.id.to_string()).collect();
             Err(ApiError::Conflict(
                 Reason::AmbiguousDatanode,
-                format!("{text} is the name of several datanodes: name one of {}", ids.join(", ")),
+                format!("{text} matches several datanodes. Specify one of {}", ids.join(", ")),
             ))
         }
     }

@@ -94,7 +94,7 @@ impl SignedBody {
         if is_right {
             Ok(())
         } else {
-            Err(ApiError::Unauthenticated("the body is not the one the call's proof covers"))
+            Err(ApiError::Unauthenticated("the body does not match the request's signature"))
         }
     }
 }
@@ -147,8 +147,8 @@ impl AdminVerifier {
             Some(given) if given == self.challenge => Ok(()),
             Some(_) => Err(ApiError::WrongChallenge),
             None => Err(ApiError::Unauthenticated(
-                "the call is made for no node in particular: send ?challenge= with what \
-                 /api/v1/challenge answers",
+                "the request has no challenge: send ?challenge= with the response of \
+                 /api/v1/challenge",
             )),
         }
     }
@@ -164,8 +164,8 @@ impl AdminVerifier {
         let mut given = head.headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (given.next(), given.next()) else {
             return Err(ApiError::Unauthenticated(
-                "the call carries no proof: use `ferrozone admin` beside a node's files, or sign \
-                 as root by SigV4",
+                "the request is not signed: run `ferrozone` with access to a node's files, or \
+                 sign it with SigV4",
             ));
         };
 
@@ -204,7 +204,7 @@ impl AdminVerifier {
 
         if field("cluster")? != self.key.id.to_string() {
             return Err(ApiError::Unauthenticated(
-                "the proof is of another cluster: is this its cluster file?",
+                "the signature is from another cluster: check the cluster file",
             ));
         }
 
@@ -219,14 +219,12 @@ impl AdminVerifier {
         let time = time_ms.to_be_bytes();
         let signed = signed_parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
         if !self.key.verify(PURPOSE, &signed, &mac) {
-            return Err(ApiError::Unauthenticated(
-                "the proof is wrong: is the cluster key the same?",
-            ));
+            return Err(ApiError::Unauthenticated("the signature is wrong: check the cluster key"));
         }
 
         if now_ms.abs_diff(time_ms) > CLOCK_SKEW_MS {
             return Err(ApiError::Unauthenticated(
-                "the proof is too old or too new: check the clocks",
+                "the signature is too old or too new: check the clocks",
             ));
         }
         self.check_challenge(Some(challenge))?;
@@ -372,10 +370,10 @@ impl NonceCache {
 
         let own = user.and_then(|user| self.counts.get(user)).copied().unwrap_or(0);
         if own >= NONCE_SHARE * (NONCES_MAX - self.current.len()) {
-            return Err(ApiError::Forbidden("too many calls at once"));
+            return Err(ApiError::Forbidden("too many concurrent requests"));
         }
         if self.previous.contains(&nonce) || !self.current.insert(nonce) {
-            return Err(ApiError::Unauthenticated("the call was made before"));
+            return Err(ApiError::Unauthenticated("the request is a replay"));
         }
         if let Some(user) = user {
             self.counts.insert(user.to_owned(), own + 1);

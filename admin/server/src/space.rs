@@ -42,11 +42,13 @@ pub(crate) fn disk_totals(status: &ClusterStatus) -> DiskTotals {
         datanode.operational != OperationalInfo::Decommissioned
             && unused.iter().all(|disk| disk.path != datanode.node)
     });
-    let reported = others.flat_map(|datanode| &datanode.disks);
+    let reported = others.clone().flat_map(|datanode| &datanode.disks);
     let failed = unused.len() + reported.clone().filter(|disk| disk.is_failed).count();
+    // A new leader of SCM has no report from a node that is down.
+    let unreported = others.filter(|datanode| datanode.disks.is_empty()).count();
     let count = match &status.disk_set {
         Some(set) if is_lone_server(status) => set.disks + set.metadata_dirs,
-        _ => unused.len() + reported.count(),
+        _ => unused.len() + unreported + reported.count(),
     };
 
     let raw: RawSpace = domain_sizes(status, FailureDomain::Disk).into_iter().sum();
@@ -60,11 +62,19 @@ pub(crate) fn disk_totals(status: &ClusterStatus) -> DiskTotals {
 
 /// Returns the space of the working disks of each domain that takes writes.
 pub(crate) fn domain_sizes(status: &ClusterStatus, kind: FailureDomain) -> Vec<RawSpace> {
-    let takes_writes = |datanode: &&DatanodeInfo| {
-        datanode.liveness == LivenessInfo::Live
-            && datanode.operational == OperationalInfo::InService
-    };
-    let disks = status.datanodes.iter().filter(takes_writes).flat_map(|info| {
+    sizes_of(status, kind, takes_writes)
+}
+
+fn takes_writes(datanode: &DatanodeInfo) -> bool {
+    datanode.liveness == LivenessInfo::Live && datanode.operational == OperationalInfo::InService
+}
+
+fn sizes_of(
+    status: &ClusterStatus,
+    kind: FailureDomain,
+    is_included: fn(&DatanodeInfo) -> bool,
+) -> Vec<RawSpace> {
+    let disks = status.datanodes.iter().filter(|it| is_included(it)).flat_map(|info| {
         let domain =
             kind.of(info.datanode.id, info.owner, info.datanode.address.as_ref(), &info.rack);
         info.disks.iter().filter(|disk| !disk.is_failed).map(move |disk| (domain, disk))
@@ -79,8 +89,31 @@ pub(crate) fn domain_sizes(status: &ClusterStatus, kind: FailureDomain) -> Vec<R
 }
 
 /// Returns the usable space if what is not coded has `replicas` in domains of this kind.
+///
+/// With too few domains new objects get fewer replicas, so more would fit. An outage must not look
+/// like a gain, so the result is at most what it would be if all disks were back.
 pub(crate) fn usable(status: &ClusterStatus, kind: FailureDomain, replicas: usize) -> UsableSpace {
-    let (domains, disks) = (domain_sizes(status, kind), domain_sizes(status, FailureDomain::Disk));
+    let now = usable_on(status, kind, replicas, takes_writes);
+    let whole = usable_on(status, kind, replicas, |datanode| {
+        !matches!(
+            datanode.operational,
+            OperationalInfo::Decommissioning | OperationalInfo::Decommissioned
+        )
+    });
+    UsableSpace {
+        capacity_bytes: now.capacity_bytes.min(whole.capacity_bytes),
+        free_bytes: now.free_bytes.min(whole.free_bytes),
+        ..now
+    }
+}
+
+fn usable_on(
+    status: &ClusterStatus,
+    kind: FailureDomain,
+    replicas: usize,
+    is_included: fn(&DatanodeInfo) -> bool,
+) -> UsableSpace {
+    let [domains, disks] = [kind, FailureDomain::Disk].map(|it| sizes_of(status, it, is_included));
     let code = active_code(status);
     let planned_ratio = match code {
         Some(code) => f64::from(code.shards()) / f64::from(code.data()),

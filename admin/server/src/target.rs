@@ -18,7 +18,7 @@ use crate::api::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::iam::find_account;
 use crate::routes::Route;
-use crate::wording::warning;
+use crate::wording::{duration, warning};
 
 /// A target that fails is a problem once a change has waited this long, in milliseconds.
 const FAILING_LAG_MS: u64 = 10_000;
@@ -64,7 +64,7 @@ async fn set(context: &AdminContext, request: SetTarget) -> ApiResult<bool> {
         let stored = old.as_ref().map(|old| &old.settings).filter(|old| {
             (&old.shown_url(), &old.authorities) == (&settings.url, &settings.authorities)
         });
-        let message = "the path of a webhook is shown as ***: give its whole URL";
+        let message = "the path of a webhook is shown as ***: specify its full URL";
         settings.url = stored.ok_or_else(|| ApiError::BadRequest(message.to_owned()))?.url.clone();
     }
     if let Some(old) = old.as_ref().filter(|old| {
@@ -91,7 +91,9 @@ async fn test(context: &AdminContext, request: TestTarget) -> ApiResult<TargetTe
     let target =
         target.ok_or_else(|| ApiError::NotFound(Reason::NoSuchTarget, format!("target {name}")))?;
     if target.settings.kind == TargetKind::S3 {
-        return Err(ApiError::BadRequest(format!("the target {name} gets replicas, not events")));
+        return Err(ApiError::BadRequest(format!(
+            "the target {name} receives replicas, not events"
+        )));
     }
 
     let send = context.test_event_sender.get();
@@ -125,7 +127,7 @@ async fn failures(
         let (id, sequence) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         Some((SubscriptionId(id), FailureId { key: KeyName::new(parts.next()?).ok()?, sequence }))
     };
-    let wrong = || ApiError::BadRequest("no page begins there".to_owned());
+    let wrong = || ApiError::BadRequest("the continuation marker is invalid".to_owned());
     let start = request.after.as_deref().map(|text| parse(text).ok_or_else(wrong)).transpose()?;
 
     let mut subscriptions = find(context, &request.name).await?.subscriptions;
@@ -169,20 +171,21 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
             let warning = |code, what: String, action: String| {
                 warning(code, what, action).about(format!("{bucket} to {name}"))
             };
-            let waiting = format!("{pending} changes wait since {} s{holds}", lag_ms / 1000);
-            let deliveries = format!("deliveries of {bucket} to the target {name}");
+            let waiting =
+                format!("{pending} changes have been queued for {}{holds}", duration(*lag_ms));
+            let deliveries = format!("Deliveries from {bucket} to the target {name}");
             let is_late = *lag_ms > FAILING_LAG_MS || subscription.is_comparing;
             if let Some(error) = subscription.last_error.as_ref().filter(|_| is_late) {
                 problems.push(warning(
                     ProblemCode::TargetFailing,
-                    format!("{deliveries} fail: {error}"),
-                    format!("mend that, and they go on by themselves; {waiting}"),
+                    format!("{deliveries} are failing: {error}"),
+                    format!("Fix the target, and they resume automatically. {waiting}"),
                 ));
             } else if *lag_ms > SLOW_LAG_MS {
                 problems.push(warning(
                     ProblemCode::TargetBehind,
                     format!("{deliveries} are behind: {waiting}"),
-                    "look at the target's speed and its limit of bandwidth".to_owned(),
+                    "Check the target's speed and its bandwidth limit".to_owned(),
                 ));
             }
 
@@ -192,14 +195,17 @@ pub(crate) fn problems(targets: &[TargetInfo]) -> Vec<Problem> {
                 problems.push(warning(
                     ProblemCode::ChangesUndelivered,
                     format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
-                    format!("{} says why; they are tried again by themselves", command("failures")),
+                    format!(
+                        "They are retried automatically. To see why they failed, run: {}",
+                        command("failures")
+                    ),
                 ));
             }
             if *dropped > 0 {
                 problems.push(warning(
                     ProblemCode::EventsDropped,
                     format!("{dropped} events of {bucket} for the target {name} were dropped"),
-                    format!("let the consumer list the bucket, then: {}", command("discard")),
+                    format!("Have the consumer list the bucket, then run: {}", command("discard")),
                 ));
             }
         }
@@ -214,7 +220,7 @@ pub(crate) fn alert_problem(reports: &[NodeWorkers]) -> Option<Problem> {
     let error = workers.find_map(|worker| worker.last_error.as_ref())?;
     Some(warning(
         ProblemCode::AlertsFailing,
-        format!("alerts are not delivered: {error}"),
-        "mend the target, and they go on by themselves: ferrozone admin target list",
+        format!("Alerts are not being delivered: {error}"),
+        "Fix the target, and they resume automatically. To list the targets, run: ferrozone admin target list",
     ))
 }

@@ -7,17 +7,24 @@
 
 use std::collections::BTreeMap;
 
-use admin_api::{ClusterStatus, Problem, ProblemCode, Tolerance};
+use admin_api::{ClusterStatus, Problem, ProblemCode, Tolerance, node_of};
 use wire::block::Replication;
 use wire::domain::{DiskSetStatus, FailureDomain};
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::operator::{DatanodeInfo, RepairInfo, StoredData};
 
 use crate::space::{self, UsableSpace, active_code, domain_sizes};
-use crate::wording::{size, warning};
+use crate::wording::{count, list, metadata_of, replace_disk, size, warning};
 
 /// Number of domains of which two may fail, because a write needs two others.
 const DOMAINS_FOR_TWO_LOSSES: usize = 4;
+
+const ADD_NODES: &str = "The metadata is spread automatically when three nodes are running. To add a \
+                         node, run: ferrozone cluster token";
+
+/// What a single server does about a failed metadata replica.
+pub(crate) const METADATA_MOVES: &str =
+    "The server moves it to a working disk that has none. If there is no such disk, add one";
 
 /// Fills in all that follows from the answers of OM and SCM together.
 pub(crate) fn conclude(status: &mut ClusterStatus) {
@@ -59,7 +66,8 @@ fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
 
     if *disks_without_loss > 0 {
         text += &format!(
-            " Disks that may fail at once: {disks} without a stop, {disks_without_loss} without a loss."
+            " Concurrent disk failures tolerated: {disks} without downtime, {disks_without_loss} \
+             without data loss."
         );
     }
     text.extend(status.disks.failures().map(|failures| format!(" {failures}.")));
@@ -98,34 +106,32 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
 
     let except = match repair.redundancy.single {
         0 => "",
-        _ => ", except for the objects that have only one replica",
+        _ => ", except for objects with one replica",
     };
-    let any = |count, kind| match count {
-        1 => format!("Any one {kind} may fail{except}"),
-        _ => format!("Any two {kind}s may fail{except}"),
+    let any = |losses: u32, kind| {
+        format!("Tolerates {}{except}", count(losses.into(), &format!("{kind} failure")))
     };
     let (mut is_reduced, mut survives) = (false, None);
     let sentence = if replicas == 1 {
-        "No disk may fail, because objects have one replica".to_owned()
+        "No redundancy: objects have one replica".to_owned()
     } else if let Some(group) = groups.iter().find(|group| voters(group).count() == 1) {
-        let of = if groups.len() > 2 { format!(" of {}", group.group) } else { String::new() };
-        format!("The metadata's disk must not fail, because it has the only voter{of}")
+        format!("No redundancy: the {} is on a single disk", metadata_of(&group.group))
     } else if !has_all_replicas || !has_all_voters {
         is_reduced = true;
-        format!("Redundancy is reduced, so no further {} should fail", failing_unit(status))
+        format!(
+            "Redundancy is reduced: another {} failure may cause an outage",
+            failing_unit(status)
+        )
     } else if widest > FailureDomain::Disk {
         survives = Some(widest);
         any(if widest == FailureDomain::Node { whole_nodes } else { 1 }, widest)
     } else if shares_device(status) {
-        "Some directories share a device, and that device must not fail".to_owned()
+        "No redundancy: several directories are on the same device".to_owned()
     } else if is_pair {
-        format!(
-            "Either disk may fail without loss of data{except}; the server then waits for an \
-             operator"
-        )
+        format!("Mirrored: 1 disk failure causes downtime, but no data loss{except}")
     } else {
         survives = Some(widest);
-        let but = if is_lone_server(status) { "" } else { ", but a whole node must not" };
+        let but = if is_lone_server(status) { "" } else { ", but no node failure" };
         any(single_disks, widest) + but
     };
 
@@ -298,15 +304,15 @@ fn keeps_up(voter: &MemberInfo) -> bool {
 
 /// Returns the problem of a group whose voters are too few, or too many of them on one node.
 pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option<Problem> {
-    let (name, count) = (&group.group, voters(group).count());
+    let (name, count) = (metadata_of(&group.group), voters(group).count());
     if count == 2 && !has_two_disks(status.disk_set.as_ref(), &status.datanodes) {
         let action = match is_lone_server(status) {
             true => {
-                "the server moves the metadata to a working disk that has none, if there is one"
+                "The server adds one on a working disk that has none. If there is no such disk, add one"
             }
-            false => "add a third node: docs/cluster.md#add-a-machine",
+            false => ADD_NODES,
         };
-        let what = format!("{name} has two voters: it stops when either of them does");
+        let what = format!("The {name} has only two replicas, and has no quorum if either fails");
         return Some(warning(ProblemCode::TwoVoters, what, action));
     }
 
@@ -321,10 +327,11 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
             warning(
                 ProblemCode::VotersShareNode,
                 format!(
-                    "{name} has {there} of {count} voters at {address}: it stops when that node \
-                     does"
+                    "{there} of {count} replicas of the {name} are on {}, so it has no quorum if that \
+                     node fails",
+                    node_of(&voter.member.node)
                 ),
-                "start the other nodes, or add one: docs/cluster.md#add-a-machine",
+                ADD_NODES,
             )
         })
     })
@@ -334,15 +341,13 @@ pub(crate) fn voter_problem(status: &ClusterStatus, group: &GroupInfo) -> Option
 pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let Some(set) = &status.disk_set else { return Vec::new() };
     let unused = set.unused.iter().map(|disk| {
-        // In a cluster, the name of a disk begins with that of its node.
-        let dir = disk.path.find('/').map_or(disk.path.as_str(), |at| &disk.path[at..]);
         warning(
             ProblemCode::DiskUnused,
-            format!("disk {} is not in use: {}", disk.path, disk.why),
+            format!("Disk {} is not in use: {}", disk.path, disk.why),
             format!(
-                "if it can be mounted or mended, do that. The server takes it back, or logs why \
-                 not. Otherwise mount an empty disk there, and keep the old one until all its data \
-                 is elsewhere. On its node, run: ferrozone disk replace {dir}"
+                "If it still works, reconnect and mount it, and it returns to service. Otherwise \
+                 replace it. {}",
+                replace_disk(&disk.path)
             ),
         )
         .about(&disk.path)
@@ -350,8 +355,8 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let shared = set.on_one_device.iter().map(|paths| {
         warning(
             ProblemCode::SharedDevice,
-            format!("{} lie on one device, whose failure may lose data", paths.join(", ")),
-            "give each directory a disk of its own",
+            format!("{} are on the same device, so its failure could lose data", list(paths)),
+            "Give each directory its own disk",
         )
     });
     unused.chain(shared).collect()
@@ -374,7 +379,11 @@ pub(crate) mod tests {
 
     /// Returns a healthy cluster. Each letter of `disks` is a disk of 12 GiB on the node and in the
     /// rack of that name, and each letter of `voters` is a voter there.
-    fn cluster(failure_domain: FailureDomain, disks: &str, voters: &str) -> ClusterStatus {
+    pub(crate) fn cluster(
+        failure_domain: FailureDomain,
+        disks: &str,
+        voters: &str,
+    ) -> ClusterStatus {
         let address = |node: char| format!("{node}:1").parse().unwrap();
         let is_lone = disks.chars().all(|node| node == 'a');
         let datanode = |(node, number): (char, u128)| DatanodeInfo {
@@ -445,6 +454,7 @@ pub(crate) mod tests {
                 awaiting: Vec::new(),
                 awaiting_types: Vec::new(),
                 remedy: None,
+                rebuild_after_ms: 600_000,
                 without_room: Vec::new(),
                 failure_domain,
             }),
@@ -526,20 +536,19 @@ pub(crate) mod tests {
     #[test]
     fn the_sentence_follows_the_disks_and_the_voters() {
         use FailureDomain::{Disk, Node, Rack};
-        let pair =
-            "Either disk may fail without loss of data; the server then waits for an operator";
-        let only_disk = "Any one disk may fail, but a whole node must not";
+        let pair = "Mirrored: 1 disk failure causes downtime, but no data loss";
+        let only_disk = "Tolerates 1 disk failure, but no node failure";
 
         for (domain, disks, voters, tolerance, usable_gib, problem_count) in [
             (Disk, "aa", "aa", pair, 12, 0),
-            (Disk, "aaaa", "aaa", "Any one disk may fail", 16, 0),
+            (Disk, "aaaa", "aaa", "Tolerates 1 disk failure", 16, 0),
             (Disk, "aabb", "aab", only_disk, 16, 0),
             (Disk, "aabbcc", "abc", only_disk, 24, 0),
-            (Node, "aaaabc", "abc", "Any one node may fail", 12, 0),
+            (Node, "aaaabc", "abc", "Tolerates 1 node failure", 12, 0),
             (Node, "aabbcc", "aab", only_disk, 24, 2),
-            (Node, "aabbcc", "aabbc", "Any one node may fail", 24, 0),
-            (Rack, "abc", "abc", "Any one rack may fail", 12, 0),
-            (Rack, "abc", "abm", "Any one node may fail", 12, 0),
+            (Node, "aabbcc", "aabbc", "Tolerates 1 node failure", 24, 0),
+            (Rack, "abc", "abc", "Tolerates 1 rack failure", 12, 0),
+            (Rack, "abc", "abm", "Tolerates 1 node failure", 12, 0),
         ] {
             let status = cluster(domain, disks, voters);
             let space = format!("{usable_gib}.0 GiB of {usable_gib}.0 GiB usable space is free");
@@ -551,9 +560,13 @@ pub(crate) mod tests {
 
     #[test]
     fn the_metadata_survives_what_its_weaker_group_does() {
-        let (one, two) =
-            ("1 without a stop, 2 without a loss.", "2 without a stop, 2 without a loss.");
-        assert!(summary(&cluster(FailureDomain::Disk, "aa", "aa")).ends_with(" 1 without a loss."));
+        let (one, two) = (
+            "1 without downtime, 2 without data loss.",
+            "2 without downtime, 2 without data loss.",
+        );
+        assert!(
+            summary(&cluster(FailureDomain::Disk, "aa", "aa")).ends_with(" 1 without data loss.")
+        );
         let five =
             |voters| storing(cluster(FailureDomain::Disk, "aaaaa", voters), Replication::Three);
         assert!(summary(&five("aaa")).ends_with(one));
@@ -561,7 +574,7 @@ pub(crate) mod tests {
 
         let mut status = five("aaaaa");
         for (voter, ending) in
-            [two, one, "0 without a stop, 2 without a loss."].into_iter().enumerate()
+            [two, one, "0 without downtime, 2 without data loss."].into_iter().enumerate()
         {
             assert!(summary(&status).ends_with(ending), "{}", summary(&status));
             status.scm_group.as_mut().unwrap().members[voter].is_active = Some(false);
@@ -588,16 +601,13 @@ pub(crate) mod tests {
         let repair = status.repair.as_mut().unwrap();
         (repair.misplaced, repair.redundancy.sharing_node) = (2, 2);
 
-        assert!(summary(&status).starts_with("Any one disk may fail, but a whole node must not"));
-        assert_eq!(
-            problems(&status),
-            ["2 containers misplaced, with replicas that share a node or rack"]
-        );
+        assert!(summary(&status).starts_with("Tolerates 1 disk failure, but no node failure"));
+        assert_eq!(problems(&status), ["Replicas of 2 data files share a node or rack"]);
     }
 
     #[test]
     fn two_disks_promise_nothing_without_both_replicas_and_voters() {
-        let reduced = "Redundancy is reduced, so no further disk should fail";
+        let reduced = "Redundancy is reduced: another disk failure may cause an outage";
         let mut status = cluster(FailureDomain::Disk, "aa", "aa");
         status.repair.as_mut().unwrap().redundancy.below_two = 1;
         assert!(summary(&status).starts_with(reduced));
@@ -643,13 +653,13 @@ pub(crate) mod tests {
     fn two_may_fail_only_if_metadata_data_and_writes_survive_that() {
         use FailureDomain::{Disk, Node};
         for (domain, disks, voters, expected, sentence) in [
-            (Disk, "aa", "aa", (0, 0), "Either disk"),
-            (Disk, "aaa", "aaaaa", (1, 0), "Any one disk may fail;"),
-            (Disk, "aaaaa", "aaaaa", (2, 0), "Any two disks may fail;"),
-            (Node, "abcde", "abc", (1, 1), "Any one node may fail;"),
-            (Node, "abc", "abcde", (1, 1), "Any one node may fail;"),
-            (Node, "abcde", "aabbc", (2, 1), "Any one node may fail;"),
-            (Node, "abcde", "abcde", (2, 2), "Any two nodes may fail;"),
+            (Disk, "aa", "aa", (0, 0), "Mirrored"),
+            (Disk, "aaa", "aaaaa", (1, 0), "Tolerates 1 disk failure;"),
+            (Disk, "aaaaa", "aaaaa", (2, 0), "Tolerates 2 disk failures;"),
+            (Node, "abcde", "abc", (1, 1), "Tolerates 1 node failure;"),
+            (Node, "abc", "abcde", (1, 1), "Tolerates 1 node failure;"),
+            (Node, "abcde", "aabbc", (2, 1), "Tolerates 1 node failure;"),
+            (Node, "abcde", "abcde", (2, 2), "Tolerates 2 node failures;"),
         ] {
             let status = storing(cluster(domain, disks, voters), Replication::Three);
             assert_eq!(losses(&status), expected, "{disks} {voters}");
@@ -661,12 +671,12 @@ pub(crate) mod tests {
     fn only_voters_that_keep_up_count() {
         let mut status =
             storing(cluster(FailureDomain::Disk, "aaaaa", "aaaaa"), Replication::Three);
-        for (voter, sentence) in [(1, "Any one disk may fail"), (2, "Redundancy is reduced")] {
+        for (voter, sentence) in [(1, "Tolerates 1 disk failure"), (2, "Redundancy is reduced")] {
             status.om_group.as_mut().unwrap().members[voter].is_behind = true;
             assert!(summary(&status).starts_with(sentence), "{}", summary(&status));
             assert_eq!(losses(&status), (2 - voter as u32, 0));
         }
-        assert_eq!(problems(&status), ["om: 2 of 5 voters cannot keep up with the leader: a, a"]);
+        assert_eq!(problems(&status), ["The replica of the metadata on a and a cannot keep up"]);
     }
 
     #[test]

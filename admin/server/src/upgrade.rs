@@ -37,7 +37,7 @@ async fn get(context: &AdminContext, _: GetUpgrade) -> ApiResult<UpgradeStatus> 
     let processes = context.scm(ListProcesses {}).await?;
 
     let mut status = compare(om_level, scm_level, expected, processes);
-    status.obstacles.extend(silent.iter().map(|id| format!("{} does not answer", id.name())));
+    status.obstacles.extend(silent.iter().map(|id| format!("{} is not responding", id.name())));
     status.silent_om_groups = silent;
     // It would begin at the old level.
     let unfounded = groups.iter().filter(|group| !group.record.is_founded);
@@ -61,7 +61,7 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
             Reason::NodesNotUpgraded,
             format!(
                 "the upgrade was not finalized, because {}. Start every node with the new \
-                 program, or remove those that are lost",
+                 version, or remove those that are lost",
                 status.obstacles.join(", and ")
             ),
         ));
@@ -85,8 +85,8 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
         return Ok(Some(critical(
             ProblemCode::UpgradeRequired,
             "S3 is not served until the metadata is backed up and upgraded",
-            "if this lasts, read the log. All nodes need the new program, and backup.dir or the \
-             data directory needs room for a backup",
+            "If this persists, check the log. All nodes need the new version, and backup.dir or \
+             the data directory needs space for a backup",
         )));
     }
 
@@ -94,8 +94,8 @@ pub(crate) async fn problem(context: &AdminContext) -> ApiResult<Option<Problem>
     Ok((!status.is_finalized() && status.obstacles.is_empty()).then(|| {
         warning(
             ProblemCode::UpgradeNotFinalized,
-            "every node runs the new program, but the upgrade is not finalized",
-            "when you no longer want to go back: ferrozone admin upgrade finalize",
+            "Every node runs the new version, but the upgrade is not finalized",
+            "When you no longer need to roll back, run: ferrozone admin upgrade finalize",
         )
     }))
 }

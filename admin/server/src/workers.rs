@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn list(context: &AdminContext, _: GetWorkers) -> ApiResult<WorkerList> {
     let is_lifecycle_paused = match timeout(OM_TIMEOUT, context.om(GetLifecyclePaused {})).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err("om does not answer".to_owned()),
+        Err(_) => Err("om is not responding".to_owned()),
     };
     let mut paused = context.scm(ListPausedWorkers {}).await?;
     if is_lifecycle_paused == Ok(true) {

@@ -73,6 +73,8 @@ fn node_record() -> wire::node::NodeInfo {
         silent_ms: None,
         datanodes: vec![DatanodeId(Uuid::from_u128(0xd1))],
         duplicate_at: None,
+        started_ms: None,
+        urls: None,
     }
 }
 
@@ -471,6 +473,7 @@ impl ScmService for FakeServices {
                 awaiting: Vec::new(),
                 awaiting_types: Vec::new(),
                 remedy: None,
+                rebuild_after_ms: 600_000,
                 without_room: Vec::new(),
                 failure_domain: Default::default(),
             }),
@@ -635,6 +638,8 @@ impl client::service::NodeService for FakeServices {
         let (phase, key) = (KeyPhase::Settled, KeyId::of(&Default::default()));
         Ok(match request {
             NodeRequest::AdvanceKey(_) => NodeReply::AdvanceKey(()),
+            NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(Vec::new()),
+            NodeRequest::GetSettings(_) => NodeReply::GetSettings(Vec::new()),
             _ => NodeReply::GetKeyState(KeyState { generation: 0, phase, next: None, key }),
         })
     }
@@ -667,7 +672,9 @@ impl TestApi {
 /// A call of each route (method, route, path, body), and the last service call that it causes.
 const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("GET", "/api/v1/openapi", "/api/v1/openapi", "", ""),
-    ("GET", "/api/v1/status", "/api/v1/status", "", "om ListContainerKeys"),
+    ("GET", "/api/v1/status", "/api/v1/status", "", "node SurveyNode"),
+    ("GET", "/api/v1/log", "/api/v1/log", "", "node GetRecentLog"),
+    ("GET", "/api/v1/configuration", "/api/v1/configuration?node=d1", "", "node GetSettings"),
     ("GET", "/api/v1/callers", "/api/v1/callers", "", "gateway GetCallers"),
     ("GET", "/api/v1/bottlenecks", "/api/v1/bottlenecks", "", "gateway MeasureRequests"),
     ("GET", "/api/v1/rate-limits", "/api/v1/rate-limits", "", "om ListRateLimits"),
@@ -882,7 +889,7 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "scm SetFailureDomain",
     ),
     // It is a part of the status, and makes the same calls.
-    ("GET", "/api/v1/coding", "/api/v1/coding", "", "om ListContainerKeys"),
+    ("GET", "/api/v1/coding", "/api/v1/coding", "", "node SurveyNode"),
     ("PUT", "/api/v1/coding", "/api/v1/coding", r#"{"choice":"rs-4-2"}"#, "scm SetCoding"),
     ("GET", "/api/v1/nodes", "/api/v1/nodes", "", "om ListOmGroups"),
     ("GET", "/api/v1/nodes/{id}", "/api/v1/nodes/d1", "", "om ListOmGroups"),
@@ -1133,7 +1140,7 @@ async fn replayed_call_has_no_effect() {
     let (status, json) = api.send(request()).await;
     assert_eq!(
         (status, json["message"].as_str()),
-        (StatusCode::UNAUTHORIZED, Some("the call was made before"))
+        (StatusCode::UNAUTHORIZED, Some("the request is a replay"))
     );
     assert_eq!(api.fake.calls.lock().len(), 1);
 }
@@ -1237,7 +1244,7 @@ async fn refusals_say_code_and_cause() {
         ("GET", "/api/v1/containers/9", "", 404, "container 9"),
         ("GET", "/api/v1/containers/9/keys", "", 404, "container 9"),
         ("GET", "/api/v1/volumes/abe", "", 404, "volume abe"),
-        ("GET", "/api/v1/access/refusals/1B", "", 404, "asked: this server"),
+        ("GET", "/api/v1/access/refusals/1B", "", 404, "searched: this server"),
         (
             "POST",
             "/api/v1/access/check",
@@ -1247,7 +1254,7 @@ async fn refusals_say_code_and_cause() {
         ),
         ("GET", "/api/v1/activity?span=week", "", 400, "unknown variant"),
         ("GET", "/api/v1/activity?gateway=g9", "", 404, "gateway g9"),
-        ("GET", "/api/v1/requests?status=abc", "", 400, "404, or 4xx"),
+        ("GET", "/api/v1/requests?status=abc", "", 400, "404 or 4xx"),
         ("GET", "/api/v1/containers/x", "", 400, "is no id"),
         ("GET", "/api/v1/containers?state=Shut", "", 400, "unknown variant"),
         ("GET", "/api/v1/where?bucket=abc", "", 400, "name the key"),
@@ -1307,12 +1314,15 @@ async fn every_gateway_is_asked() {
     assert_eq!((found.as_u16(), refusal["why"].as_str()), (200, Some("no rule allows it")));
     let (found, refusal) = api.call(explain("1B").0, &explain("1B").1, "").await;
     assert_eq!(found, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(refusal["message"].as_str().unwrap().contains("no answer from silent:1"), "{refusal}");
+    assert!(
+        refusal["message"].as_str().unwrap().contains("no response from silent:1"),
+        "{refusal}"
+    );
     assert_eq!(api.call(check.0, check.1, check.2).await.0, StatusCode::OK);
 
     let (found, refusal) = cluster(&["g1:1", "g2:1"]).call("GET", &explain("1B").1, "").await;
     assert_eq!(found, StatusCode::NOT_FOUND);
-    assert!(refusal["message"].as_str().unwrap().contains("asked: g1:1, g2:1"), "{refusal}");
+    assert!(refusal["message"].as_str().unwrap().contains("searched: g1:1, g2:1"), "{refusal}");
 
     assert_eq!(
         cluster(&["silent:1"]).call(check.0, check.1, check.2).await.0,
@@ -1377,26 +1387,28 @@ async fn status_says_the_worst_first() {
     let status = |json: Value| serde_json::from_value::<admin_api::ClusterStatus>(json).unwrap();
 
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
-    let words: Vec<&str> = found.problems.iter().map(|problem| problem.what.as_str()).collect();
-    assert_eq!(
-        words[0],
-        "1 container cannot be read: no whole replica is reachable, or too few shards"
-    );
+    let first = &found.problems[0];
+    assert_eq!((first.severity, first.subject.as_str()), (admin_api::Severity::Critical, "d1"));
+    assert!(first.impact.contains("cannot be read"), "{first:?}");
+
+    let all = found.problems.iter().flat_map(admin_api::Problem::with_consequences);
+    let words: Vec<&str> = all.map(|problem| problem.what.as_str()).collect();
     for part in [
-        "om: 1 of 3 voters does not answer its leader: m3",
-        "datanode d1 is dead: silent for 61 s, 7 containers",
-        "disk /d1 of datanode d1 is more than 90% full",
-        "1 container with too few replicas",
-        "freed blocks have waited",
-        "the worker deletion is paused",
+        "The replica of the metadata on m3 is not responding",
+        "Disk d1 has not responded for 61 s",
+        "Disk /d1 is more than 90% full",
+        "Redundancy is reduced: 1 data file with too few replicas",
+        "The space of deleted objects has not been freed",
+        "The background job deletion is paused",
     ] {
         assert!(words.iter().any(|word| word.starts_with(part)), "{part:?} not in {words:?}");
     }
 
     *api.fake.failure.lock() = Some(Failure::new(Status::Retry, "nobody leads"));
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
-    assert_eq!(found.problems.len(), 2);
-    assert_eq!(found.problems[1].what, "scm does not answer: scm: nobody leads");
+    let [problem] = &found.problems[..] else { panic!("{:?}", found.problems) };
+    assert_eq!(problem.what, "The metadata service is not responding");
+    assert_eq!(problem.consequences[1].what, "scm is not responding: scm: nobody leads");
     assert_eq!(found.om, None);
 }
 

@@ -15,7 +15,7 @@ use platform::disk::block_file;
 use serde_json::json;
 use wire::ids::OmGroupId;
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::atomic_file::AtomicFile;
 use crate::show::size;
 
@@ -99,7 +99,7 @@ async fn why_maybe_stale(api: &Client, group: Service) -> Option<&'static str> {
         Err(refusal) if refusal.code == "forbidden" => {
             Some("to check that the backup has the latest changes, allow admin:GetGroup too")
         }
-        _ => Some("this node knows no leader, so the backup may lack recent changes"),
+        _ => Some("this node has no leader, so the backup may lack recent changes"),
     }
 }
 

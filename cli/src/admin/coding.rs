@@ -7,8 +7,8 @@ use clap::Subcommand;
 use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::operator::CodingInfo;
 
-use super::CliContext;
 use super::waiting::call_retrying;
+use crate::api::CliContext;
 use crate::show::{count, fields, redundancy, size, table};
 
 /// How often `--wait` asks for the progress.
@@ -18,15 +18,15 @@ const HOLDS_MAX: u32 = 30;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CodingCommand {
-    /// Show the code, how data is stored, and what is still to be converted.
+    /// Show the erasure code, how data is stored, and the conversion backlog.
     Status,
-    /// Choose the code, and convert all containers to it without delay.
+    /// Set the erasure code and start converting existing data.
     Set {
-        /// A code such as rs-4-2 (four data shards, two parity shards), `auto` for one that suits the
-        /// current disks, or `off` to code nothing more.
+        /// A code such as rs-4-2 (4 data and 2 parity shards), `auto` to choose one for the current
+        /// disks, or `off` to stop erasure-coding new data.
         #[arg(value_name = "CODE")]
         choice: CodeChoice,
-        /// Show the progress until all present containers are converted, or none can be.
+        /// Show the progress until the conversion finishes or stalls.
         #[arg(long)]
         wait: bool,
     },
@@ -78,15 +78,20 @@ pub(super) fn line(info: &CodingInfo) -> Option<String> {
 
 /// Recommends another code if the disks or nodes have changed since `auto` was resolved.
 fn recommendation(info: &CodingInfo) -> Option<String> {
+    let advice = advice(info)?;
+    Some(format!("{advice}. If the store will not shrink, run: ferrozone admin coding set auto"))
+}
+
+/// Returns the recommendation without its command.
+pub(super) fn advice(info: &CodingInfo) -> Option<String> {
     if info.choice != CodeChoice::Auto || info.code == info.recommended_code {
         return None;
     }
-    let advice = match (info.code, info.recommended_code) {
+    Some(match (info.code, info.recommended_code) {
         (None, Some(code)) => format!("{code} would save space, but cannot be undone"),
         (_, Some(code)) => format!("{code} is recommended"),
         (_, None) => "replicas are recommended for new objects".to_owned(),
-    };
-    Some(format!("{advice}. If the store is to keep its size: ferrozone admin coding set auto"))
+    })
 }
 
 fn progress(info: &CodingInfo) -> String {

@@ -13,7 +13,8 @@ use wire::operator::{
     ContainerDetails, ContainerHealth, ContainerKey, LivenessInfo, PAGE_MAX, ReplicaInfo,
 };
 
-use super::{CliContext, word};
+use super::word;
+use crate::api::{CliContext, PageArgs, more};
 use crate::show::{ago, fields, replica_count, short, size, table};
 
 /// Number of keys shown if `--max` is not given.
@@ -21,17 +22,16 @@ const KEYS_DEFAULT: u32 = 100;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ContainerCommand {
-    /// List containers, with what is wrong with each.
+    /// List containers and their health.
     List {
-        /// Only those with this problem: missing, under_replicated, over_replicated, unhealthy,
-        /// misplaced; or healthy.
+        /// Filter by health: missing, under_replicated, over_replicated, unhealthy, misplaced or
+        /// healthy.
         #[arg(long)]
         health: Option<String>,
-        /// Only those in this state: Open, Closing, Closed, Deleting, Deleted.
+        /// Filter by state: Open, Closing, Closed, Deleting or Deleted.
         #[arg(long)]
         state: Option<String>,
-        /// Only those with a replica on this datanode: the name of its node, or its id or the
-        /// beginning of the id.
+        /// Filter by a disk that holds a replica: its name, its id or a prefix of the id.
         #[arg(long)]
         datanode: Option<String>,
         #[command(flatten)]
@@ -46,42 +46,23 @@ pub(super) enum ContainerCommand {
     Keys {
         /// Id of the container.
         id: u64,
-        /// Include blocks that were freed and wait for their deletion.
+        /// Include freed blocks that are awaiting deletion.
         #[arg(long)]
         freed: bool,
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Close an open container, so that nothing more is written to it.
+    /// Close an open container to further writes.
     Close {
         /// Id of the container.
         id: u64,
     },
 }
 
-#[derive(Debug, Clone, clap::Args)]
-pub(crate) struct PageArgs {
-    /// Only those after this one, as the last page names it.
-    #[arg(long)]
-    pub(crate) after: Option<String>,
-    /// Maximum number to show, up to 1000 [default: 100].
-    #[arg(long)]
-    pub(crate) max: Option<u32>,
-}
-
-impl PageArgs {
-    /// Returns `after` for a list that is ordered by numeric ids. Empty means the first page.
-    fn after_id(&self) -> anyhow::Result<Option<u64>> {
-        let after = self.after.as_deref().filter(|after| !after.is_empty());
-        after.map(str::parse).transpose().context("--after takes an id")
-    }
-}
-
-/// Says how to see the rest of a list, if there is more.
-pub(crate) fn more(next: &Option<String>) -> String {
-    next.as_ref().map_or_else(String::new, |next| {
-        format!("There is more: --after {}\n", crate::show::printable(next))
-    })
+/// Returns `--after` for a list that is ordered by numeric ids. Empty means the first page.
+fn after_id(page: &PageArgs) -> anyhow::Result<Option<u64>> {
+    let after = page.after.as_deref().filter(|after| !after.is_empty());
+    after.map(str::parse).transpose().context("--after requires a numeric id")
 }
 
 pub(super) async fn run(context: &CliContext, command: ContainerCommand) -> anyhow::Result<()> {
@@ -93,7 +74,7 @@ pub(super) async fn run(context: &CliContext, command: ContainerCommand) -> anyh
             };
             let health = health.map(|health| health.replace('-', "_").to_lowercase());
             let request = ListContainers {
-                after: page.after_id()?.map(ContainerId),
+                after: after_id(&page)?.map(ContainerId),
                 max: page.max,
                 state: state.map(|name| parse_variant("state", &capitalised(&name))).transpose()?,
                 datanode,
@@ -116,7 +97,7 @@ pub(super) async fn run(context: &CliContext, command: ContainerCommand) -> anyh
             context.api.call(CloseContainer { id: ContainerId(id) }).await?;
             context.done(
                 &(),
-                &format!("Container {id} is closing or closed: nothing more is written to it."),
+                &format!("Container {id} is closing or closed, and accepts no more writes."),
             )
         }
     }
@@ -132,7 +113,7 @@ async fn keys(
 ) -> anyhow::Result<Page<ContainerKey>> {
     let max = page.max.unwrap_or(KEYS_DEFAULT) as usize;
     let mut found: Page<ContainerKey> = Page { items: Vec::new(), next: None };
-    let mut after = page.after_id()?.map(LocalId);
+    let mut after = after_id(&page)?.map(LocalId);
 
     loop {
         let request = ListContainerKeys { id: ContainerId(id), after, max: Some(PAGE_MAX) };
@@ -365,7 +346,7 @@ mod tests {
              KiB  freed  -       -\n"
         );
 
-        assert_eq!(more(&Some("200".to_owned())), "There is more: --after 200\n");
+        assert_eq!(more(&Some("200".to_owned())), "For the next page, add: --after 200\n");
         assert_eq!(
             (capitalised("closed"), capitalised("CLOSED")),
             ("Closed".to_owned(), "Closed".to_owned())

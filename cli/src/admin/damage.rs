@@ -6,8 +6,8 @@ use wire::operator::DeleteDamagedKey;
 
 use wire::names::{BucketName, KeyName};
 
-use super::CliContext;
 use crate::address::S3Address;
+use crate::api::CliContext;
 use crate::show::{count, table};
 
 pub(super) async fn run(context: &CliContext) -> anyhow::Result<()> {
@@ -23,12 +23,12 @@ pub(super) async fn delete(
     let kept = match deleted.kept_blocks {
         0 => String::new(),
         kept => format!(
-            " {} of that name stay on the datanodes: with its metadata damaged, nobody can say \
+            " {} of that name remain on the disks, because the damaged metadata does not show \
              whether another object needs them.",
             count(kept, "block")
         ),
     };
-    context.done(&deleted, &format!("What was damaged of {key} is deleted.{kept}"))
+    context.done(&deleted, &format!("Deleted the damaged parts of {key}.{kept}"))
 }
 
 pub(super) fn text(damage: &Damage) -> String {
@@ -42,13 +42,14 @@ pub(super) fn text(damage: &Damage) -> String {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
 
-    let unknown = |id| format!("OM group {id} does not answer, so its objects were not checked.\n");
+    let unknown =
+        |id| format!("OM group {id} is not responding, so its objects were not checked.\n");
     let mut parts = Vec::from_iter(damage.silent_om_groups.iter().map(unknown));
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "There are more.\n" } else { "" };
-        let head = "Lost objects: no replica has all of their data intact. Put them again from a \
-                    copy.\nThe damage may be in an older version, so give one up only after its \
-                    download has failed.";
+        let head = "Lost objects: no replica has all of their data intact. Upload them again from \
+            a backup.\nThe damage may be in an older version, so delete one only after its \
+            download has failed.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&keys)));
     }
 
@@ -63,21 +64,21 @@ pub(super) fn text(damage: &Damage) -> String {
     if !damage.undecryptable.keys.is_empty() {
         let more = if damage.undecryptable.has_more { "There are more.\n" } else { "" };
         let head = "Lost objects: a recovery has lost their encryption key.\nA backup or a \
-                    directory replaced-* may still have it (docs/recovery.md#lost-encryption-keys).";
+            directory replaced-* may still have it (docs/recovery.md#lost-encryption-keys).";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.undecryptable.keys)));
     }
 
     if !damage.unreachable.keys.is_empty() {
         let more = if damage.unreachable.has_more { "There are more.\n" } else { "" };
         let head = "Unreachable objects: their data may be intact on a replica that is not in \
-                    service.\nKeep them, and bring back the datanodes or disks that are away.";
+             service.\nKeep them, and bring the unavailable nodes or disks back online.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.unreachable.keys)));
     }
 
     if !damage.at_risk.keys.is_empty() {
         let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
         let head = "Objects at risk: a replica of their data is damaged or missing.\nIf this \
-                    lasts, download them and put them again.";
+            persists, download them and upload them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
 
@@ -136,8 +137,7 @@ mod tests {
 
         assert_eq!(
             text(&damage),
-            "Lost objects: no replica has all of their data intact. Put them again from a \
-             copy.\nThe damage may be in an older version, so give one up only after its download \
+            "Lost objects: no replica has all of their data intact. Upload them again from a backup.\nThe damage may be in an older version, so delete one only after its download \
              has failed.\n\nBUCKET  \
              KEY\nb       x\n\n1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\n\
              key    b       y\n"
@@ -147,6 +147,9 @@ mod tests {
         assert_eq!(text(&damage), "No object is known to be lost or at risk.\n");
 
         damage.silent_om_groups.push(wire::ids::OmGroupId(2));
-        assert_eq!(text(&damage), "OM group 2 does not answer, so its objects were not checked.\n");
+        assert_eq!(
+            text(&damage),
+            "OM group 2 is not responding, so its objects were not checked.\n"
+        );
     }
 }

@@ -4,8 +4,9 @@
 //!
 //! Not here: whole nodes (`node`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use admin_api::{
     DecommissionDatanode, ForgetDatanode, GetDatanode, GetDatanodeDamage, GetDatanodeLoss, Loss,
@@ -19,10 +20,18 @@ use wire::operator::{
 };
 
 use super::waiting::{Progress, WaitArgs, call_retrying};
-use super::{CliContext, word};
+use super::word;
+use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
+use crate::connection::registry::directories_of_server_on;
 use crate::output::print_result;
+use crate::owner::{Owner, is_root, switch_to_owner};
 use crate::show::{count, short, size, span, table};
+
+const PACKAGE_CONFIG: &str = "/etc/ferrozone/node.toml";
+
+/// How long `replace` waits for a running server to format the disk. It checks every second.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `ferrozone disk`.
 #[derive(Debug, Args)]
@@ -37,11 +46,11 @@ pub(crate) struct DiskArgs {
 enum DiskCommand {
     /// List the data disks of all nodes.
     List,
-    /// Move the data of a disk to others, so that it can be removed.
+    /// Move all data off a disk so that it can be removed.
     Drain {
-        /// Its name as `disk list` shows it, or the beginning of its id.
+        /// The disk's name from `disk list`, or a prefix of its id.
         disk: String,
-        /// Return the disk to service instead.
+        /// Cancel the drain and return the disk to service.
         #[arg(long, conflicts_with_all = ["force", "wait", "wait_seconds"])]
         cancel: bool,
         /// Continue even if data would have too few replicas.
@@ -52,22 +61,24 @@ enum DiskCommand {
     },
     /// Remove a dead or drained disk that is no longer in use.
     Remove {
-        /// Its name as `disk list` shows it, or the beginning of its id.
+        /// The disk's name from `disk list`, or a prefix of its id.
         disk: String,
         /// Continue even if data would be lost.
         #[arg(long)]
         force: bool,
     },
-    /// Let the server format the empty disk that is mounted in place of a lost one. Run it as the
-    /// server's user.
+    /// Replace a failed disk by the empty one that is mounted in its place.
+    ///
+    /// Run it on the disk's node, as root or as the server's user.
     Replace {
-        /// The directory, as the server was given it.
+        /// The mount point, as it appears in the server's configuration.
         dir: PathBuf,
     },
-    /// Let another node of the cluster start with this disk, and keep its objects. Run it as the
-    /// server's user.
+    /// Move a disk with its data to another node of the cluster.
+    ///
+    /// Run it where the disk is mounted, as root or as the server's user.
     Adopt {
-        /// The directory on which the disk is mounted. No server may be using it.
+        /// The mount point. No server may be using the disk.
         dir: PathBuf,
     },
 }
@@ -81,21 +92,14 @@ pub(crate) async fn run(DiskArgs { connection, command }: DiskArgs) -> anyhow::R
             drain(&context()?, &disk, force, waiting).await?
         }
         DiskCommand::Remove { disk, force } => remove(&context()?, &disk, force).await?,
-        DiskCommand::Replace { dir } => {
-            node::disks::allow_replacement(&dir)?;
-            let text = format!(
-                "The server takes {} into service within seconds, or at its next start. Its status \
-                 then shows the repair.\n",
-                dir.display()
-            );
-            print_result(connection.json, &json!({ "dir": dir }), &text)?;
-        }
+        DiskCommand::Replace { dir } => replace(&connection, &dir).await?,
         DiskCommand::Adopt { dir } => {
+            switch_to_owner([&dir], Owner::of_directories)?;
             let former = node::disks::allow_adoption(&dir)?;
             let text = format!(
-                "{} no longer belongs to {}. Start a node of the same cluster with it, and its objects \
-                 are used there.\nIts metadata and keys were set aside in replaced-*. Delete that \
-                 directory when `ferrozone status` reports no problem.\n",
+                "{} no longer belongs to {}. Start a node of the same cluster with it, and its \
+                 objects are used there.\nIts metadata and keys were set aside in replaced-*. \
+                 Delete that directory when `ferrozone status` reports no problem.\n",
                 dir.display(),
                 former.as_ref().map_or("a node".to_owned(), |name| format!("node {name}")),
             );
@@ -103,6 +107,62 @@ pub(crate) async fn run(DiskArgs { connection, command }: DiskArgs) -> anyhow::R
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lets the server format an empty directory, and waits for that if the server is running.
+async fn replace(connection: &ConnectionArgs, dir: &Path) -> anyhow::Result<()> {
+    node::disks::check_replacement(dir)?;
+    let running = directories_of_server_on(dir);
+
+    // A new file system belongs to root, and the server could not write to it.
+    if is_root() {
+        let mut directories = running.clone().map_or_else(|| connection.named_directories(), Ok)?;
+        if directories.is_empty() {
+            directories = directories_of_package(dir).unwrap_or_default();
+        }
+        if let Some(owner) = Owner::of_store(&directories).or_else(|| Owner::of(dir))
+            && !owner.is_root()
+        {
+            owner.take(dir)?;
+            owner.switch()?;
+        }
+    }
+    node::disks::allow_replacement(dir)?;
+
+    let path = dir.display();
+    let text = if running.is_some() {
+        let is_formatted = async {
+            while !node::disks::is_formatted(dir) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(FORMAT_TIMEOUT, is_formatted).await.map_err(|_| {
+            let message = format!(
+                "{path} is marked as a replacement, but the server has not formatted it within {} \
+                 s. For the reason, run: ferrozone status",
+                FORMAT_TIMEOUT.as_secs()
+            );
+            Refusal::new("unavailable", message)
+        })?;
+        format!("The server has formatted {path}. To follow the rebuild, run: ferrozone status\n")
+    } else {
+        let caveat = match is_root() {
+            true => " It belongs to root, so change its owner if the server runs as another user.",
+            false => "",
+        };
+        format!(
+            "Marked {path} as a replacement. No running server that uses it was found. The server \
+             formats it at its next start, or within seconds if it is running.{caveat}\n"
+        )
+    };
+    print_result(connection.json, &json!({"dir": dir, "is_formatted": running.is_some()}), &text)
+}
+
+/// Returns the directories of the Debian package's service, if `dir` is one of them.
+fn directories_of_package(dir: &Path) -> Option<Vec<PathBuf>> {
+    let package = ConnectionArgs::of_files(Some(PACKAGE_CONFIG.into()), None);
+    let (directories, dir) = (package.named_directories().ok()?, std::path::absolute(dir).ok()?);
+    directories.contains(&dir).then_some(directories)
 }
 
 async fn cancel_drain(context: &CliContext, id: String) -> anyhow::Result<()> {
@@ -160,8 +220,8 @@ pub(super) async fn damage_text(context: &CliContext, datanode: &DatanodeInfo) -
     let damaged = context.api.call(GetDatanodeDamage { id }).await.ok()?;
     (!damaged.keys.is_empty()).then(|| {
         format!(
-            "{} must wait, because replicas of these objects are damaged or missing: {}. If repair \
-             does not end this, `ferrozone admin damage` says what to do",
+            "{} must wait, because replicas of these objects are damaged or missing: {}. If \
+             repair does not fix this, run `ferrozone admin damage`",
             name(datanode),
             crate::show::printable(&damaged.to_string())
         )
@@ -181,7 +241,7 @@ fn missing_text(
         count(datanode.containers_needing_it, "container")
     );
     if datanode.containers_needing_it == 0 {
-        text.push_str("; what is open on it is being closed");
+        text.push_str("; its open containers are being closed");
         return text;
     }
 
@@ -204,7 +264,7 @@ fn missing_text(
             && other.operational == OperationalInfo::InService
     };
     if repair.copies.is_empty() && repair.under_replicated == 0 {
-        text.push_str("; the replicas that stay are being read back");
+        text.push_str("; the remaining replicas are being verified");
     } else if repair.copies.is_empty() {
         text.push_str(&format!(
             "; {} in service could take them: each needs one without a replica of it and with room",
@@ -214,7 +274,7 @@ fn missing_text(
 
     if repair.missing > 0 {
         text.push_str(&format!(
-            "; no whole replica of {} can be reached",
+            "; no intact replica of {} can be reached",
             count(repair.missing, "container")
         ));
     }
@@ -231,7 +291,7 @@ fn state_text(disk: &DatanodeInfo) -> String {
         ),
         OperationalInfo::Decommissioned => format!(
             "{name} is drained. Restart its server without it, then run `ferrozone disk remove \
-             {name}`. To take a whole node away, use `ferrozone node drain` instead."
+             {name}`. To remove a whole node, use `ferrozone node drain` instead."
         ),
         state => format!("{name} is {}.", state_word(state)),
     }
@@ -397,8 +457,8 @@ mod tests {
         assert_eq!(
             text,
             "DISK  ID        RACK  HEALTH      STATE                 MEDIUM     FREE       OF  \
-             CONTAINERS  NEEDING IT\nd1    000000d1  r1    DEAD 4 min  entering maintenance  FAILED  \
-             1.0 TiB  4.0 TiB        1200           3\n"
+             CONTAINERS  NEEDING IT\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
+             FAILED  1.0 TiB  4.0 TiB        1200           3\n"
         );
     }
 
@@ -443,13 +503,12 @@ mod tests {
         }];
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
-            "d1 is draining: 3 containers to be copied elsewhere, 1 copy in progress; no \
-             whole replica of 1 container can be reached"
+            "d1 is draining: 3 containers to be copied elsewhere, 1 copy in progress; no intact replica of 1 container can be reached"
         );
 
         assert!(missing_text(&leaving, None, &[]).ends_with("copied elsewhere"));
         leaving.containers_needing_it = 0;
-        assert!(missing_text(&leaving, Some(&repair), &all).ends_with("is being closed"));
+        assert!(missing_text(&leaving, Some(&repair), &all).ends_with("are being closed"));
     }
 
     #[test]

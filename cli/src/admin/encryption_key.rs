@@ -6,34 +6,34 @@ use clap::Subcommand;
 use wire::clock::{self, UnixMs};
 use wire::om::{EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys};
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::show::{ago, printable, table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EncryptionKeyCommand {
     /// List all keys.
     List,
-    /// Create a key. Clients name it in x-amz-server-side-encryption-aws-kms-key-id.
+    /// Create a key. Clients select it with x-amz-server-side-encryption-aws-kms-key-id.
     Create {
-        /// Its name.
+        /// The name.
         key: String,
-        /// Name or id of the account in whose buckets it encrypts [default: the first one].
+        /// Name or id of the account whose buckets may use it [default: the root user's account].
         #[arg(long)]
         account: Option<String>,
     },
-    /// Give a key new material for new objects. The earlier material still opens earlier ones.
+    /// Rotate a key. Existing objects remain readable with the earlier key material.
     Rotate {
-        /// Its name.
+        /// The name.
         key: String,
     },
-    /// Refuse all use of a key. Objects that it encrypts cannot be read until it is enabled again.
+    /// Disable a key. Objects encrypted with it cannot be read until it is enabled again.
     Disable {
-        /// Its name.
+        /// The name.
         key: String,
     },
-    /// Allow the use of a key again.
+    /// Enable a disabled key.
     Enable {
-        /// Its name.
+        /// The name.
         key: String,
     },
 }
@@ -68,7 +68,7 @@ fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {
 
     let row = |key: &EncryptionKeyInfo| {
         let state = match (key.is_readable, key.is_enabled) {
-            (false, _) => "made with another cluster key: bring back the former cluster.json",
+            (false, _) => "created with another cluster key: restore the former cluster.json",
             (true, true) => "enabled",
             (true, false) => "disabled",
         };

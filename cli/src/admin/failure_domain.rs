@@ -4,15 +4,15 @@ use clap::ValueEnum;
 use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::operator::{GetScmOverview, ScmOverview};
 
-use super::CliContext;
+use crate::api::CliContext;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(super) enum DomainArg {
-    /// Replicas lie on different disks, and on two nodes if there are several.
+    /// Place replicas on different disks, and on at least two nodes if there are several.
     Disk,
-    /// Replicas lie on different nodes, and in two racks if there are several.
+    /// Place replicas on different nodes, and in at least two racks if there are several.
     Node,
-    /// Replicas lie in different racks.
+    /// Place replicas in different racks.
     Rack,
 }
 

@@ -16,8 +16,9 @@ use wire::operator::{
     ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
 };
 
-use super::{CliContext, word};
+use super::word;
 use crate::address::parse_bucket;
+use crate::api::CliContext;
 use crate::output::usage;
 use crate::show::{ago, count, fields, replicas, size, table, time};
 
@@ -28,27 +29,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
-    /// Show its state and its members.
+    /// Show the service's state and members.
     Show,
-    /// Show only its Raft group: members, leader, indexes.
+    /// Show the Raft group: members, leader and log indexes.
     Members,
-    /// Remove a member. Its raft id is never used again.
+    /// Remove a member. Its Raft id is never reused.
     RemovePeer {
-        /// Name of its node, or its raft id.
+        /// The member's node name or Raft id.
         peer: String,
-        /// Go on even if the rest survives fewer failures or has no active majority. The last voter
-        /// is never removed.
+        /// Continue even if this reduces fault tolerance or loses the quorum. The last voter is
+        /// never removed.
         #[arg(long)]
         force: bool,
     },
-    /// Save a backup of only this service's metadata. `ferrozone admin backup` saves both.
+    /// Back up only this service's metadata. `ferrozone admin backup` includes both.
     Backup {
         /// File to create. It must not exist.
         file: PathBuf,
     },
-    /// Hand leadership to a voter.
+    /// Transfer leadership to another voter.
     TransferLeader {
-        /// Name of its node, or its raft id [default: the voter that is furthest ahead].
+        /// The voter's node name or Raft id [default: the most up-to-date voter].
         #[arg(long)]
         to: Option<String>,
     },
@@ -67,15 +68,16 @@ pub(super) struct OmArgs {
 pub(super) enum OmCommand {
     #[command(flatten)]
     Group(GroupCommand),
-    /// Confirm that the clock of OM's leader is right, so that it dates objects and ends locks.
-    /// `status` says when that is needed.
+    /// Confirm that the OM leader's clock is correct after it has jumped.
+    ///
+    /// Until then, retention periods do not end. `ferrozone status` reports when this is needed.
     ConfirmTime,
-    /// Set on how many datanodes new objects are stored, for the cluster or for one bucket.
+    /// Set the number of replicas of new objects, for the cluster or for one bucket.
     SetReplication {
-        /// Number of datanodes.
+        /// Number of replicas.
         #[arg(value_enum)]
         replication: ReplicationArg,
-        /// Only for this bucket, which then no longer follows the cluster's default.
+        /// Set it for this bucket, overriding the cluster's default.
         #[arg(long, value_name = "s3://BUCKET", value_parser = parse_bucket)]
         bucket: Option<BucketName>,
     },
@@ -84,9 +86,9 @@ pub(super) enum OmCommand {
 /// The number of datanodes that store a key.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(super) enum ReplicationArg {
-    /// One datanode.
+    /// One replica.
     One,
-    /// Three datanodes.
+    /// Three replicas.
     Three,
     /// The cluster's default (only for a bucket).
     Default,
@@ -100,7 +102,7 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         }
         OmCommand::Group(command) => return run(context, Service::Om(id), command).await,
         _ if args.group.is_some() => {
-            return Err(usage("this command is for all OM groups: leave out --group"));
+            return Err(usage("this command applies to all OM groups: omit --group"));
         }
         OmCommand::ConfirmTime => return confirm_time(context).await,
         OmCommand::SetReplication { replication, bucket } => (replication, bucket),
@@ -112,7 +114,7 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         ReplicationArg::Default => None,
     };
     if requested.is_none() && bucket.is_none() {
-        return Err(usage("`default` is for a bucket: name it by --bucket"));
+        return Err(usage("`default` applies to a bucket: specify it with --bucket"));
     }
 
     context
@@ -129,7 +131,7 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         Some(Replication::Three) if of.is_empty() => {
             "Objects that were written with a default of one replica are copied in the background."
         }
-        _ => "Those that exist stay as they are.",
+        _ => "Existing objects are unchanged.",
     };
     context.done(&(), &format!("New objects{of} lie {on}. {existing}"))
 }
@@ -162,7 +164,8 @@ async fn transfer(
 async fn confirm_time(context: &CliContext) -> anyhow::Result<()> {
     let confirmed = context.api.call(ConfirmTime {}).await?;
     let text = format!(
-        "New objects are dated and object locks end by the clock of OM's leader. It says {}.",
+        "Modification times and the expiry of object locks follow the clock of OM's leader. It \
+         says {}.",
         time(confirmed.now_ms)
     );
     context.done(&confirmed, &text)
@@ -232,7 +235,7 @@ async fn show_om_group(context: &CliContext, id: OmGroupId) -> anyhow::Result<()
     let all = context.api.call(GetOmGroups::default()).await?;
     let om = all.into_iter().find(|it| it.id == id).and_then(|it| it.overview);
     let om =
-        om.ok_or_else(|| Refusal::new("unavailable", format!("OM group {id} does not answer")))?;
+        om.ok_or_else(|| Refusal::new("unavailable", format!("OM group {id} is not responding")))?;
 
     let text = format!("{}\n{}", om_text(&om, clock::now_ms()), group_text(&group));
     context.print(&json!({ "overview": om, "group": group }), &text)
@@ -263,7 +266,7 @@ pub(super) fn find<'a>(group: &'a GroupInfo, peer: &str) -> anyhow::Result<&'a M
             .iter()
             .map(|member| format!("{} ({})", member_name(&member.member), member.member.raft_id))
             .collect();
-        format!("{} has no one member {peer:?}; it has {}", group.group, known.join(", "))
+        format!("{} has no unique member {peer:?}; it has {}", group.group, known.join(", "))
     })
 }
 
@@ -348,7 +351,7 @@ pub(super) fn group_text(group: &GroupInfo) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::tests::group_info;
+    use super::super::status_details::tests::group_info;
     use super::*;
 
     #[test]
@@ -369,7 +372,7 @@ mod tests {
         assert_eq!(find(&group, "m3").unwrap().member.raft_id, 3);
         assert_eq!(find(&group, "1").unwrap().member.node, "m1");
         let error = find(&group, "m9").unwrap_err().to_string();
-        assert_eq!(error, "om has no one member \"m9\"; it has m1 (1), m2 (2), m3 (3)");
+        assert_eq!(error, "om has no unique member \"m9\"; it has m1 (1), m2 (2), m3 (3)");
     }
 
     #[test]
@@ -413,6 +416,7 @@ mod tests {
             awaiting: vec!["three datanodes; one is live".to_owned()],
             awaiting_types: vec![Replication::Three],
             remedy: None,
+            rebuild_after_ms: 600_000,
             without_room: Vec::new(),
             failure_domain: Default::default(),
         };

@@ -13,8 +13,8 @@ use wire::operator::{
     PreviewLifecycle,
 };
 
-use super::CliContext;
 use crate::address::parse_bucket;
+use crate::api::CliContext;
 use crate::show::{count, counter, fields, printable, size, span, table, until};
 
 /// Maximum number of examples shown for each rule.
@@ -23,21 +23,19 @@ const EXAMPLES_MAX: usize = 3;
 /// Commands about lifecycle rules.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LifecycleCommand {
-    /// Show what lifecycle rules removed and moved, and what comes next.
+    /// Show what lifecycle rules have expired and transitioned, and what is due next.
     Status,
-    /// Pause the rules of all buckets: nothing is removed or moved until `resume`, even after a
-    /// restart.
+    /// Pause the lifecycle rules of all buckets. The pause persists across restarts.
     Pause,
-    /// Let rules act again.
+    /// Resume lifecycle rules.
     Resume,
-    /// Show how much each rule of a bucket would remove or move today and within 30 days. Nothing
-    /// is changed.
+    /// Preview what a bucket's rules would expire or transition today and within 30 days.
     Preview {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
-        /// Rules to try instead of the bucket's own: XML, or the JSON of
-        /// `aws s3api put-bucket-lifecycle-configuration`.
+        /// Rules to preview instead of the bucket's own: XML, or the JSON of `aws s3api
+        /// put-bucket-lifecycle-configuration`.
         #[arg(long, value_name = "FILE")]
         rules: Option<PathBuf>,
     },
@@ -162,7 +160,7 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
     };
 
     let next = match (status.next_ms, status.left_ms) {
-        (Some(next_ms), _) => format!("looks through all buckets again {}", until(next_ms, now_ms)),
+        (Some(next_ms), _) => format!("scans all buckets again {}", until(next_ms, now_ms)),
         (None, Some(left_ms)) => {
             format!("about {} left, {}", count(status.versions_left, "version"), span(left_ms))
         }
@@ -227,9 +225,9 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
 
     if preview.is_versioned && preview.rules.iter().any(|rule| rule.in_30_days.objects > 0) {
         text.push_str(
-            "\nThe bucket is versioned: its objects get a delete marker. They can be brought \
-             back until a rule about noncurrent versions deletes them for good, which the \
-             numbers above do not count yet.\n",
+            "\nThe bucket is versioned: its objects get a delete marker. They can be restored \
+             until a rule for noncurrent versions deletes them permanently, which the numbers \
+             above do not include.\n",
         );
     }
 

@@ -5,7 +5,7 @@ use clap::{ArgGroup, Args};
 use node::config::Size;
 use wire::om::{ListRateLimits, RateLimits};
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::show::{or_dash, size, table};
 
 /// Arguments of `ferrozone admin limit`.
@@ -13,10 +13,11 @@ use crate::show::{or_dash, size, table};
 #[command(group(ArgGroup::new("who").multiple(true).requires("change")))]
 #[command(group(ArgGroup::new("change").multiple(true).requires("who")))]
 pub(super) struct LimitArgs {
-    /// The account with all its users, or the account of --user [default: the first account].
+    /// Limit this account as a whole, or select the account of --user [default: the root user's
+    /// account].
     #[arg(long, value_name = "NAME", group = "who")]
     account: Option<String>,
-    /// Only this user, with all its access keys and links.
+    /// Limit this user, including all its access keys and presigned URLs.
     #[arg(long, value_name = "NAME", group = "who")]
     user: Option<String>,
     /// Requests per second [default: no limit].
@@ -41,7 +42,7 @@ pub(super) async fn run(context: &CliContext, args: LimitArgs) -> anyhow::Result
 
 fn text(limits: &RateLimits) -> String {
     if limits.is_empty() {
-        return "Nobody has a rate limit.\n".to_owned();
+        return "No rate limits are set.\n".to_owned();
     }
     let mut rows = Vec::from_iter(limits.values().map(|limit| {
         vec![

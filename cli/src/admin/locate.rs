@@ -6,7 +6,8 @@ use wire::clock::{self, UnixMs};
 use wire::names::{BucketName, KeyName};
 
 use super::container::{health_text, replicas_text, with_shard};
-use super::{CliContext, word};
+use super::word;
+use crate::api::CliContext;
 use crate::show::{ago, fields, replicas, short, size, table};
 
 pub(super) async fn run(

@@ -29,7 +29,8 @@ use super::disk::{
     self, damage_text, is_leaving_service, liveness_text, obstacle_text, with_losses,
 };
 use super::waiting::{Progress, WaitArgs, call_retrying};
-use super::{CliContext, word};
+use super::word;
+use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
 use crate::show::{count, fields, printable, short, size, table, until};
 
@@ -51,20 +52,20 @@ pub(crate) struct NodeArgs {
 enum NodeCommand {
     /// List the nodes.
     List {
-        /// Include those that were removed.
+        /// Include removed nodes.
         #[arg(long)]
         all: bool,
     },
     /// Show a node and its disks.
     Show {
-        /// Its name, its address or its id.
+        /// The node's name, address or id.
         node: String,
     },
-    /// Move all data and metadata of a node to others, so that it can be removed.
+    /// Move all data and metadata off a node so that it can be removed.
     Drain {
-        /// Its name, its address or its id.
+        /// The node's name, address or id.
         node: String,
-        /// Return the node to service instead.
+        /// Return the node to service.
         #[arg(long, conflicts_with_all = ["force", "wait", "wait_seconds"])]
         cancel: bool,
         /// Continue even if data would have too few replicas.
@@ -73,7 +74,9 @@ enum NodeCommand {
         #[command(flatten)]
         waiting: WaitArgs,
     },
-    /// Replace a live or dead node with a new machine. Run it again after an interruption.
+    /// Replace a live or dead node with a new machine.
+    ///
+    /// If the command is interrupted, run it again.
     Replace {
         /// The name, address or id of the node to replace.
         old: String,
@@ -85,20 +88,20 @@ enum NodeCommand {
     },
     /// Remove a dead or drained node permanently. Its disks cannot rejoin.
     Remove {
-        /// Its name, its address or its id. Of two nodes with one name, the one that is down.
+        /// The node's name, address or id. If two nodes share a name, the one that is down.
         node: String,
         /// Continue even if data would be lost.
         #[arg(long)]
         force: bool,
     },
-    /// Let a node be down for a while without replacing its replicas.
+    /// Put a node into maintenance, so that its data is not rebuilt while it is down.
     Maintenance {
-        /// Its name, its address or its id.
+        /// The node's name, address or id.
         node: String,
-        /// How long: 30m, 2h, 1d [default: until --end].
+        /// Duration, such as 30m, 2h or 1d [default: until --end].
         #[arg(long = "for", value_name = "SPAN")]
         duration: Option<Span>,
-        /// Return the node to service instead.
+        /// Return the node to service.
         #[arg(long, conflicts_with_all = ["duration", "force", "wait", "wait_seconds"])]
         end: bool,
         /// Continue even if data or metadata would be unavailable without it.
@@ -229,8 +232,8 @@ async fn report(
             )
         }
         (Goal::Maintenance, true) => format!(
-            "{name} is in maintenance: it may be switched off. Afterwards: `ferrozone node maintenance \
-             {name} --end`."
+            "{name} is in maintenance: it may be switched off. Afterwards: `ferrozone node \
+             maintenance {name} --end`."
         ),
         (_, false) => format!("{}. Leave it running until this is done.", remainder_text(&status)),
     };
@@ -249,7 +252,7 @@ async fn wait_for(
     while !goal.is_reached(&status) {
         if !goal.is_pursued(&status) {
             let (name, state) = (&status.node.name, state_word(status.node.state));
-            return Err(Refusal::conflict(format!("{name} is now {state}, so the wait has ended")));
+            return Err(Refusal::conflict(format!("{name} is now {state}; stopped waiting")));
         }
 
         let mut lines = Vec::new();
@@ -277,7 +280,7 @@ fn remainder_text(status: &NodeStatus) -> String {
 
     let Some(groups) = &status.groups else {
         return format!(
-            "it is unknown whether {name} holds metadata, because a group does not answer"
+            "it is unknown whether {name} holds metadata, because a group is not responding"
         );
     };
     let mut text = format!("{name} still has a voter of {}", groups.join(", "));
@@ -310,8 +313,8 @@ async fn remove(context: &CliContext, node: &str, force: bool) -> anyhow::Result
 fn removed_text(node: &NodeInfo) -> String {
     let stops = if node.liveness == LivenessInfo::Live { ", and stops now" } else { "" };
     format!(
-        "{} is removed{stops}. Its disks still have the cluster's keys: wipe them, or run `ferrozone \
-         cluster rotate-key`.",
+        "{} is removed{stops}. Its disks still have the cluster's keys: wipe them, or run \
+         `ferrozone cluster rotate-key`.",
         printable(&node.name)
     )
 }
@@ -327,8 +330,8 @@ async fn replace(
     {
         let name = printable(old);
         let text = format!(
-            "Nothing was changed: {name} is running, and the former {name} is removed. To replace the \
-             running node, run `ferrozone node replace {name} NEW`."
+            "Nothing was changed: {name} is running, and the former {name} is removed. To replace \
+             the running node, run `ferrozone node replace {name} NEW`."
         );
         return context.done(done, &text);
     }
@@ -415,8 +418,9 @@ async fn await_successor(
         if node.joined_ms < old.node.joined_ms {
             let name = &old.node.name;
             let message = format!(
-                "{new} was in the cluster before {name}, so it is not its successor. To do without \
-                 {name}, run `ferrozone node drain {name}` and `ferrozone node remove {name}`"
+                "{new} was in the cluster before {name}, so it is not its successor. To remove \
+                 {name} without a successor, run `ferrozone node drain {name}` and `ferrozone \
+                 node remove {name}`"
             );
             return Err(Refusal::conflict(message).into());
         }
@@ -426,8 +430,8 @@ async fn await_successor(
         if let Some(role) = needed.find(|role| !node.roles.contains(role)) {
             let (name, role) = (&old.node.name, role.name());
             let message = format!(
-                "{new} lacks the role {role} of {name}. Add it to node.roles, or use `ferrozone node \
-                 drain {name}` to do without it"
+                "{new} lacks the role {role} of {name}. Add it to node.roles, or use `ferrozone \
+                 node drain {name}` to remove it without a successor"
             );
             return Err(Refusal::conflict(message).into());
         }

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;
 
-use super::CliContext;
 use super::waiting::call_retrying;
+use crate::api::CliContext;
 use crate::output::usage;
 use crate::show::{count, printable, table};
 
@@ -39,21 +39,21 @@ fn span(text: &str) -> Result<Duration, String> {
 pub(super) enum OmGroupCommand {
     /// List the groups with their members, leaders, buckets, objects and load.
     List,
-    /// Found a group on nodes that have none. A group cannot be removed.
+    /// Create a group on nodes that have none. A group cannot be removed.
     Add(NodesArgs),
-    /// Give a group no new buckets. Those that it has work as before.
+    /// Stop placing new buckets in a group. Its existing buckets are unaffected.
     Close {
         /// Number of the group.
         #[arg(value_parser = parse_id)]
         group: OmGroupId,
     },
-    /// Give a closed group new buckets again.
+    /// Place new buckets in a closed group again.
     Open {
         /// Number of the group.
         #[arg(value_parser = parse_id)]
         group: OmGroupId,
     },
-    /// Move the voters of a group to these nodes, and free its other nodes.
+    /// Move a group to these nodes.
     Move {
         /// Number of the group.
         #[arg(value_parser = parse_id)]
@@ -61,7 +61,7 @@ pub(super) enum OmGroupCommand {
         #[command(flatten)]
         to: NodesArgs,
     },
-    /// Choose the group that gets the new buckets of a volume.
+    /// Assign the new buckets of a volume to a group.
     Volume {
         /// Name of the volume. The buckets of S3 are in s3v.
         volume: String,
@@ -72,7 +72,7 @@ pub(super) enum OmGroupCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct NodesArgs {
-    /// Names of up to five nodes. With three, any one may fail.
+    /// Names of up to five nodes. Three tolerate 1 node failure.
     #[arg(long, value_name = "A,B,C", value_delimiter = ',', required = true)]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -102,7 +102,10 @@ pub(super) async fn run(context: &CliContext, command: OmGroupCommand) -> anyhow
         }
         OmGroupCommand::Close { group: id } => {
             api.call(SetOmGroupOpen { id, is_open: false }).await?;
-            context.done(&(), &format!("OM group {id} gets no new buckets. Its own stay in use."))
+            context.done(
+                &(),
+                &format!("OM group {id} gets no new buckets. Its existing buckets remain in use."),
+            )
         }
         OmGroupCommand::Open { group: id } => {
             api.call(SetOmGroupOpen { id, is_open: true }).await?;
@@ -143,7 +146,9 @@ async fn await_voters(context: &CliContext, id: OmGroupId, args: &NodesArgs) -> 
 
         let progress = format!("OM group {id}: {}; members: {}", state(&group), members(&group));
         if began.elapsed() >= args.catch_up.timeout {
-            let message = format!("{progress}. The work goes on: see `ferrozone status`");
+            let message = format!(
+                "{progress}. The operation continues in the background: see `ferrozone status`"
+            );
             return Err(Refusal::new("unavailable", message).into());
         }
         if progress != last_progress {

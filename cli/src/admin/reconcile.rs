@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use wire::clock::{self, UnixMs};
 use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::show::{ago, count, fields};
 
 /// How often `--wait` checks whether the pass has ended.
@@ -16,13 +16,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReconcileCommand {
-    /// Begin a pass now. Otherwise one runs each week.
+    /// Start a scan now. One also runs every week.
     Start {
-        /// Wait until the pass has ended, and show what it found.
+        /// Wait for the scan to finish, and show its results.
         #[arg(long)]
         wait: bool,
     },
-    /// Show what the last pass found, and how many orphans were freed.
+    /// Show the results of the last scan, including freed orphans.
     Status,
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
     };
 
     if start(context, wait).await? > 0 {
-        let message = "not all datanodes have answered: ferrozone disk list";
+        let message = "not all datanodes have responded: ferrozone disk list";
         return Err(Refusal::new("unavailable", message).into());
     }
     Ok(())
@@ -42,7 +42,9 @@ pub(crate) async fn run(context: &CliContext, command: ReconcileCommand) -> anyh
 async fn start(context: &CliContext, wait: bool) -> anyhow::Result<u64> {
     let status = run_pass(context, wait).await?;
     if !wait {
-        return context.done(&(), "A pass has begun: ferrozone admin reconcile status").map(|()| 0);
+        return context
+            .done(&(), "Started a scan. To see its progress, run: ferrozone admin reconcile status")
+            .map(|()| 0);
     }
     context.print(&status, &text(&status, clock::now_ms()))?;
     Ok(status.last_pass.map_or(0, |pass| pass.unanswered))
@@ -53,7 +55,7 @@ async fn run_pass(context: &CliContext, wait: bool) -> anyhow::Result<Reconcilia
     context.api.call(StartReconciliation {}).await?;
     let status = follow_pass(context, wait).await?;
     if let Some(id) = status.silent_groups.first() {
-        anyhow::bail!("OM group {id} does not answer, so the pass has left it out");
+        anyhow::bail!("OM group {id} is not responding, so the scan skipped it");
     }
     Ok(status)
 }
@@ -66,8 +68,8 @@ pub(crate) async fn follow_pass(
     loop {
         let status = context.api.call(GetReconciliation {}).await?;
         if status.is_paused {
-            let message = "the pass waits until you run: ferrozone admin workers resume \
-                           reconciliation";
+            let message =
+                "the scan is paused until you run: ferrozone admin workers resume reconciliation";
             return Err(Refusal::conflict(message).into());
         }
         if !wait || !status.is_running {
@@ -80,19 +82,19 @@ pub(crate) async fn follow_pass(
 fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
     let state = match (status.is_paused, status.is_running) {
         (true, _) => "paused",
-        (_, true) => "a pass is under way",
+        (_, true) => "a scan is in progress",
         _ => "idle",
     };
     let mut lines = vec![
         ("state", state.to_owned()),
         (
             "orphans freed",
-            format!("{} since the cluster began", count(status.orphans_freed, "block")),
+            format!("{} since the cluster was created", count(status.orphans_freed, "block")),
         ),
     ];
 
     for id in &status.silent_groups {
-        lines.push(("left out", format!("OM group {id}, which does not answer")));
+        lines.push(("left out", format!("OM group {id}, which is not responding")));
     }
     if let Some(pass) = &status.last_pass {
         let (ended, containers) = (ago(pass.ended_ms, now_ms), count(pass.containers, "container"));
@@ -104,7 +106,10 @@ fn text(status: &ReconciliationStatus, now_ms: UnixMs) -> String {
         }
         if pass.unanswered > 0 {
             let lists = count(pass.unanswered, "list");
-            lines.push(("not checked", format!("{lists} of blocks that a replica did not answer")));
+            lines.push((
+                "not checked",
+                format!("{lists} of blocks to which a replica did not respond"),
+            ));
         }
     }
 

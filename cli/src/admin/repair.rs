@@ -7,7 +7,7 @@ use clap::Subcommand;
 use wire::ids::DatanodeId;
 use wire::operator::{CopyInfo, GetRepair, ListDatanodes, ListPipelines, PipelineInfo, RepairInfo};
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::show::{count, fields, replica_count, short, size, table};
 
 #[derive(Debug, Subcommand)]
@@ -65,7 +65,7 @@ fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
     let head = fields(&[
         (
             "missing",
-            format!("{}: no whole replica can be reached", count(repair.missing, "container")),
+            format!("{}: no intact replica can be reached", count(repair.missing, "container")),
         ),
         ("under-replicated", count(repair.under_replicated, "container")),
         ("over-replicated", count(repair.over_replicated, "container")),
@@ -81,7 +81,7 @@ fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
         ("bandwidth limit", limit),
     ]);
     if repair.copies.is_empty() {
-        return format!("{head}\nNo copies are under way.\n");
+        return format!("{head}\nNo copies are in progress.\n");
     }
 
     let rows = repair.copies.iter().map(|copy| {
@@ -142,12 +142,12 @@ mod tests {
 
         assert_eq!(
             repair_text(&repair, &names),
-            "missing           0 containers: no whole replica can be reached\nunder-replicated  \
-             1 container\nover-replicated   0 containers\nunhealthy         0 containers with a \
+            "missing           0 containers: no intact replica can be reached\nunder-replicated  1 \
+             container\nover-replicated   0 containers\nunhealthy         0 containers with a \
              damaged replica\nmisplaced         1 container with replicas that share a node or \
-             rack\nbeing dropped     2 replicas\nbandwidth limit   128.0 MiB/s for the copies of each disk\n\n\
-             CONTAINER  FROM  TO         COPIED       OF  DONE\n        5  d1    00000002  1.0 \
-             GiB  4.0 GiB   25%\n"
+             rack\nbeing dropped     2 replicas\nbandwidth limit   128.0 MiB/s for the copies of \
+             each disk\n\nCONTAINER  FROM  TO         COPIED       OF  DONE\n        5  d1    \
+             00000002  1.0 GiB  4.0 GiB   25%\n"
         );
     }
 

@@ -35,18 +35,17 @@ const PAUSED: &str = "The scrub is paused: ferrozone admin workers resume scrub"
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScrubCommand {
-    /// Read and check all data now. The request survives restarts.
+    /// Start a scrub of all disks. It continues across restarts.
     Start {
-        /// Wait for all disks, and for the repair of what they find. Exit with code 0 if all data
-        /// is verified and intact, 10 if some is not verified or is at risk, and 11 if some cannot
-        /// be read.
+        /// Wait for the scrub and the resulting repairs. Exit with code 0 if all data is verified
+        /// and intact, 10 if some is unverified or at risk, and 11 if some is unreadable.
         #[arg(long)]
         wait: bool,
-        /// Wait at most this long. Exit with code 6 if disks are still being read then.
+        /// Wait at most this long, then exit with code 6 if the scrub is still running.
         #[arg(long, value_name = "SECONDS")]
         wait_seconds: Option<u64>,
     },
-    /// Show when each disk was last verified, what was repaired, and the objects that are damaged.
+    /// Show each disk's last scrub, the repairs, and any corrupt objects.
     Status,
 }
 
@@ -117,7 +116,7 @@ impl ScrubWaiter<'_> {
         loop {
             let scrub = self.call(|| GetScrub {}).await?;
             if scrub.request < self.request {
-                let message = "SCM no longer knows this request: start the scrub again";
+                let message = "SCM has no record of this request: start the scrub again";
                 return Err(Refusal::new("outcome_unknown", message));
             }
 
@@ -131,7 +130,7 @@ impl ScrubWaiter<'_> {
             let seconds = self.began.elapsed().as_secs();
             if self.began.elapsed() >= self.limit {
                 let message =
-                    format!("not done after {seconds} s, and the request stays: {message}");
+                    format!("not finished after {seconds} s; the scrub continues: {message}");
                 return Err(Refusal::new("unavailable", message));
             }
             if message != last_message {
@@ -147,8 +146,8 @@ impl ScrubWaiter<'_> {
         loop {
             let status = self.call(|| GetReconciliation {}).await?;
             if status.is_paused || (status.is_running && self.began.elapsed() >= self.limit) {
-                let message = "the disks are read, but the search for missing blocks has not \
-                               ended: ferrozone admin reconcile status";
+                let message = "the disks have been read, but the search for missing blocks has not \
+                     finished: ferrozone admin reconcile status";
                 return Err(Refusal::new("unavailable", message));
             }
             if !status.is_running {

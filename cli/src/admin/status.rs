@@ -1,326 +1,262 @@
-//! `ferrozone status`: shows problems first, then the cluster in a few lines.
+//! `ferrozone status`: health, redundancy and capacity in six lines, and then each problem.
+//!
+//! Not here: finding and wording the problems (the crate `admin`), internals (`status_details`).
 
 use std::process::ExitCode;
 
-use admin_api::{ClusterStatus, GetStatus, OmGroupStatus, Severity};
-use wire::domain::FailureDomain;
-use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
-use wire::operator::{LivenessInfo, RebuildProgress};
+use admin_api::{ClusterStatus, GetStatus, Problem, ProblemCode, Severity};
+use clap::Args;
+use console::{Style, Term};
+use wire::node::{NodeInfo, NodeState};
+use wire::operator::{LivenessInfo, OperationalInfo};
 
-use super::CliContext;
-use crate::output::Exit;
-use crate::show::{count, fields, printable, replicas, size, span, time};
+use super::status_details;
+use crate::connection::ConnectionArgs;
+use crate::output::{Exit, print_result};
+use crate::show::{count, printable, size};
 
-/// Maximum number of drives that are listed. `--json` has all.
-const DRIVES_SHOWN_MAX: usize = 24;
+/// The summary always fits this many columns.
+const SUMMARY_COLUMNS: usize = 80;
 
-pub(super) async fn run(context: &CliContext, check: bool) -> anyhow::Result<ExitCode> {
-    let status = context.api.call(GetStatus {}).await?;
-    let code = match status.problems.first().map(|problem| problem.severity) {
-        Some(Severity::Critical) if check => Exit::Critical.into(),
-        Some(Severity::Warning) if check => Exit::Warning.into(),
-        _ => ExitCode::SUCCESS,
-    };
-    context.print(&status, &text(&status, ""))?;
-    Ok(code)
+/// Arguments of `ferrozone status`.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Also show the consequences of each problem, and the state of internal components.
+    #[arg(short, long)]
+    verbose: bool,
+    /// Exit with code 10 if there are warnings, and with 11 if a problem is critical.
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
-pub(super) fn text(status: &ClusterStatus, news: &str) -> String {
-    let mut text = String::new();
-    for problem in &status.problems {
-        let word = match problem.severity {
-            Severity::Critical => "CRITICAL",
-            Severity::Warning => "WARNING",
+/// How a status is formatted.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Layout {
+    is_verbose: bool,
+    has_colour: bool,
+    /// The width at which problems are wrapped. They stay on one line for `grep` if there is none.
+    columns: Option<usize>,
+}
+
+impl Layout {
+    pub(super) const PLAIN: Self = Self { is_verbose: false, has_colour: false, columns: None };
+
+    fn paint(self, text: &str, severity: Option<Severity>) -> String {
+        let style = match severity {
+            None => Style::new().green(),
+            Some(Severity::Warning) => Style::new().yellow(),
+            Some(Severity::Critical) => Style::new().red(),
         };
-        // The names of keys may contain any characters.
-        let (what, action) = (printable(&problem.what), printable(&problem.action));
-        text.push_str(&format!("{word}: {what}\n  -> {action}\n"));
+        style.bold().force_styling(self.has_colour).apply_to(text).to_string()
     }
-    if status.problems.is_empty() {
-        text.push_str("All is well.\n");
+}
+
+pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
+    let server = args.connection.server()?;
+    let status = server.admin_client()?.call(GetStatus {}).await?;
+    // The profile's directory may be read-only, and the old list still works.
+    let _ = server.remember_nodes(&status.nodes);
+
+    let layout = Layout {
+        is_verbose: args.verbose,
+        has_colour: console::colors_enabled(),
+        columns: Term::stdout().size_checked().map(|(_, columns)| columns.into()),
+    };
+    print_result(args.connection.json, &status, &text(&status, layout))?;
+
+    Ok(match worst(&status).filter(|_| args.check) {
+        Some(Severity::Critical) => Exit::Critical.into(),
+        Some(Severity::Warning) => Exit::Warning.into(),
+        None => ExitCode::SUCCESS,
+    })
+}
+
+fn worst(status: &ClusterStatus) -> Option<Severity> {
+    status.problems.iter().map(|problem| problem.severity).min()
+}
+
+pub(super) fn text(status: &ClusterStatus, layout: Layout) -> String {
+    let health = match worst(status) {
+        None => "Healthy",
+        Some(Severity::Warning) => "Degraded",
+        Some(Severity::Critical) => "Critical",
+    };
+    let mut text = format!("Health:     {}\n", layout.paint(health, worst(status)));
+    for (label, value) in summary(status) {
+        let value = value.unwrap_or_else(|| "Unknown".to_owned());
+        text += &wrapped(&format!("{label:12}"), &value, Some(SUMMARY_COLUMNS));
+    }
+    if let Some(advice) = status.coding.as_ref().and_then(super::coding::advice) {
+        let advice = format!("{advice}. See: ferrozone admin coding status");
+        text += &wrapped("Advice:     ", &advice, Some(SUMMARY_COLUMNS));
     }
 
-    if !status.summary.is_empty() {
-        text.push_str(&format!("{}\n", status.summary));
+    for problem in &status.problems {
+        text += "\n";
+        text += &problem_text(problem, layout);
     }
-
-    // The news can fill a small terminal.
-    let (first, rest): (Vec<_>, Vec<_>) = overview(status)
-        .into_iter()
-        .partition(|(label, _)| !news.is_empty() && ["datanodes", "rebuild"].contains(label));
-    text.push_str(&fields(&first));
-    text.push_str(news);
-    text.push('\n');
-    text.push_str(&fields(&rest));
+    if layout.is_verbose {
+        text += "\n";
+        text += &status_details::text(status);
+    }
     text
 }
 
-fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
-    let mut lines = Vec::new();
-    let silent = || "no answer".to_owned();
-    if status.om_groups.is_empty() {
-        lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
-    }
-    lines.extend(status.om_groups.iter().map(|it| (it.id.name(), om_group(it))));
-    lines.push(("scm", status.scm_group.as_ref().map_or_else(silent, group)));
-    for (label, group) in [("om state", &status.om_group), ("scm state", &status.scm_group)] {
-        let text = group.as_ref().and_then(|group| protection(&group.protection));
-        lines.extend(text.map(|text| (label, text)));
-    }
-
-    // A datanode goes on with its heartbeats when its last disk has failed.
-    let live = status.datanodes.iter().filter(|datanode| {
-        datanode.liveness == LivenessInfo::Live && datanode.disks.iter().any(|disk| !disk.is_failed)
-    });
-    lines.push((
-        "datanodes",
-        format!(
-            "{} of {} live; {}{} of {} free",
-            live.count(),
-            status.datanodes.len(),
-            status.disks.failures().map(|failures| failures + "; ").unwrap_or_default(),
-            size(status.disks.raw_free_bytes),
-            size(status.disks.raw_bytes)
+/// Returns the labels and values of the summary. A value is `None` if its service is down.
+fn summary(status: &ClusterStatus) -> [(&'static str, Option<String>); 5] {
+    let tolerance = status.tolerance.as_ref();
+    let capacity = tolerance
+        .map(|it| format!("{} free of {}", size(it.usable_free_bytes), size(it.usable_bytes)));
+    let objects = status
+        .om
+        .as_ref()
+        .map(|om| format!("{} in {}, {}", om.keys, count(om.buckets, "bucket"), size(om.bytes)));
+    [
+        (
+            "Redundancy:",
+            tolerance.map(|it| it.sentence.replace("Redundancy is reduced", "Reduced")),
         ),
-    ));
-
-    if let Some(om) = &status.om {
-        lines.push((
-            "objects",
-            format!(
-                "{} in {}, {}; new ones on {}{}",
-                count(om.keys, "object"),
-                count(om.buckets, "bucket"),
-                size(om.bytes),
-                replicas(om.default_replication),
-                if status.coding.as_ref().is_some_and(|coding| coding.code.is_some()) {
-                    ", or coded"
-                } else {
-                    ""
-                }
-            ),
-        ));
-    } else if !status.om_groups.is_empty() {
-        lines.push(("objects", "unknown until every OM group answers".to_owned()));
-    }
-
-    if let Some(scm) = &status.scm {
-        let parts = [
-            (scm.open, "open"),
-            (scm.closing, "closing"),
-            (scm.closed, "closed"),
-            (scm.deleting, "deleting"),
-        ];
-        lines.push(("containers", joined(&parts)));
-
-        // On one node, only disks can be the failure domain.
-        let has_several_nodes = status
-            .datanodes
-            .windows(2)
-            .any(|pair| pair[0].datanode.address != pair[1].datanode.address);
-        if has_several_nodes || scm.failure_domain != FailureDomain::Disk {
-            lines.push(("placement", format!("the failure domain is {}", scm.failure_domain)));
-        }
-    }
-
-    lines.extend(status.coding.as_ref().and_then(super::coding::line).map(|line| ("coding", line)));
-
-    if let Some(repair) = &status.repair {
-        let parts = [
-            (repair.missing, "missing"),
-            (repair.under_replicated, "under-replicated"),
-            (repair.over_replicated, "over-replicated"),
-            (repair.unhealthy, "unhealthy"),
-            (repair.misplaced, "misplaced"),
-            (repair.copies.len() as u64, "being copied"),
-        ];
-        lines.push(("repair", joined(&parts)));
-        if let Some(RebuildProgress { done, total, left_ms }) = repair.rebuild {
-            let left = left_ms.map(|ms| format!(", about {} left", span(ms))).unwrap_or_default();
-            lines.push(("rebuild", format!("{done} of {} done{left}", count(total, "container"))));
-        }
-    }
-
-    lines.extend(super::target::lines(&status.targets).map(|line| ("target", line)));
-    lines.extend(super::scrub::summary(&status.datanodes).map(|text| ("scrub", text)));
-    for datanode in &status.datanodes {
-        for disk in &datanode.disks {
-            let Some(bytes) = disk.unreclaimed_bytes else { continue };
-            let text = format!(
-                "{} of {} cannot punch holes, so containers are rewritten; deleted data takes {}",
-                disk.path,
-                super::disk::name(datanode),
-                size(bytes)
-            );
-            lines.push(("disk", text));
-        }
-    }
-
-    // A long list would hide the rest. Problems name their drives in any case.
-    if status.drives.len() <= DRIVES_SHOWN_MAX {
-        let known = status.drives.iter().filter(|(_, drive)| !drive.device.is_empty());
-        lines.extend(known.map(|(name, drive)| ("drive", format!("{name}: {drive}"))));
-    }
-
-    if let Some(om) = &status.om {
-        if om.snapshot_bytes > 0 {
-            lines.push(("snapshots", format!("{} that only they hold", size(om.snapshot_bytes))));
-        }
-        lines.push(("deletion", format!("{} waiting", count(om.deletion_backlog, "freed block"))));
-        if let Some(judged_ms) = om.clock.judged_ms {
-            let (now, judged) = (time(om.clock.now_ms), time(judged_ms));
-            lines.push((
-                "clock",
-                format!("{now}; after a downtime or a jump, locks and rules go by {judged}"),
-            ));
-        }
-    }
-
-    lines
+        ("Nodes:", nodes_text(status)),
+        ("Disks:", status.scm.as_ref().map(|_| disks_text(status))),
+        ("Capacity:", capacity),
+        ("Objects:", objects),
+    ]
 }
 
-/// Describes one of several OM groups.
-fn om_group(status: &OmGroupStatus) -> String {
-    let contents = status
-        .overview
-        .iter()
-        .map(|om| format!("{} in {}", count(om.keys, "object"), count(om.buckets, "bucket")));
-    let parts = status.raft.iter().map(group).chain(contents);
-    Vec::from_iter(parts.chain([super::om_group::state(status)])).join("; ")
+/// A node that has just failed is reported as down before its heartbeats are overdue.
+fn is_online(status: &ClusterStatus, node: &NodeInfo) -> bool {
+    let is_down = |it: &Problem| it.code == ProblemCode::NodeDown && it.subject == node.name;
+    // The problem may be about a dead predecessor with the same name.
+    let has_predecessor = status.nodes.iter().any(|it| it.name == node.name && !it.is_live());
+    node.is_live() && (has_predecessor || !status.problems.iter().any(is_down))
 }
 
-/// Describes a group as `3 voters, m1 leads, term 4`.
-fn group(group: &GroupInfo) -> String {
-    let of_role =
-        |role: MemberRole| group.members.iter().filter(|member| member.role == role).count() as u64;
-    let leader = group.members.iter().find(|member| Some(member.member.raft_id) == group.leader);
-    let leader = match leader {
-        Some(leader) => format!("{} leads", super::group::member_name(&leader.member)),
-        None if group.leader.is_some() => "a removed member leads".to_owned(),
-        None => "nobody leads".to_owned(),
-    };
-    let learners = match of_role(MemberRole::Learner) {
-        0 => String::new(),
-        number => format!(", {}", count(number, "learner")),
-    };
-
-    format!(
-        "{}{learners}, {leader}, term {}",
-        count(of_role(MemberRole::Voter), "voter"),
-        group.term
-    )
-}
-
-/// Describes how a sole voter protects its state file. Returns `None` for a replica with peers.
-fn protection(info: &ProtectionInfo) -> Option<String> {
-    let mut text = match (info.state, info.copied_ms) {
-        (ProtectionState::HasPeers, _) => return None,
-        (_, Some(copied_ms)) => format!("protected by a backup of {}", time(copied_ms)),
-        (_, None) => "protection is off".to_owned(),
-    };
-    if let Some(scrubbed_ms) = info.scrubbed_ms {
-        text += &format!("; scrubbed {}", time(scrubbed_ms));
-    }
-    if let Some(rebuilt_ms) = info.rebuilt_ms {
-        let rebuilds = count(info.rebuilds, "time");
-        text += &format!("; rebuilt after damage {rebuilds}, last {}", time(rebuilt_ms));
+fn nodes_text(status: &ClusterStatus) -> Option<String> {
+    let nodes = status.nodes.iter().filter(|node| node.state != NodeState::Removed);
+    let total = nodes.clone().count();
+    let online = nodes.clone().filter(|node| is_online(status, node)).count();
+    let mut text = (total > 0).then(|| format!("{online} of {total} online"))?;
+    for (states, words) in [
+        (&[NodeState::EnteringMaintenance, NodeState::Maintenance][..], "in maintenance"),
+        (&[NodeState::Draining], "draining"),
+        (&[NodeState::Drained], "drained"),
+    ] {
+        let number = nodes.clone().filter(|node| states.contains(&node.state)).count();
+        text.extend((number > 0).then(|| format!(", {number} {words}")));
     }
     Some(text)
 }
 
-/// Lists the numbers that are not zero. `none` if all are.
-fn joined(parts: &[(u64, &str)]) -> String {
-    let named: Vec<String> = parts
-        .iter()
-        .filter(|(number, _)| *number > 0)
-        .map(|(number, word)| format!("{number} {word}"))
-        .collect();
-    if named.is_empty() { "none".to_owned() } else { named.join(", ") }
+fn disks_text(status: &ClusterStatus) -> String {
+    // A datanode continues its heartbeats after its disk has failed, and the total includes disks that
+    // hold only metadata.
+    let unused = status.disk_set.iter().flat_map(|set| &set.unused);
+    let offline = status.nodes.iter().filter(|node| node.is_live() && !is_online(status, node));
+    let just_failed = Vec::from_iter(offline.flat_map(|node| &node.datanodes));
+    let unreachable = status.datanodes.iter().filter(|datanode| {
+        (datanode.liveness != LivenessInfo::Live || just_failed.contains(&&datanode.datanode.id))
+            && datanode.operational != OperationalInfo::Decommissioned
+            && datanode.disks.iter().all(|disk| !disk.is_failed)
+            && unused.clone().all(|disk| disk.path != datanode.node)
+    });
+    let (total, failed) = (status.disks.count, status.disks.failed);
+    let online = total.saturating_sub(failed + unreachable.count());
+
+    let failed = if failed > 0 { format!(", {failed} failed") } else { String::new() };
+    format!("{online} of {total} online{failed}")
+}
+
+fn problem_text(problem: &Problem, layout: Layout) -> String {
+    let word = match problem.severity {
+        Severity::Critical => "CRITICAL:",
+        Severity::Warning => "WARNING:",
+    };
+    let heading = wrapped(&format!("{word} "), &problem.what, layout.columns);
+    let mut text = heading.replacen(word, &layout.paint(word, Some(problem.severity)), 1);
+
+    for (label, detail) in [
+        ("  Impact: ", &problem.impact),
+        ("  Status: ", &problem.response),
+        ("  Action: ", &problem.action),
+    ] {
+        if !detail.is_empty() {
+            text += &wrapped(label, detail, layout.columns);
+        }
+    }
+    for consequence in problem.consequences.iter().filter(|_| layout.is_verbose) {
+        let Problem { what, subject, .. } = consequence;
+        let is_unnamed =
+            !what.contains(subject.as_str()) || ["om", "scm"].contains(&subject.as_str());
+        let subject = if is_unnamed { format!(" ({subject})") } else { String::new() };
+        text += &wrapped("  Effect: ", &format!("{what}{subject}"), layout.columns);
+    }
+    text
+}
+
+/// Formats a text after a label, with a hanging indent. A command at the end of the text is never
+/// broken, so that it can be copied.
+fn wrapped(label: &str, text: &str, columns: Option<usize>) -> String {
+    // The names of keys may contain any characters.
+    let text = printable(text);
+    let Some(columns) = columns else { return format!("{label}{text}\n") };
+
+    let command =
+        text.rfind(": ferrozone ").map(|at| at + 2).filter(|at| !text[*at..].contains(". "));
+    let (prose, command) = text.split_at(command.unwrap_or(text.len()));
+    let words = prose.split(' ').chain([command]).filter(|word| !word.is_empty());
+
+    let (mut lines, mut used) = (label.to_owned(), label.len());
+    for word in words {
+        let width = console::measure_text_width(word);
+        if used > label.len() && used + 1 + width > columns {
+            lines += &format!("\n{:1$}", "", label.len());
+            used = label.len();
+        } else if used > label.len() {
+            lines.push(' ');
+            used += 1;
+        }
+        lines += word;
+        used += width;
+    }
+    lines + "\n"
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use admin_api::{Problem, ProblemCode};
-    use uuid::Uuid;
-    use wire::group::{Member, MemberInfo};
+mod tests {
+    use admin_api::ProblemCode;
 
     use super::*;
 
-    pub(in crate::admin) fn group_info(name: &str) -> GroupInfo {
-        let member = |raft_id: u64, role| MemberInfo {
-            snapshot_failure: None,
-            member: Member {
-                raft_id,
-                incarnation: Uuid::from_u128(raft_id.into()),
-                node: format!("m{raft_id}"),
-                address: format!("m{raft_id}:9002").parse().unwrap(),
-            },
-            role,
-            is_leader: raft_id == 2,
-            match_index: Some(100 - raft_id),
-            is_full: false,
-            is_behind: false,
-            is_active: Some(raft_id != 3),
+    #[test]
+    fn consequences_and_internals_are_shown_only_on_request() {
+        let effect = Problem::new(ProblemCode::VoterSilent, Severity::Warning, "No reply", "");
+        let problem = Problem {
+            impact: "None.".to_owned(),
+            consequences: vec![effect.about("om")],
+            ..Problem::new(ProblemCode::NodeDown, Severity::Warning, "n1 is down", "Start it")
         };
+        let status = ClusterStatus { problems: vec![problem], ..ClusterStatus::default() };
 
-        GroupInfo {
-            group: name.to_owned(),
-            raft_id: 2,
-            term: 4,
-            leader: Some(2),
-            commit_index: 98,
-            applied_index: 98,
-            log_first_index: 1,
-            log_last_index: 98,
-            state_hash: "ab".into(),
-            members: vec![
-                member(1, MemberRole::Voter),
-                member(2, MemberRole::Voter),
-                member(3, MemberRole::Learner),
-            ],
-            vote: 2,
-            protection: ProtectionInfo::default(),
-            recovery: wire::group::RecoveryInfo::default(),
-        }
+        let brief = text(&status, Layout::PLAIN);
+        assert!(brief.starts_with("Health:     Degraded\nRedundancy: Unknown\n"), "{brief}");
+        assert!(brief.ends_with("\n\nWARNING: n1 is down\n  Impact: None.\n  Action: Start it\n"));
+
+        let verbose = text(&status, Layout { is_verbose: true, ..Layout::PLAIN });
+        assert!(
+            verbose.starts_with(&format!("{brief}  Effect: No reply (om)\n\nom ")),
+            "{verbose}"
+        );
+        let coloured = text(&status, Layout { has_colour: true, ..Layout::PLAIN });
+        assert!(coloured.contains("\x1b[33m") && !brief.contains('\x1b'));
     }
 
     #[test]
-    fn problems_come_first_with_what_to_do() {
-        let problem = Problem {
-            code: ProblemCode::ServiceSilent,
-            severity: Severity::Critical,
-            what: "scm does not answer: nobody leads".to_owned(),
-            action: "start the meta nodes".to_owned(),
-            subject: String::new(),
-        };
-        let mut status = ClusterStatus {
-            problems: vec![problem],
-            om_group: Some(group_info("om")),
-            scm_group: None,
-            om: None,
-            scm: None,
-            datanodes: Vec::new(),
-            repair: None,
-            damage: None,
-            summary: String::new(),
-            tolerance: None,
-            disks: Default::default(),
-            disk_set: None,
-            racks: Default::default(),
-            drives: Default::default(),
-            coding: Default::default(),
-            targets: Vec::new(),
-            om_groups: Vec::new(),
-        };
-
+    fn a_command_is_not_wrapped() {
         assert_eq!(
-            text(&status, ""),
-            "CRITICAL: scm does not answer: nobody leads\n  -> start the meta nodes\n\n\
-             om         2 voters, 1 learner, m2 leads, term 4\nscm        no answer\n\
-             datanodes  0 of 0 live; 0 B of 0 B free\n"
+            wrapped("Do: ", "Start the node, or run: ferrozone node remove node1", Some(20)),
+            "Do: Start the node,\n    or run:\n    ferrozone node remove node1\n"
         );
-
-        status.problems.clear();
-        assert!(text(&status, "").starts_with("All is well.\n\nom "));
     }
 }

@@ -17,8 +17,9 @@ use wire::om::{
     TargetKind, TargetSettings,
 };
 
-use super::iam::key::{secret_of_file, secret_of_variable};
-use super::{CliContext, word};
+use super::word;
+use crate::api::CliContext;
+use crate::iam::key::{secret_of_file, secret_of_variable};
 use crate::output::usage;
 use crate::show::{count, printable, span, table, time};
 
@@ -38,44 +39,44 @@ once.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TargetCommand {
-    /// List all targets, with the lag and the last error of each bucket that uses them.
+    /// List targets, with the lag and last error of each bucket.
     List,
     /// Create or replace a target.
     #[command(after_help = SET_EXAMPLES)]
     Set {
-        /// Its name, by which the rules of buckets refer to it.
+        /// The name that bucket configurations use to refer to it.
         name: String,
         #[command(flatten)]
         target: Box<TargetArgs>,
     },
-    /// Send a test event or alert to a target, and say whether it was accepted.
+    /// Send a test event or alert to a target.
     Test {
-        /// Its name.
+        /// The name.
         name: String,
     },
-    /// List the events or objects that have failed, and why.
+    /// List failed deliveries and their errors.
     Failures {
-        /// Its name.
+        /// The name.
         name: String,
     },
-    /// Send the failures again now.
+    /// Retry failed deliveries now.
     Retry {
-        /// Its name.
+        /// The name.
         name: String,
     },
-    /// Compare all objects with an S3 target again, and send what it lacks.
+    /// Compare all objects with an S3 target and replicate the missing ones.
     Resync {
-        /// Its name.
+        /// The name.
         name: String,
     },
-    /// Forget failed and dropped events, and those that still wait for rules that are gone.
+    /// Discard failed and dropped events, and those queued for deleted rules.
     Discard {
-        /// Its name.
+        /// The name.
         name: String,
     },
     /// Delete a target that no bucket uses.
     Delete {
-        /// Its name.
+        /// The name.
         name: String,
     },
 }
@@ -84,18 +85,19 @@ pub(crate) enum TargetCommand {
 #[derive(Debug, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TargetArgs {
-    /// The URL of a webhook, or that of a server with its subject, stream, topic or bucket.
+    /// The URL of a webhook, or of a server including its subject, stream, topic or bucket.
     url: String,
     /// The access key of an S3 server, or the user of a broker.
     #[arg(long)]
     user: Option<String>,
-    /// A file with the secret [default: the stored one, if the URL and the user stay].
+    /// A file containing the secret [default: the stored one, if the URL and user are unchanged].
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// An environment variable with the secret.
     #[arg(long, value_name = "NAME", conflicts_with = "secret_file")]
     secret_env: Option<String>,
-    /// A file with a webhook's bearer token [default: the stored one, if the URL stays].
+    /// A file containing a webhook's bearer token [default: the stored one, if the URL is
+    /// unchanged].
     #[arg(long, value_name = "FILE", group = "authorization")]
     bearer_token_file: Option<PathBuf>,
     /// An environment variable with a webhook's bearer token.
@@ -111,24 +113,24 @@ pub(crate) struct TargetArgs {
     #[arg(long, group = "authorization")]
     #[serde(default)]
     no_authorization: bool,
-    /// Send alerts about the store's problems: ntfy or slack. Or send events as MinIO does: minio,
+    /// Message format. For health alerts: ntfy or slack. For MinIO-compatible events: minio,
     /// minio-plain-nats, minio-redis-hash or minio-redis-list.
     #[arg(long, value_parser = parse_format)]
     format: Option<EventFormat>,
     /// The region of an S3 server [default: us-east-1].
     #[arg(id = "target_region", long = "target-region", value_name = "REGION")]
     region: Option<String>,
-    /// Authorities that signed the target's certificate [default: those of each gateway's machine].
+    /// CA certificates for verifying the target [default: each gateway's system trust store].
     #[arg(id = "target_ca", long = "target-ca", value_name = "PEM")]
     ca: Option<PathBuf>,
-    /// The limit for replicas in each second, such as 10MiB.
+    /// Replication bandwidth limit per second, such as 10MiB.
     #[arg(long, value_name = "SIZE")]
     bandwidth: Option<Size>,
-    /// An account whose buckets may use it, or '*' [default: the first account].
+    /// An account whose buckets may use it, or '*' [default: the root user's account].
     #[arg(long = "account", value_name = "NAME")]
     #[serde(default)]
     accounts: Vec<String>,
-    /// Only this bucket of those accounts may use it. Can be repeated. An S3 target needs one.
+    /// Restrict the target to this bucket. Can be repeated. Required for an S3 target.
     #[arg(long = "bucket", value_name = "s3://BUCKET", value_parser = crate::address::parse_bucket)]
     #[serde(default)]
     buckets: Vec<BucketName>,
@@ -148,7 +150,7 @@ fn read_secret(
         (Some(file), None) => secret_of_file(&directory.join(file)).map(Some),
         (None, Some(variable)) => secret_of_variable(variable).map(Some),
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(usage(format!("give either {option}_file or {option}_env"))),
+        (Some(_), Some(_)) => Err(usage(format!("specify either {option}_file or {option}_env"))),
     }
 }
 
@@ -168,7 +170,11 @@ impl TargetArgs {
                 format!("Basic {}", STANDARD.encode(&pair.0))
             }
             (None, Some(_), false) => return Err(usage("basic authentication is USER:PASSWORD")),
-            _ => return Err(usage("give a bearer token or basic authentication, or remove both")),
+            _ => {
+                return Err(usage(
+                    "specify a bearer token or basic authentication, or remove both",
+                ));
+            }
         })))
     }
 
@@ -185,7 +191,7 @@ impl TargetArgs {
             .into_iter()
             .find(has_scheme);
         let schemes =
-            "the URL must begin with http, https, nats, tls, redis, rediss, kafka or kafkas";
+            "the URL must start with http, https, nats, tls, redis, rediss, kafka or kafkas";
         let kind = kind.ok_or_else(|| usage(schemes))?;
 
         let read = |file: PathBuf| {
@@ -231,7 +237,7 @@ pub(super) async fn run(context: &CliContext, command: TargetCommand) -> anyhow:
         TargetCommand::Test { name } => {
             let result = context.api.call(TestTarget { name: name.clone() }).await?;
             if let Some(error) = &result.error {
-                bail!("{} has not accepted the test event: {}", printable(&name), printable(error));
+                bail!("{} did not accept the test event: {}", printable(&name), printable(error));
             }
             return context.done(&result, &format!("{} accepted the test event", printable(&name)));
         }
@@ -267,13 +273,14 @@ async fn set(context: &CliContext, mut request: SetTarget) -> anyhow::Result<()>
     context.api.call(request).await?;
 
     if settings.gets_alerts() {
-        let text =
-            format!("{name} gets alerts from now on. Try it with `admin target test {name}`");
+        let text = format!(
+            "{name} now receives alerts. To test it, run: ferrozone admin target test {name}"
+        );
         return context.done(&json!({ "name": name }), &text);
     }
 
     let arn = arn_of(&name, settings.kind);
-    let mut text = format!("The rules of buckets name the target as {arn}");
+    let mut text = format!("Bucket rules refer to this target as {arn}");
     if let Some(secret) = &drawn {
         text += &format!(
             "\nIts requests are signed with this secret, which is not shown again: {secret}"

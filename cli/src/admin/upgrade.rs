@@ -3,14 +3,14 @@
 use admin_api::{FinalizeUpgrade, GetUpgrade, UpgradeStatus};
 use clap::Subcommand;
 
-use super::CliContext;
+use crate::api::CliContext;
 use crate::show::{or_dash, printable, table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UpgradeCommand {
-    /// Show the program of each node, and whether the upgrade can be finalized.
+    /// Show each node's version, and whether the upgrade can be finalized.
     Status,
-    /// Turn the features of the new program on. No node can go back to an older one afterwards.
+    /// Enable the features of the new version. This prevents a rollback.
     Finalize,
 }
 
@@ -46,13 +46,18 @@ fn conclusion(status: &UpgradeStatus) -> String {
 
     let state = match om_level == scm_level {
         true => {
-            format!("The cluster runs at feature level {om_level}, so nodes can still go back.")
+            format!(
+                "The cluster runs at feature level {om_level}, so nodes can still be rolled back."
+            )
         }
         false => format!("OM runs at feature level {om_level} and SCM at {scm_level}."),
     };
     let next = match obstacles.is_empty() {
         true => format!("To raise it to {newest_level}: ferrozone admin upgrade finalize"),
-        false => format!("Level {newest_level} has to wait, because {}.", obstacles.join(", and ")),
+        false => format!(
+            "Level {newest_level} is not available yet, because {}.",
+            obstacles.join(", and ")
+        ),
     };
     format!("{state}\n{}\n", printable(&next))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use admin_api::{Endpoint, Refusal};
 use tokio::time::{Instant, sleep};
 
-use super::CliContext;
+use crate::api::CliContext;
 
 /// Time between two checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,7 +14,7 @@ const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct WaitArgs {
-    /// Wait until it is done, and show the progress.
+    /// Wait for completion, and show the progress.
     #[arg(long)]
     pub(super) wait: bool,
     /// Wait at most this long, then exit with code 6. The work continues without this command.
@@ -71,7 +71,7 @@ impl Progress {
         loop {
             match context.api.call(request()).await {
                 Err(error) if is_transient(&error) && started.elapsed() < UNAVAILABLE_TIMEOUT => {
-                    self.pause(format!("no answer: {error}")).await?;
+                    self.pause(format!("no response: {error}")).await?;
                 }
                 result => return result,
             }

@@ -8,7 +8,8 @@ use tokio::time::{sleep, timeout};
 use wire::clock::{self, UnixMs};
 use wire::worker::{LIFECYCLE_WORKER, REPORT_INTERVAL_MS};
 
-use super::{CliContext, word};
+use super::word;
+use crate::api::CliContext;
 use crate::show::{ago, or_dash, printable, table};
 
 /// How long `pause` waits for the worker to finish its turn.
@@ -18,16 +19,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkersCommand {
-    /// List the workers of all nodes with their progress and errors.
+    /// List the background jobs of all nodes, with their progress and errors.
     List,
-    /// Pause a worker on all nodes, and wait until it has stopped. The pause survives restarts.
+    /// Pause a job on all nodes and wait for it to stop. The pause persists across restarts.
     Pause {
-        /// The name of the worker, as `list` shows it.
+        /// The name of the job, as `list` shows it.
         name: String,
     },
-    /// Let a paused worker run again.
+    /// Resume a paused job.
     Resume {
-        /// The name of the worker.
+        /// The name of the job.
         name: String,
     },
 }
@@ -63,7 +64,7 @@ async fn pause(context: &CliContext, name: &str) -> anyhow::Result<()> {
     let mut text = format!("Paused {name} on all nodes that report.\n");
     for silent in list.workers.iter().filter(|worker| worker.state == WorkerState::Unknown) {
         let node = printable(&silent.node);
-        text += &format!("{node} does not report. It learns of the pause when it reaches SCM.\n");
+        text += &format!("{node} is not reporting. It pauses the job when it reconnects.\n");
     }
     context.print(&list, &text)
 }

@@ -152,7 +152,7 @@ fn operations(args: &BenchArgs) -> anyhow::Result<Vec<BenchOperation>> {
     if args.webdav {
         ensure!(
             all || !chosen.contains(&BenchOperation::List),
-            "list is an operation of S3; --webdav has none"
+            "list is an S3 operation, and is not available with --webdav"
         );
         chosen.retain(|operation| *operation != BenchOperation::List);
     }
@@ -177,7 +177,7 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     for size in &args.sizes {
         ensure!(
             size.as_u64() <= SIZE_BYTES_MAX,
-            "--sizes {}: S3 takes at most {} in one PUT",
+            "--sizes {}: S3 accepts at most {} in one PUT",
             show_size(size.as_u64()),
             show_size(SIZE_BYTES_MAX)
         );
@@ -190,9 +190,9 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     }
 
     if let Some(duration) = args.duration {
-        ensure!(duration.is_positive(), "--duration {duration}: must be more than nothing");
+        ensure!(duration.is_positive(), "--duration {duration}: must be greater than zero");
     }
-    ensure!(args.timeout.is_positive(), "--timeout {}: must be more than nothing", args.timeout);
+    ensure!(args.timeout.is_positive(), "--timeout {}: must be greater than zero", args.timeout);
     ensure!(args.requests != Some(0), "--requests 0: nothing to measure");
 
     if let Some(objects) = args.objects {

@@ -148,7 +148,7 @@ impl BenchReport {
         }
 
         if self.interrupted {
-            eprintln!("interrupted: the last cell is cut short and later ones are missing");
+            eprintln!("interrupted: the last measurement is incomplete and later ones are missing");
         }
         if let Some(error) = &self.cleanup_error {
             eprintln!(

@@ -157,7 +157,7 @@ impl BenchTarget {
                 .client
                 .list_objects_v2(bucket, &request)
                 .await
-                .context("list what is to be removed")?;
+                .context("list the objects to remove")?;
             let keys: Vec<_> =
                 page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
             if keys.is_empty() {

@@ -1,16 +1,19 @@
-//! `ferrozone bucket`: shows and changes the settings of a bucket.
+//! `ferrozone bucket`: manages buckets and their settings.
 //!
 //! Each setting is a verb. With only the address it shows the setting, and with more it changes the
 //! setting and shows the result. Common values have flags. All others come from a file, in the form
 //! in which the verb shows them. Documents pass the same checks as in a provisioning file, before
 //! anything is sent.
 //!
-//! Code map: `document` reads files; `public` makes a bucket public or private; `replication`
+//! Code map: `namespace` lists, creates and deletes buckets; `ownership` blocks and transfers them;
+//! `document` reads files; `public` makes a bucket public or private; `replication`
 //! prepares a target, and `second_site` one for each bucket.
 //!
-//! Not here: the requests for each setting (`provision::setting`), buckets of other volumes (`sh`).
+//! Not here: the requests for each setting (`provision::setting`).
 
 mod document;
+mod namespace;
+mod ownership;
 mod public;
 mod replication;
 mod second_site;
@@ -18,7 +21,7 @@ mod second_site;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use admin_api::{Client, GetBucket, SetBucketQuota};
+use admin_api::{GetBucket, SetBucketQuota};
 use anyhow::Context;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use node::config::Size;
@@ -28,20 +31,22 @@ use wire::names::BucketName;
 use wire::om::TargetKind;
 use wire::operator::{NamespaceBucket, Quota};
 
-use crate::address::{S3Address, parse_bucket};
-use crate::admin::iam::bucket::s3_volume;
+use crate::address::{BucketPath, S3Address, parse_bucket};
 use crate::admin::target::arn_of;
+use crate::api::{CliContext, resolve_bucket, stored_bucket};
 use crate::connection::ConnectionArgs;
 use crate::output::{print_result, usage};
 use crate::provision::setting::{
     NOTIFICATION, OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, REPLICATION, SETTINGS,
-    SNAPSHOTS, Setting, TAGS, VERSIONING,
+    SNAPSHOTS, Setting, TAGS, VERSIONING, json_items,
 };
 use crate::show::{fields, printable, size, used};
 use crate::snapshot_client::SnapshotClient;
 
 const EXAMPLES: &str = "\
 Examples:
+  ferrozone bucket create s3://photos
+  ferrozone bucket list
   ferrozone bucket versioning s3://photos on
   ferrozone bucket lifecycle s3://photos --expire-days 30 --prefix tmp/
   ferrozone bucket public s3://photos/shared/ on
@@ -51,7 +56,7 @@ Examples:
   ferrozone bucket cors s3://photos > cors.json        # edit it, and then:
   ferrozone bucket cors s3://photos --file cors.json
 
-With only the address, a command shows the setting. \"ferrozone stat s3://photos\" shows all.";
+With only the bucket, a setting command shows the current value. \"ferrozone bucket show\" shows all.";
 
 /// Arguments of `ferrozone bucket`.
 #[derive(Debug, Args)]
@@ -65,38 +70,53 @@ pub(crate) struct BucketArgs {
 
 #[derive(Debug, Subcommand)]
 enum BucketCommand {
-    /// Keep what is deleted or overwritten.
+    #[command(flatten)]
+    Namespace(namespace::NamespaceCommand),
+    #[command(flatten)]
+    Ownership(ownership::OwnershipCommand),
+    /// Limit a bucket's size and object count. Existing data that exceeds the quota is kept.
+    Quota {
+        /// s3://BUCKET or /VOLUME/BUCKET
+        bucket: BucketPath,
+        /// Maximum size of all versions, snapshots and incomplete uploads, such as 10GiB.
+        #[arg(long, value_name = "SIZE")]
+        bytes: Option<Size>,
+        /// Maximum number of versions and incomplete uploads.
+        #[arg(long, value_name = "COUNT")]
+        objects: Option<u64>,
+        /// Remove the limits that this command does not set.
+        #[arg(long)]
+        clear: bool,
+    },
+    /// Replicate all existing buckets of your account to a second Ferrozone site.
+    ///
+    /// This enables versioning on them.
+    ReplicateAll(second_site::SecondSiteArgs),
+    #[command(flatten)]
+    Setting(Box<SettingCommand>),
+}
+
+/// The settings that the S3 API manages.
+#[derive(Debug, Subcommand)]
+enum SettingCommand {
+    /// Enable or suspend versioning, which keeps deleted and overwritten objects.
     Versioning {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
-        /// "off" suspends it. The versions that exist stay.
+        /// "off" suspends versioning. Existing versions are kept.
         state: Option<Switch>,
     },
-    /// Let anyone read the objects of a bucket or folder, without an access key.
+    /// Allow or block anonymous read access to a bucket or folder.
     Public {
         /// s3://BUCKET or s3://BUCKET/FOLDER
         place: S3Address,
-        /// "off" is for the whole bucket, and blocks all public access.
+        /// "off" applies to the whole bucket and blocks all public access.
         state: Option<Switch>,
     },
-    /// Limit its bytes and objects. A quota below the current use only refuses more.
-    Quota {
-        /// s3://BUCKET
-        #[arg(value_parser = parse_bucket)]
-        bucket: BucketName,
-        /// Maximum size of all versions, snapshots and unfinished uploads, such as 10GiB.
-        #[arg(long, value_name = "SIZE")]
-        bytes: Option<Size>,
-        /// Maximum number of versions and unfinished uploads.
-        #[arg(long, value_name = "COUNT")]
-        objects: Option<u64>,
-        /// Remove the limits that this command does not give.
-        #[arg(long)]
-        clear: bool,
-    },
-    /// Let old objects and versions expire. The flags replace the rule that they made for the
-    /// same prefix, and leave all others.
+    /// Expire old objects and versions with lifecycle rules.
+    ///
+    /// The options replace the rule that they created for the same prefix. Other rules are kept.
     #[command(group = ArgGroup::new("rule").multiple(true).conflicts_with("change"))]
     Lifecycle {
         #[command(flatten)]
@@ -104,36 +124,38 @@ enum BucketCommand {
         /// Delete objects this many days after they were written.
         #[arg(long, value_name = "DAYS", group = "rule")]
         expire_days: Option<u32>,
-        /// Delete older versions for good, this many days after they were replaced.
+        /// Permanently delete versions this many days after they become noncurrent.
         #[arg(long, value_name = "DAYS", group = "rule")]
         noncurrent_days: Option<u32>,
-        /// Only for keys that begin with this, such as tmp/.
+        /// Apply only to keys with this prefix, such as tmp/.
         #[arg(long, requires = "rule")]
         prefix: Option<String>,
     },
-    /// Encrypt new objects.
+    /// Set the default encryption of new objects.
     Encryption {
         #[command(flatten)]
         document: DocumentArgs,
-        /// Use a key that the server manages (SSE-S3).
+        /// Use server-managed keys (SSE-S3).
         #[arg(long, group = "change")]
         sse_s3: bool,
-        /// Use this key of the key service (SSE-KMS).
+        /// Use this KMS key (SSE-KMS).
         #[arg(long, value_name = "NAME", group = "change")]
         sse_kms: Option<String>,
     },
-    /// Protect new versions from deletion. It needs versioning, and cannot be turned off.
+    /// Protect new versions from deletion with Object Lock.
+    ///
+    /// It requires versioning and cannot be disabled.
     ObjectLock {
         #[command(flatten)]
         document: DocumentArgs,
-        /// Protect them for this many days, except from users who may bypass it.
+        /// Default retention in governance mode, which privileged users can bypass.
         #[arg(long, value_name = "DAYS", group = "change")]
         governance_days: Option<u32>,
-        /// Protect them for this many days from everybody, also from the root user.
+        /// Default retention in compliance mode, which even the root user cannot bypass.
         #[arg(long, value_name = "DAYS", group = "change")]
         compliance_days: Option<u32>,
     },
-    /// Label the bucket.
+    /// Show or set the bucket's tags.
     Tags {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
@@ -141,11 +163,11 @@ enum BucketCommand {
         /// Tags to add or change.
         #[arg(value_name = "NAME=VALUE", value_parser = parse_tag)]
         tags: Vec<(String, String)>,
-        /// Remove the tags that this command does not give.
+        /// Remove the tags that this command does not set.
         #[arg(long)]
         clear: bool,
     },
-    /// Let pages of other origins use the bucket in browsers.
+    /// Allow cross-origin requests from browsers (CORS).
     Cors {
         #[command(flatten)]
         document: DocumentArgs,
@@ -153,8 +175,10 @@ enum BucketCommand {
         #[arg(long, group = "change")]
         origin: Option<String>,
     },
-    /// Send events to a target that the operator has defined. The flags replace the rule that they
-    /// made for the same target, prefix and suffix, and leave all others.
+    /// Send event notifications to a target.
+    ///
+    /// An operator defines targets with `ferrozone admin target set`. The options replace the rule
+    /// that they created for the same target, prefix and suffix. Other rules are kept.
     Notification {
         #[command(flatten)]
         document: DocumentArgs,
@@ -165,15 +189,17 @@ enum BucketCommand {
         #[arg(long = "event", value_name = "NAME", value_delimiter = ',', requires = "target")]
         #[arg(default_value = "ObjectCreated:*,ObjectRemoved:*")]
         events: Vec<String>,
-        /// Only for keys that begin with this, such as uploads/.
+        /// Apply only to keys with this prefix, such as uploads/.
         #[arg(long, requires = "target")]
         prefix: Option<String>,
-        /// Only for keys that end with this, such as .jpg.
+        /// Apply only to keys with this suffix, such as .jpg.
         #[arg(long, requires = "target")]
         suffix: Option<String>,
     },
-    /// Keep a copy of all versions on another S3 server. The flags replace the rule that they made
-    /// for the same target and prefix, and leave all others.
+    /// Replicate all versions to another S3 server.
+    ///
+    /// The options replace the rule that they created for the same target and prefix. Other rules
+    /// are kept.
     #[command(group = ArgGroup::new("rule").multiple(true).conflicts_with("change"))]
     Replication {
         #[command(flatten)]
@@ -181,15 +207,13 @@ enum BucketCommand {
         #[command(flatten)]
         rule: replication::ReplicationArgs,
     },
-    /// Replicate all present buckets of your account to a second Ferrozone. They get versioning.
-    ReplicateAll(second_site::SecondSiteArgs),
-    /// Say who may do what in the bucket.
+    /// Show or set the bucket policy.
     Policy(DocumentArgs),
-    /// Show the bucket as a website.
+    /// Serve the bucket as a static website.
     Website(DocumentArgs),
-    /// Refuse or ignore public policies and ACLs.
+    /// Block public policies and ACLs.
     PublicAccessBlock(DocumentArgs),
-    /// Say whether ACLs count, and who owns new objects.
+    /// Enable or disable ACLs, and set who owns new objects.
     OwnershipControls(DocumentArgs),
 }
 
@@ -205,8 +229,8 @@ struct DocumentArgs {
     /// s3://BUCKET
     #[arg(value_parser = parse_bucket)]
     bucket: BucketName,
-    /// Replace the setting by a document: JSON as this command or the aws cli prints it, or S3's
-    /// XML. - is standard input.
+    /// Replace the setting with a document: JSON as printed by this command or the aws cli, or S3's
+    /// XML. Use - for standard input.
     #[arg(long, value_name = "FILE", group = "change")]
     file: Option<PathBuf>,
     /// Remove the setting.
@@ -280,7 +304,7 @@ impl<'a> BucketSetting<'a> {
     /// Returns the document with one more rule. It replaces a rule with the same id.
     async fn with_rule(&self, element: &str, rule: Value) -> anyhow::Result<Value> {
         let mut document = self.read().await?;
-        let mut rules = items(document[element].take());
+        let mut rules = json_items(document[element].take());
         rules.retain(|other| ["ID", "Id"].iter().any(|id| other[id] != rule[id]));
         rules.push(rule);
         document[element] = rules.into();
@@ -315,30 +339,31 @@ impl<'a> BucketSetting<'a> {
 /// Runs a command.
 pub(crate) async fn run(args: BucketArgs) -> anyhow::Result<ExitCode> {
     match args.command {
+        BucketCommand::Namespace(command) => return namespace::run(&args.server, command).await,
+        BucketCommand::Ownership(command) => {
+            ownership::run(&CliContext::connect(&args.server)?, command).await?;
+        }
         BucketCommand::Quota { bucket, bytes, objects, clear } => {
             let given = Quota { bytes: bytes.map(|size| size.0), count: objects };
             quota(&args.server, bucket, given, clear).await?;
         }
         BucketCommand::ReplicateAll(site) => return second_site::run(&args.server, site).await,
-        command => run_in_s3(&args.server, command).await?,
+        BucketCommand::Setting(command) => run_setting(&args.server, *command).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::Result<()> {
+async fn run_setting(server: &ConnectionArgs, command: SettingCommand) -> anyhow::Result<()> {
     let (s3, is_json) = (&server.s3_client()?, server.json);
     let (field, document, of_flags) = match command {
-        BucketCommand::Quota { .. } | BucketCommand::ReplicateAll(_) => {
-            unreachable!("a quota goes through the admin API")
-        }
-        BucketCommand::Public { place, state } => {
+        SettingCommand::Public { place, state } => {
             return public::run(s3, &place, state, is_json).await;
         }
-        BucketCommand::Versioning { bucket, state } => {
+        SettingCommand::Versioning { bucket, state } => {
             let change = state.map(|state| (state == Switch::On).into());
             return BucketSetting::new(s3, &bucket, VERSIONING).run(change, is_json).await;
         }
-        BucketCommand::Tags { bucket, tags, clear } => {
+        SettingCommand::Tags { bucket, tags, clear } => {
             let setting = BucketSetting::new(s3, &bucket, TAGS);
             if tags.is_empty() {
                 return setting.run(clear.then_some(Value::Null), is_json).await;
@@ -347,7 +372,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             tags.into_iter().for_each(|(name, value)| all[name] = value.into());
             return setting.run(Some(all), is_json).await;
         }
-        BucketCommand::Lifecycle { document, expire_days, noncurrent_days, prefix } => {
+        SettingCommand::Lifecycle { document, expire_days, noncurrent_days, prefix } => {
             let mut rules = None;
             if let Some(rule) = lifecycle_rule(expire_days, noncurrent_days, prefix) {
                 let setting = BucketSetting::new(s3, &document.bucket, "lifecycle");
@@ -355,7 +380,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             }
             ("lifecycle", document, rules)
         }
-        BucketCommand::Cors { document, origin } => {
+        SettingCommand::Cors { document, origin } => {
             let mut rules = None;
             if let Some(origin) = origin {
                 let rule = json!({
@@ -368,7 +393,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             }
             ("cors", document, rules)
         }
-        BucketCommand::Encryption { document, sse_s3, sse_kms } => {
+        SettingCommand::Encryption { document, sse_s3, sse_kms } => {
             let default = match sse_kms {
                 Some(key) => Some(json!({"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": key})),
                 None => sse_s3.then(|| json!({"SSEAlgorithm": "AES256"})),
@@ -383,7 +408,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             }
             ("encryption", document, rules)
         }
-        BucketCommand::ObjectLock { document, governance_days, compliance_days } => {
+        SettingCommand::ObjectLock { document, governance_days, compliance_days } => {
             let mode = if compliance_days.is_some() { "COMPLIANCE" } else { "GOVERNANCE" };
             let lock = compliance_days.or(governance_days).map(|days| {
                 let rule = json!({"DefaultRetention": {"Mode": mode, "Days": days}});
@@ -391,7 +416,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             });
             (OBJECT_LOCK, document, lock)
         }
-        BucketCommand::Notification { document, target, events, prefix, suffix } => {
+        SettingCommand::Notification { document, target, events, prefix, suffix } => {
             let mut rules = None;
             if let Some(target) = target {
                 let rule = notification_rule(&target, &events, prefix, suffix);
@@ -400,7 +425,7 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             }
             (NOTIFICATION, document, rules)
         }
-        BucketCommand::Replication { document, rule } => {
+        SettingCommand::Replication { document, rule } => {
             let mut rules = None;
             if let Some(rule) = rule.prepare(server, s3, &document.bucket).await? {
                 let setting = BucketSetting::new(s3, &document.bucket, REPLICATION);
@@ -408,10 +433,10 @@ async fn run_in_s3(server: &ConnectionArgs, command: BucketCommand) -> anyhow::R
             }
             (REPLICATION, document, rules)
         }
-        BucketCommand::Policy(document) => (POLICY, document, None),
-        BucketCommand::Website(document) => ("website", document, None),
-        BucketCommand::PublicAccessBlock(document) => (PUBLIC_ACCESS_BLOCK, document, None),
-        BucketCommand::OwnershipControls(document) => (OWNERSHIP, document, None),
+        SettingCommand::Policy(document) => (POLICY, document, None),
+        SettingCommand::Website(document) => ("website", document, None),
+        SettingCommand::PublicAccessBlock(document) => (PUBLIC_ACCESS_BLOCK, document, None),
+        SettingCommand::OwnershipControls(document) => (OWNERSHIP, document, None),
     };
 
     let setting = BucketSetting::new(s3, &document.bucket, field);
@@ -463,15 +488,6 @@ fn notification_rule(
     })
 }
 
-/// Returns the items of a list. A document writes a list of one item as that item.
-pub(crate) fn items(value: Value) -> Vec<Value> {
-    match value {
-        Value::Null => Vec::new(),
-        Value::Array(items) => items,
-        item => vec![item],
-    }
-}
-
 fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
@@ -480,12 +496,13 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
 /// Changes the quota if a limit or `clear` is given, and shows it with the current use.
 async fn quota(
     server: &ConnectionArgs,
-    name: BucketName,
+    path: BucketPath,
     given: Quota,
     clear: bool,
 ) -> anyhow::Result<()> {
     let api = server.admin_client()?;
-    let mut bucket = stored_bucket(&api, &name).await?;
+    let (volume, name) = path.names();
+    let mut bucket = resolve_bucket(&api, GetBucket { volume, bucket: name.clone() }).await?;
 
     if clear || given != Quota::default() {
         let kept = if clear { Quota::default() } else { bucket.quota };
@@ -498,16 +515,6 @@ async fn quota(
     let (lines, mut result) = usage_of(&bucket);
     result.insert("bucket".to_owned(), name.as_str().into());
     print_result(server.json, &result, &fields(&lines))
-}
-
-/// Returns the bucket that S3 knows by this name. For a link, that is the bucket it stands for.
-pub(crate) async fn stored_bucket(
-    api: &Client,
-    name: &BucketName,
-) -> anyhow::Result<NamespaceBucket> {
-    let bucket = api.call(GetBucket { volume: s3_volume(), bucket: name.clone() }).await?;
-    let Some((volume, source)) = bucket.source else { return Ok(bucket) };
-    Ok(api.call(GetBucket { volume: BucketName::new(&volume)?, bucket: source }).await?)
 }
 
 /// Returns what counts for a bucket's quota, as lines and as JSON.

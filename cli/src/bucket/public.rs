@@ -14,10 +14,10 @@ use s3_client::S3Client;
 use serde_json::{Value, json};
 use wire::names::BucketName;
 
-use super::{BucketSetting, Switch, items};
+use super::{BucketSetting, Switch};
 use crate::address::S3Address;
 use crate::output::{print_result, usage};
-use crate::provision::setting::{POLICY, PUBLIC_ACCESS_BLOCK};
+use crate::provision::setting::{POLICY, PUBLIC_ACCESS_BLOCK, json_items};
 use crate::show::printable;
 
 /// The id of the statement that this command manages.
@@ -38,17 +38,18 @@ impl SplitPolicy {
         }
         let is_ours = |statement: &Value| *statement == public_read(&statement["Resource"]);
         let (ours, others): (Vec<_>, Vec<_>) =
-            items(policy["Statement"].take()).into_iter().partition(is_ours);
+            json_items(policy["Statement"].take()).into_iter().partition(is_ours);
 
         policy["Statement"] = others.into();
-        let resources = ours.into_iter().flat_map(|mut it| items(it["Resource"].take())).collect();
+        let resources =
+            ours.into_iter().flat_map(|mut it| json_items(it["Resource"].take())).collect();
         Self { rest: policy, resources }
     }
 
     /// Returns the whole policy, or `null` if it has no statement.
     fn joined(&self) -> Value {
         let mut policy = self.rest.clone();
-        let mut statements = items(policy["Statement"].take());
+        let mut statements = json_items(policy["Statement"].take());
         if !self.resources.is_empty() {
             statements.push(public_read(&self.resources.clone().into()));
         }
@@ -84,7 +85,7 @@ pub(super) async fn run(
     let bucket = BucketName::new(&place.bucket).map_err(|error| usage(error.to_string()))?;
     if place.key.contains(['*', '?', '$']) {
         return Err(usage(
-            "*, ? and $ have a meaning in a policy: use \"ferrozone bucket policy\"",
+            "*, ? and $ are special characters in a policy: use \"ferrozone bucket policy\"",
         ));
     }
     if state == Some(Switch::Off) {

@@ -12,36 +12,36 @@ use serde_json::{Value, json};
 use wire::names::BucketName;
 use wire::om::{TargetKind, TargetSettings, account_id};
 
-use crate::admin::iam::key::secret_of_variable;
 use crate::admin::target::arn_of;
 use crate::connection::{ConnectionArgs, foreign_s3_client};
+use crate::iam::key::secret_of_variable;
 use crate::output::usage;
 
 /// The flags that add a replication rule.
 #[derive(Debug, Args)]
 pub(super) struct ReplicationArgs {
-    /// Replicate to this bucket, such as `https://s3.example.com/backup`. Needs
-    /// TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY in the environment. Both buckets get
-    /// versioning.
+    /// Replicate to this bucket, such as `https://s3.example.com/backup`. Requires
+    /// TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY in the environment. Enables versioning on
+    /// both buckets.
     #[arg(long, value_name = "URL", group = "rule")]
     to: Option<String>,
-    /// The name of the target. Without --to, it is one that the operator has defined [default: the
-    /// name of the bucket].
+    /// The name of the target. Without --to, it must already exist [default: the name of the
+    /// bucket].
     #[arg(long, value_name = "NAME", group = "rule")]
     target: Option<String>,
-    /// Only keys that begin with this, such as photos/.
+    /// Replicate only keys with this prefix, such as photos/.
     #[arg(long, requires = "rule")]
     prefix: Option<String>,
     /// Keep deleted objects visible at the target.
     #[arg(long, requires = "rule")]
     no_delete_markers: bool,
-    /// The limit in each second, such as 10MiB.
+    /// Bandwidth limit per second, such as 10MiB.
     #[arg(long, value_name = "SIZE", requires = "to")]
     bandwidth: Option<Size>,
     /// The region of the target [default: us-east-1].
     #[arg(long, value_name = "REGION", requires = "to")]
     target_region: Option<String>,
-    /// Authorities that signed the target's certificate [default: the machine's].
+    /// CA certificates for verifying the target [default: the system trust store].
     #[arg(long, value_name = "PEM", requires = "to")]
     target_ca: Option<PathBuf>,
 }
@@ -102,12 +102,11 @@ impl ReplicationArgs {
         });
         if is_taken {
             let message =
-                format!("another target is called {name}: give this one a name by --target");
+                format!("another target is named {name}: choose a different name with --target");
             return Err(admin_api::Refusal::conflict(message).into());
         }
 
-        let (endpoint, remote) =
-            settings.url.rsplit_once('/').context("the URL names no bucket")?;
+        let (endpoint, remote) = settings.url.rsplit_once('/').context("the URL has no bucket")?;
         let credentials = Some(Credentials::new(&access_key, &secret.0));
         let client = foreign_s3_client(
             endpoint,

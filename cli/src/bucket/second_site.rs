@@ -18,12 +18,13 @@ use serde_json::{Value, json};
 use wire::names::BucketName;
 use wire::om::{TargetInfo, TargetKind, TargetSettings, account_id};
 
+use super::BucketSetting;
 use super::replication::{prepare_bucket, rule};
-use super::{BucketSetting, items, stored_bucket};
+use crate::api::stored_bucket;
 use crate::connection::profile::Profile;
 use crate::connection::{ConnectionArgs, Server};
 use crate::output::print_result;
-use crate::provision::setting::REPLICATION;
+use crate::provision::setting::{REPLICATION, json_items};
 use crate::show::printable;
 use crate::snapshot_client::buckets_without_links;
 
@@ -33,10 +34,11 @@ const USER_NAME_MAX: usize = 64;
 /// Arguments of `ferrozone bucket replicate-all`.
 #[derive(Debug, Args)]
 pub(super) struct SecondSiteArgs {
-    /// A login of the second site's administrator. This site must reach its URL too.
+    /// The profile of an administrator of the second site. This site must be able to reach its URL
+    /// too.
     #[arg(long, value_name = "PROFILE")]
     to: String,
-    /// The limit for each new bucket in each second, such as 10MiB.
+    /// Bandwidth limit per bucket and second, such as 10MiB.
     #[arg(long, value_name = "SIZE")]
     bandwidth: Option<Size>,
 }
@@ -93,8 +95,8 @@ pub(super) async fn run(
     }
     if !connection.json {
         eprintln!(
-            "Replicated buckets keep old versions. `admin target list` shows how far the copies \
-             have come. Run this again for new buckets."
+            "Replicated buckets keep old versions. `ferrozone admin target list` shows the \
+             progress of replication. Run this again for new buckets."
         );
     }
     Ok(code)
@@ -115,7 +117,7 @@ async fn set_up(
         (BucketSetting::new(&first.s3, bucket, REPLICATION), rule(&name, "", true));
     let is_there = |old: &Value| ["ID", "Status"].iter().all(|field| old[field] == rule[field]);
     if let Some(target) = known
-        && items(setting.read().await?["Rule"].take()).iter().any(is_there)
+        && json_items(setting.read().await?["Rule"].take()).iter().any(is_there)
     {
         let own = target.subscriptions.iter().find(|it| it.bucket == *bucket);
         return match own.and_then(|status| status.last_error.as_ref()) {
@@ -136,7 +138,7 @@ async fn set_up(
     );
 
     if known.is_none() {
-        let by_hand = "set it up by `bucket replication --to URL --target NAME`";
+        let by_hand = "set it up with `bucket replication --to URL --target NAME`";
         ensure!(targets.iter().all(|it| it.name != name), "another target has its name: {by_hand}");
         let owner = stored_bucket(&first.api, bucket).await?.owner;
         match second.s3.head_bucket(bucket.as_str()).await {
@@ -151,8 +153,8 @@ async fn set_up(
                 );
                 ensure!(
                     there.keys + there.hidden.noncurrent == 0,
-                    "the second site has objects in a bucket of this name. If replicas may cover \
-                     them, {by_hand}"
+                    "the second site has objects in a bucket of this name. If replicas may \
+                     overwrite them, {by_hand}"
                 );
             }
         }

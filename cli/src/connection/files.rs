@@ -140,11 +140,14 @@ fn require_own(data_dir: &Path, endpoints: &Endpoints) -> anyhow::Result<()> {
     let problem = if files.iter().flatten().any(|file| ![0, user].contains(&file.uid())) {
         "belongs to another user".to_owned()
     } else if let Some(url) = [&endpoints.s3, &endpoints.admin].into_iter().find(is_remote) {
-        format!("names {}, which is not on this machine", printable(url))
+        format!("refers to {}, which is not on this machine", printable(url))
     } else {
         return Ok(());
     };
-    Err(usage(format!("{} {problem}: if you trust it, name it by --data-dir", data_dir.display())))
+    Err(usage(format!(
+        "{} {problem}: if you trust it, specify it with --data-dir",
+        data_dir.display()
+    )))
 }
 
 /// Returns whether a server on this machine could listen at a host's address.

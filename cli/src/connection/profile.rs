@@ -10,14 +10,20 @@ use std::path::PathBuf;
 use anyhow::Context;
 use node::files::{read_json, write_json};
 use serde::{Deserialize, Serialize};
+use wire::domain::NodeUrls;
 use wire::join::Fingerprint;
 use wire::om::Secret;
 
-use super::variables::{path_variable, user_directory};
+use super::variables::{path_variable, user_directory, variable};
 use crate::output::usage;
 
 /// Maximum length of a saved profile's name in bytes. It is part of the name of a file.
 const NAME_BYTES_MAX: usize = 200;
+
+/// The file with the name of the default profile. Profiles end with `.json`.
+const DEFAULT_FILE: &str = "default";
+
+const NO_HOME: &str = "neither HOME nor XDG_CONFIG_HOME is set";
 
 /// How to reach a server, and as whom.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -34,6 +40,9 @@ pub(crate) struct Profile {
     pub(crate) access_key: String,
     pub(crate) secret_key: Secret,
     pub(crate) session_token: Option<Secret>,
+    /// The nodes of its cluster, for when `endpoint` is unreachable.
+    #[serde(default)]
+    pub(crate) nodes: Vec<NodeUrls>,
 }
 
 impl Profile {
@@ -70,6 +79,7 @@ impl Profile {
             endpoint: take("s3.endpoint_url").or_else(|| take("endpoint_url")),
             admin: None,
             fingerprint: None,
+            nodes: Vec::new(),
             region: take("region"),
             ca: take("ca_bundle").map(PathBuf::from),
             access_key,
@@ -84,7 +94,7 @@ impl Profile {
     }
 
     /// Returns the names of all saved profiles, in order.
-    pub(super) fn saved_names() -> Vec<String> {
+    pub(crate) fn saved_names() -> Vec<String> {
         let entries = directory().and_then(|it| std::fs::read_dir(it).ok()).into_iter().flatten();
         let name_of = |entry: std::fs::DirEntry| {
             Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned())
@@ -94,10 +104,39 @@ impl Profile {
         names
     }
 
+    /// Returns the name of the profile that commands use if nothing specifies a server.
+    pub(crate) fn default_name() -> Option<String> {
+        read_json(&directory()?.join(DEFAULT_FILE)).ok()?
+    }
+
+    /// Makes a saved profile the default, or with `None` removes the default.
+    pub(crate) fn set_default(name: Option<&str>) -> anyhow::Result<()> {
+        let file = directory().context(NO_HOME)?.join(DEFAULT_FILE);
+        match name {
+            Some(name) => write_json(&file, &name),
+            None if !file.exists() => Ok(()),
+            None => {
+                std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
+            }
+        }
+    }
+
+    /// Returns whether the URL and the access key in the environment are what `ferrozone env` prints
+    /// for this profile.
+    pub(super) fn is_exported_as(&self, url: &str) -> bool {
+        let mut urls = self.endpoint.iter().chain(self.nodes.iter().map(|node| &node.s3));
+        let keys = [
+            ("AWS_ACCESS_KEY_ID", Some(&self.access_key)),
+            ("AWS_SECRET_ACCESS_KEY", Some(&self.secret_key.0)),
+            ("AWS_SESSION_TOKEN", self.session_token.as_ref().map(|token| &token.0)),
+        ];
+        urls.any(|own| own == url) && keys.iter().all(|(name, own)| variable(name).as_ref() == *own)
+    }
+
     /// Saves it under a name that the aws cli does not use. Returns its file.
     pub(crate) fn save(&self, name: &str) -> anyhow::Result<PathBuf> {
         if !aws_settings(name)?.is_empty() {
-            return Err(usage(format!("the aws cli has a profile {name}: give another --name")));
+            return Err(usage(format!("the aws cli has a profile {name}: choose another --name")));
         }
 
         let file = Self::file(name)?;
@@ -118,7 +157,7 @@ impl Profile {
                 "{name:?} cannot be the --name of a profile: use letters, digits, dots and dashes"
             )));
         }
-        let directory = directory().context("neither HOME nor XDG_CONFIG_HOME is set")?;
+        let directory = directory().context(NO_HOME)?;
         Ok(directory.join(format!("{name}.json")))
     }
 }

@@ -66,8 +66,13 @@ impl RunningServer {
     }
 }
 
+/// Returns all directories of the running server that uses this one.
+pub(crate) fn directories_of_server_on(directory: &Path) -> Option<Vec<PathBuf>> {
+    RunningServer::all().into_iter().find(|server| server.has_disk(directory)).map(|it| it.disks)
+}
+
 /// Returns a disk with a server's addresses. Any disk may hang, so the first that answers is taken.
-pub(super) fn first_with_endpoints(disks: &[PathBuf]) -> Option<PathBuf> {
+pub(crate) fn first_with_endpoints(disks: &[PathBuf]) -> Option<PathBuf> {
     let (found, first) = std::sync::mpsc::sync_channel(disks.len());
     for disk in disks.iter().cloned() {
         let found = found.clone();

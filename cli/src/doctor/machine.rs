@@ -49,10 +49,7 @@ const fn advice_on(kind: UnsuitableFileSystem) -> (&'static str, &'static str) {
 pub(super) fn files(config: &Config) -> Finding {
     const ABOUT: &str = "files";
     match config.check_files() {
-        Ok(()) => Finding::ok(
-            ABOUT,
-            "those that the configuration names are there, and secrets are private",
-        ),
+        Ok(()) => Finding::ok(ABOUT, "the configured files exist, and secrets are private"),
         Err(error) => {
             Finding::problem(ABOUT, format!("{error:#}"), "correct the path or the permissions")
         }
@@ -114,8 +111,8 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
             if former == key {
                 findings.push(Finding::warning(
                     &about,
-                    format!("{} is on the same disk as another of its directories", dir.display()),
-                    "give each disk one directory, or a lost disk counts as several",
+                    format!("{} is on the same disk as another data directory", dir.display()),
+                    "use one directory per disk, or one disk failure counts as several",
                 ));
             }
             if let Err(error) = tempfile::tempfile_in(&present) {
@@ -155,14 +152,14 @@ fn unwritable(about: &str, dir: &Path, error: &io::Error) -> Finding {
     let remedy = match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room".to_owned(),
         io::ErrorKind::ReadOnlyFilesystem => {
-            "look into the kernel's log: a damaged file system becomes read-only".to_owned()
+            "check the kernel log: a damaged file system becomes read-only".to_owned()
         }
         io::ErrorKind::NotADirectory => "name a directory".to_owned(),
         io::ErrorKind::PermissionDenied => {
             let (user, dir) = (rustix::process::getuid().as_raw(), dir.display());
             format!("run \"chown {user} {dir}\" as root, or start the server as the owner")
         }
-        _ => "look into the kernel's log, and replace the disk if it has failed".to_owned(),
+        _ => "check the kernel log, and replace the disk if it has failed".to_owned(),
     };
     Finding::problem(about, format!("cannot write in {}: {error}", dir.display()), remedy)
 }
@@ -209,7 +206,7 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
             findings.push(Finding::warning(
                 about,
                 format!("{shown} is more than {full_percent}% full: {} are free", size(free)),
-                "delete what is not needed there, or add a disk or datanode",
+                "free space there, or add a disk or node",
             ));
         }
     }
@@ -228,14 +225,16 @@ pub(super) fn ports(config: &Config) -> Vec<Finding> {
             Err(error) => match error.kind() {
                 io::ErrorKind::AddrInUse => (
                     format!("another program uses {address}"),
-                    format!("\"ss -ltnp sport = :{port}\" names it; stop it, or set {key}"),
+                    format!(
+                        "\"ss -ltnp sport = :{port}\" shows the process; stop it, or set {key}"
+                    ),
                 ),
                 io::ErrorKind::AddrNotAvailable => (
                     format!("this machine does not have {address}"),
                     format!("set {key}, for example to 0.0.0.0:{port}"),
                 ),
                 io::ErrorKind::PermissionDenied => (
-                    format!("this user may not take port {port}"),
+                    format!("this user may not listen on port {port}"),
                     format!(
                         "set {key} to a port above 1023, or \
                          AmbientCapabilities=CAP_NET_BIND_SERVICE in the unit"
@@ -265,15 +264,15 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
             return Some(Finding::problem(
                 about,
                 format!("{error}{cause}"),
-                "name a certificate and its own key, both as PEM",
+                "specify a certificate and its matching key, both as PEM",
             ));
         }
 
         let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
         let remedy =
-            "get a new one and replace the files; a running server takes them within seconds";
+            "get a new one and replace the files; a running server reloads them within seconds";
         Some(match expiry_s(&certificate).map(|expiry_s| expiry_s - now_s) {
-            None => Finding::problem(about, format!("{shown} has no end of validity"), remedy),
+            None => Finding::problem(about, format!("{shown} has no expiry date"), remedy),
             Some(..=0) => Finding::problem(about, format!("{shown} has expired"), remedy),
             Some(left_s) => {
                 let found = format!("{shown} expires in {}", span(left_s.unsigned_abs() * 1000));

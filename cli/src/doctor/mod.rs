@@ -13,11 +13,14 @@
 mod machine;
 mod network;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use admin_api::{GetBottlenecks, GetStatus, Severity};
 use clap::Args;
 use serde::Serialize;
+use wire::host::HostPort;
+use wire::node::NodeState;
 
 use crate::connection::{ConnectionArgs, Server};
 use crate::output::{Exit, print_result};
@@ -96,15 +99,25 @@ impl Finding {
     }
 }
 
+/// What a running server reports.
+struct RunningServer {
+    findings: Vec<Finding>,
+    /// The names of the cluster's nodes by their internal address. `None` without a quorum.
+    members: Option<BTreeMap<HostPort, String>>,
+}
+
 /// Returns what a running server knows. It also knows the disks that only its command line names.
-async fn running_server(server: &Server) -> anyhow::Result<Vec<Finding>> {
+async fn running_server(server: &Server) -> anyhow::Result<RunningServer> {
     let api = server.admin_client()?;
     let (status, bottlenecks) = tokio::join!(api.call(GetStatus {}), look(&api, GetBottlenecks {}));
     let status = status?;
+    let members = status.nodes.iter().filter(|node| node.state != NodeState::Removed);
+    let members = members.filter_map(|node| Some((node.address.clone()?, node.name.clone())));
+    let members = (!status.nodes.is_empty()).then(|| members.collect());
 
-    let mut findings = vec![Finding::ok("server", "it runs and answers")];
+    let mut findings = vec![Finding::ok("server", "it is running and responding")];
     findings.extend(status.disks.failures().map(|failures| {
-        Finding::problem("disks", failures, "mend or replace them, as the next lines say")
+        Finding::problem("disks", failures, "repair or replace them, as described below")
     }));
     findings.extend(status.problems.into_iter().map(|problem| match problem.severity {
         Severity::Critical => Finding::problem("status", problem.what, problem.action),
@@ -114,7 +127,7 @@ async fn running_server(server: &Server) -> anyhow::Result<Vec<Finding>> {
         Some(action) => Finding::warning("bottleneck", what, action),
         None => Finding::ok("bottleneck", what),
     }));
-    Ok(findings)
+    Ok(RunningServer { findings, members })
 }
 
 /// Makes all checks and prints what they found.
@@ -124,14 +137,18 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     let server = login.map_or_else(|| args.connection.local_server(), Ok)?;
     let running = running_server(&server).await;
     let findings = match server.has_profile() {
-        true => running?,
+        true => running?.findings,
         false => {
             let config = server.config()?;
             let mut findings = vec![machine::files(&config), machine::open_files(&config)];
             findings.extend(machine::disks(&config));
             findings.extend(machine::certificates(&config));
+            let mut members = None;
             match running {
-                Ok(running) => findings.extend(running),
+                Ok(running) => {
+                    findings.extend(running.findings);
+                    members = running.members;
+                }
                 Err(error) => {
                     findings.push(Finding::problem(
                         "server",
@@ -142,7 +159,7 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
                     findings.extend(machine::ports(&config));
                 }
             }
-            findings.extend(network::peers(&config).await);
+            findings.extend(network::peers(&config, members).await);
             findings.extend(network::s3(&server, &config, args.public_url.as_deref()).await);
             findings
         }

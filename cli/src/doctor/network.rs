@@ -1,6 +1,7 @@
-//! Checks of what lies between machines: the nodes with voters and their clocks, and S3 as clients
+//! Checks of what lies between machines: the other nodes and their clocks, and S3 as clients
 //! reach it.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use node::identity::NodeIdentity;
 use node::join::{self, JoinOptions};
 use s3_client::S3Client;
 use tokio::time::timeout;
+use wire::host::HostPort;
 
 use super::Finding;
 use crate::connection::Server;
@@ -27,8 +29,12 @@ const ODD_KEY: &str = "a//b/../c d+e%2Ff~(g)";
 
 const CLOCK_REMEDY: &str = "run chrony or systemd-timesyncd on all machines";
 
-/// Checks that the other nodes with voters can be reached, and that their clocks agree with this one.
-pub(super) async fn peers(config: &Config) -> Vec<Finding> {
+/// Checks that the other nodes can be reached, and that their clocks agree with this one. Without
+/// the cluster's list of `members`, it checks those that this node last saw with a voter.
+pub(super) async fn peers(
+    config: &Config,
+    members: Option<BTreeMap<HostPort, String>>,
+) -> Vec<Finding> {
     let mut config = config.clone();
     let identity = match join::prepare(&mut config, &JoinOptions::default()).await {
         Ok(identity) => identity,
@@ -36,8 +42,8 @@ pub(super) async fn peers(config: &Config) -> Vec<Finding> {
             return vec![Finding::problem("cluster", format!("{error:#}"), "read the node's log")];
         }
     };
-    let voters = identity.voters();
-    let others = voters.iter().filter(|(_, name)| **name != config.node.name);
+    let members = members.unwrap_or_else(|| identity.voters());
+    let others = members.iter().filter(|(_, name)| **name != config.node.name);
     join_all(others.map(|(address, name)| peer(&identity, name, address.as_str()))).await
 }
 
@@ -53,10 +59,10 @@ async fn peer(identity: &NodeIdentity, name: &str, address: &str) -> Finding {
             let found = format!("its clock is {} s {direction} this machine's", ahead_s.abs());
             Finding::problem(&about, found, CLOCK_REMEDY)
         }
-        Ok(Some(_)) => Finding::ok(&about, format!("{address} answers, and its clock agrees")),
+        Ok(Some(_)) => Finding::ok(&about, format!("{address} responds, and its clock agrees")),
         Ok(None) => Finding::warning(
             &about,
-            format!("{address} answers, but not as a node does"),
+            format!("{address} responds, but is not a node's internal port"),
             "look what runs there",
         ),
         Err(error) => {
@@ -64,15 +70,13 @@ async fn peer(identity: &NodeIdentity, name: &str, address: &str) -> Finding {
                 io::ErrorKind::ConnectionRefused => {
                     "start the node, and compare the port with its internal.address"
                 }
-                io::ErrorKind::TimedOut => {
-                    "start the machine, and let its firewall accept this port"
-                }
+                io::ErrorKind::TimedOut => "start the machine, and open this port in its firewall",
                 io::ErrorKind::InvalidData => {
                     "compare the clocks of both nodes. A node that missed a key rotation needs a new token"
                 }
                 _ => "compare the name and the port with those of the node",
             };
-            Finding::problem(&about, format!("no answer from {address}: {error}"), remedy)
+            Finding::problem(&about, format!("no response from {address}: {error}"), remedy)
         }
     }
 }
@@ -108,7 +112,7 @@ pub(super) async fn s3(server: &Server, config: &Config, public_url: Option<&str
             vec![Finding::problem(
                 ABOUT,
                 format!("{error:#}"),
-                "start the server once, or name its URL",
+                "start the server once, or specify its URL",
             )]
         }
     }
@@ -135,19 +139,19 @@ async fn signed_requests(about: &str, url: &str, client: &S3Client) -> Finding {
         Some("SignatureDoesNotMatch") => Finding::problem(
             about,
             format!(
-                "something on the way to {url} rewrites paths, so keys with unusual characters \
-                 are refused"
+                "a proxy in front of {url} rewrites paths, so keys with unusual characters are \
+                 rejected"
             ),
-            "let the proxy pass paths on unchanged; in nginx: \"merge_slashes off\", and \
+            "configure the proxy to forward paths unchanged; in nginx: \"merge_slashes off\", and \
              \"proxy_pass\" without a path",
         ),
         other => Finding::warning(
             about,
             format!(
-                "{url} answers a request for an absent bucket with {}",
+                "{url} responds to a request for a nonexistent bucket with {}",
                 other.unwrap_or("an object")
             ),
-            "look whether a proxy replaces the server's answers",
+            "check whether a proxy replaces the server's responses",
         ),
     }
 }
@@ -155,23 +159,22 @@ async fn signed_requests(about: &str, url: &str, client: &S3Client) -> Finding {
 fn refused(about: &str, url: &str, error: &s3_client::Error) -> Finding {
     let (found, remedy) = match error.kind().as_str() {
         "SignatureDoesNotMatch" => (
-            format!(
-                "something on the way to {url} changes requests, so their signatures are refused"
-            ),
-            "let the proxy pass the Host header on; in nginx: \"proxy_set_header Host $http_host\"",
+            format!("a proxy in front of {url} changes requests, so their signatures are rejected"),
+            "configure the proxy to forward the Host header; in nginx: \"proxy_set_header Host \
+             $http_host\"",
         ),
         "RequestTimeTooSkewed" => {
             (format!("the clocks of this machine and of {url} differ by minutes"), CLOCK_REMEDY)
         }
         "InvalidAccessKeyId" => (
             format!("{url} does not know the root user's access key"),
-            "look whether the URL leads to this server",
+            "check that the URL points to this server",
         ),
         _ => {
             let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            let remedy = "start the server; then look at the URL, the name in its certificate \
-                          and the firewall";
-            (format!("{url} does not answer as S3 does: {error}{cause}"), remedy)
+            let remedy = "start the server; then check the URL, the name in its certificate and \
+                the firewall";
+            (format!("{url} does not respond like an S3 server: {error}{cause}"), remedy)
         }
     };
 

@@ -6,9 +6,9 @@
 use clap::Command;
 
 const QUICK_START: &str = "\
-To begin:
-  ferrozone server ./data                 # start a server, and go on in another terminal
-  ferrozone login https://s3.example.com  # or use a server elsewhere
+Quick start:
+  ferrozone server ./data                 # start a server, then continue in another terminal
+  ferrozone login https://s3.example.com  # or connect to a remote server
   ferrozone mb s3://photos
   ferrozone cp cat.jpg s3://photos/
   ferrozone status
@@ -19,16 +19,24 @@ To begin:
 type Groups = &'static [(&'static str, &'static str)];
 
 const GROUPS: Groups = &[
-    ("Connection", "server login logout env"),
+    ("Server", "server status top doctor login logout env"),
     ("Object", "ls cp mv rm cat stat du sync share watch undelete restore"),
-    ("Bucket", "mb rb bucket snapshot mirror provision sh"),
-    ("Operating", "status top doctor admin node disk cluster recover"),
-    ("Other", "bench ready completions man version"),
+    ("Bucket", "mb rb bucket snapshot volume mirror provision"),
+    ("Access", "key user group policy account access"),
+    ("Cluster", "node disk cluster recover admin"),
+    ("Other", "ready bench completions man version"),
+];
+
+const BUCKET_GROUPS: Groups = &[
+    ("Basic", "list create show delete"),
+    ("Data protection", "versioning object-lock encryption replication replicate-all"),
+    ("Access", "public policy public-access-block ownership-controls cors"),
+    ("Other settings", "quota lifecycle notification website tags"),
+    ("Operator", "link block unblock take-over"),
 ];
 
 const ADMIN_GROUPS: Groups = &[
-    ("Access", "key user group policy account limit access encryption-key"),
-    ("Bucket", "bucket lifecycle target"),
+    ("Service", "target lifecycle limit encryption-key"),
     ("Health", "damage repair scrub reconcile where delete-damaged backup"),
     ("Cluster", "coding failure-domain om-group upgrade"),
     ("Low-level", "om scm container pipeline workers get"),
@@ -42,6 +50,7 @@ const EXAMPLES_MAX: usize = 4;
 pub(crate) fn arranged(program: Command) -> Command {
     grouped(program, GROUPS, QUICK_START)
         .mut_subcommands(|command| with_examples(command, "ferrozone"))
+        .mut_subcommand("bucket", |bucket| grouped(bucket, BUCKET_GROUPS, ""))
         .mut_subcommand("admin", |admin| grouped(admin, ADMIN_GROUPS, ""))
 }
 
@@ -92,8 +101,10 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group() {
         let program = Arguments::command();
-        let admin = program.find_subcommand("admin").unwrap();
-        for (command, groups) in [(&program, GROUPS), (admin, ADMIN_GROUPS)] {
+        let [admin, bucket] = ["admin", "bucket"].map(|it| program.find_subcommand(it).unwrap());
+        for (command, groups) in
+            [(&program, GROUPS), (admin, ADMIN_GROUPS), (bucket, BUCKET_GROUPS)]
+        {
             let mut listed = Vec::from_iter(groups.iter().flat_map(|(_, names)| names.split(' ')));
             listed.sort_unstable();
             let all = BTreeSet::from_iter(visible(command).map(Command::get_name));

@@ -34,7 +34,7 @@ const READY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AliasCommand {
-    /// Add or replace an alias. It fails if the server does not answer or does not know the keys.
+    /// Add or replace an alias, after verifying the credentials with the server.
     #[command(aliases = ["s", "add"])]
     Set {
         alias: String,
@@ -42,10 +42,10 @@ pub(super) enum AliasCommand {
         /// Without the keys, they are read from two lines of standard input.
         access_key: Option<String>,
         secret_key: Option<String>,
-        /// With this, the server is not asked. Requests are always signed with S3v4.
+        /// Skip the verification. Requests are always signed with S3v4.
         #[arg(long, ignore_case = true, value_parser = ["S3v4", "S3v2"])]
         api: Option<String>,
-        /// Only stored. Requests always name the bucket in their path.
+        /// Stored but not used. Requests are always path-style.
         #[arg(long, alias = "lookup", default_value = "auto")]
         path: String,
     },

@@ -24,11 +24,11 @@ const WRITES: [&str; 4] =
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AnonymousCommand {
-    /// Set what everybody may do in ALIAS/BUCKET[/PREFIX].
+    /// Set anonymous access to ALIAS/BUCKET[/PREFIX].
     Set { permission: Permission, target: String },
-    /// Show what everybody may do in ALIAS/BUCKET[/PREFIX].
+    /// Show anonymous access to ALIAS/BUCKET[/PREFIX].
     Get { target: String },
-    /// Replace the bucket's policy by that in a file.
+    /// Set the bucket policy from a file.
     SetJson { file: PathBuf, target: String },
     /// Print the bucket's policy.
     GetJson { target: String },

@@ -38,16 +38,16 @@ pub(super) struct MbArgs {
 pub(super) struct LsArgs {
     /// ALIAS[/BUCKET[/PREFIX]]
     target: String,
-    /// Also show what is below folders.
+    /// List recursively.
     #[arg(long, short)]
     recursive: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum VersionCommand {
-    /// Keep old versions.
+    /// Enable versioning.
     Enable { target: String },
-    /// Make no further versions.
+    /// Suspend versioning.
     Suspend { target: String },
     /// Show the state.
     Info { target: String },

@@ -34,13 +34,13 @@ struct Arguments {
 /// The options of all commands.
 #[derive(Debug, Args)]
 struct Options {
-    /// Directory with the aliases, and with authorities in certs/CAs [default: ~/.mc].
+    /// Configuration directory, with CA certificates in certs/CAs [default: ~/.mc].
     #[arg(long, short = 'C', global = true, env = "MC_CONFIG_DIR", value_name = "DIR")]
     config_dir: Option<PathBuf>,
     /// Accept any certificate.
     #[arg(long, global = true, env = "MC_INSECURE", value_parser = FalseyValueParser::new())]
     insecure: bool,
-    /// Print results as JSON, one value in each line.
+    /// Print results as JSON, one value per line.
     #[arg(long, global = true, env = "MC_JSON", value_parser = FalseyValueParser::new())]
     json: bool,
 
@@ -65,7 +65,7 @@ impl Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Give a server and its access key a name.
+    /// Manage aliases for servers and their credentials.
     #[command(subcommand)]
     Alias(alias::AliasCommand),
     /// The former name of `alias`.
@@ -73,7 +73,7 @@ enum Command {
     Config(ConfigCommand),
     /// Wait until a server is ready.
     Ready(alias::ReadyArgs),
-    /// Make buckets or folders.
+    /// Create buckets or folders.
     Mb(bucket::MbArgs),
     /// List buckets, or the objects and folders in one.
     Ls(bucket::LsArgs),
@@ -85,7 +85,7 @@ enum Command {
     /// Enable, suspend or show the versioning of a bucket.
     #[command(subcommand)]
     Version(bucket::VersionCommand),
-    /// Say what requests without a signature may do.
+    /// Manage anonymous access.
     #[command(subcommand)]
     Anonymous(anonymous::AnonymousCommand),
     /// The former name of `anonymous`. As in the real `mc`, it does nothing.

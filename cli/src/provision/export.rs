@@ -103,7 +103,7 @@ fn target_lines(settings: &TargetSettings, first_account: &str) -> String {
     let ca = settings
         .authorities
         .as_ref()
-        .map(|_| "# It has its own authorities: add ca = \"PATH\".\n".to_owned());
+        .map(|_| "# It has custom CA certificates: add ca = \"PATH\".\n".to_owned());
     let path = settings.has_hidden_path().then(|| {
         "# Its path may hold a token. For another server, replace *** by the path.\n".to_owned()
     });

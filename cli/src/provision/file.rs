@@ -25,8 +25,8 @@ use wire::om::{
 use wire::operator::Quota;
 
 use super::setting::{OBJECT_LOCK, POLICY, REPLICATION, SETTINGS, VERSIONING, policy_text};
-use crate::admin::iam::key::{secret_of_file, secret_of_variable};
 use crate::admin::target::TargetArgs;
+use crate::iam::key::{secret_of_file, secret_of_variable};
 
 /// Stands in policies for the id of the first account, which a new server draws by itself.
 pub(super) const ACCOUNT_VARIABLE: &str = "${account}";
@@ -245,15 +245,15 @@ impl FileReader<'_> {
         // Check the name. That of a provider is a part of its URL.
         let (name, url) = match kind {
             EntityKind::Provider => {
-                (provider_name(title).context("name a provider by its URL")?, title)
+                (provider_name(title).context("specify a provider by its URL")?, title)
             }
             _ => (title, ""),
         };
         if let Some(other) = self.declared(kind, name) {
-            bail!("it is declared as {} too, and names have no case", other.name);
+            bail!("it is declared as {} too, and names are case-insensitive", other.name);
         }
         let is_reserved = kind == EntityKind::Policy && built_in_policy(name).is_some();
-        ensure!(!is_reserved, "that is the name of a ready-made policy");
+        ensure!(!is_reserved, "that is the name of a built-in policy");
         check_distinct("tag", table.tags.keys())?;
 
         let max_session_s = table.max_session.map(|span| span.0.as_secs().max(1));
@@ -274,7 +274,7 @@ impl FileReader<'_> {
         for name in &table.policies {
             let own = || self.declared(EntityKind::Policy, name).map(|own| own.name.as_str());
             let found = built_in_policy(name).map(|policy| policy.name).or_else(own);
-            let unknown = || format!("the policy {name} is neither ready-made nor in this file");
+            let unknown = || format!("the policy {name} is neither built in nor in this file");
             entity.attached_policies.push(PolicyRef::named(found.with_context(unknown)?));
         }
         for name in &table.groups {
@@ -326,7 +326,7 @@ impl FileReader<'_> {
             (Some(file), None) => Some(secret_of_file(&self.directory.join(file))?),
             (None, Some(variable)) => Some(secret_of_variable(&variable)?),
             (None, None) => None,
-            (Some(_), Some(_)) => bail!("give either secret_file or secret_env"),
+            (Some(_), Some(_)) => bail!("specify either secret_file or secret_env"),
         };
         meta::check_access_key(&access_key, secret.as_ref()).map_err(|error| anyhow!(error))?;
 
@@ -429,7 +429,7 @@ fn check_keys_are_tables(table: &Table) -> anyhow::Result<()> {
 /// Refuses fields that are not in a list with commas.
 fn check_fields(table: &Table, known: &str) -> anyhow::Result<()> {
     match table.keys().find(|field| !known.split(", ").any(|known| known == *field)) {
-        Some(field) => bail!("{field} is not known here. The fields are {known}"),
+        Some(field) => bail!("{field} is not a known field. The fields are {known}"),
         None => Ok(()),
     }
 }
@@ -438,7 +438,7 @@ fn check_distinct<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> an
     let mut seen = BTreeSet::new();
     for name in names {
         let is_new = seen.insert(name.to_ascii_lowercase());
-        ensure!(is_new, "the {what} {name} is declared twice, perhaps in another case");
+        ensure!(is_new, "the {what} {name} is declared twice (names are case-insensitive)");
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ use wire::names::BucketName;
 use self::file::Declaration;
 use self::plan::{Change, Rewrite};
 use self::store::{Step, Store};
-use crate::admin::CliContext;
+use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
 use crate::connection::tls::OwnCertificate;
 use crate::output::Exit;
@@ -62,13 +62,13 @@ enum ProvisionCommand {
     Plan {
         #[command(flatten)]
         file: FileArgs,
-        /// Exit with code 10 if there is something to do.
+        /// Exit with code 10 if there are changes.
         #[arg(long)]
         check: bool,
     },
-    /// Show the changes, and make them.
+    /// Show the changes and apply them.
     Apply(FileArgs),
-    /// Print a file that declares what the server has now, without secrets.
+    /// Export the current configuration, without secrets.
     Export,
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn run(args: ProvisionArgs) -> anyhow::Result<ExitCode> {
             for (done, change) in changes.into_iter().enumerate() {
                 apply(&store, change).await.with_context(|| {
                     format!(
-                        "stopped after {done} of {count} changes; another apply goes on from there"
+                        "stopped after {done} of {count} changes; apply the file again to continue"
                     )
                 })?;
             }

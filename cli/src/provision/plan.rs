@@ -317,7 +317,7 @@ impl Planner<'_> {
         });
         self.conflicts.extend(conflict.map(|conflict| format!("The {subject} {conflict}.")));
         if let Err(error) = meta::check_entity(&target) {
-            self.conflicts.push(format!("The {subject} has too much already. {error}"));
+            self.conflicts.push(format!("The {subject} has reached a limit. {error}"));
         }
 
         let (mut details, mut edits) = entity::difference(&target, existing);
@@ -619,7 +619,7 @@ impl Planner<'_> {
         for name in names {
             let stays = !name.starts_with("arn:") && known.contains(&name);
             if !stays && !self.will_exist(&name).await? {
-                let problem = format!("names {name}, which is not declared or does not exist");
+                let problem = format!("refers to {name}, which is not declared or does not exist");
                 self.conflicts.push(format!("The {policy} {problem}."));
             }
         }

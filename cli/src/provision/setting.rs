@@ -23,6 +23,50 @@ use crate::snapshot_client::{SnapshotClient, checked_schedule, interval_text};
 /// Maximum number of nested elements. The documents of S3 have fewer than ten.
 const DEPTH_MAX: usize = 32;
 
+// The types of elements in bucket configurations, from the Amazon S3 API Reference. All others are
+// strings or structures. See also `is_list`.
+const LIST_ELEMENTS: [&str; 15] = [
+    "AllowedHeader",
+    "AllowedMethod",
+    "AllowedOrigin",
+    "CORSRule",
+    "CloudFunctionConfiguration",
+    "EncryptionType",
+    "Event",
+    "ExposeHeader",
+    "FilterRule",
+    "LambdaFunctionConfiguration",
+    "NoncurrentVersionTransition",
+    "QueueConfiguration",
+    "RoutingRule",
+    "TopicConfiguration",
+    "Transition",
+];
+const NUMBER_ELEMENTS: [&str; 10] = [
+    "Days",
+    "DaysAfterInitiation",
+    "MaxAgeSeconds",
+    "Minutes",
+    "NewerNoncurrentVersions",
+    "NoncurrentDays",
+    "ObjectSizeGreaterThan",
+    "ObjectSizeLessThan",
+    "Priority",
+    "Years",
+];
+const BOOLEAN_ELEMENTS: [&str; 7] = [
+    "BlockPublicAcls",
+    "BlockPublicPolicy",
+    "BucketKeyEnabled",
+    "ExpiredObjectAllVersions",
+    "ExpiredObjectDeleteMarker",
+    "IgnorePublicAcls",
+    "RestrictPublicBuckets",
+];
+/// Structures that may be empty.
+const OPTIONAL_STRUCTURES: [&str; 6] =
+    ["And", "Condition", "Filter", "Redirect", "S3Key", "TagSet"];
+
 /// A kind of setting.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
@@ -241,6 +285,15 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
+/// Returns the items of a JSON list. Policies may write a list of one item as that item.
+pub(crate) fn json_items(value: serde_json::Value) -> Vec<serde_json::Value> {
+    match value {
+        serde_json::Value::Null => Vec::new(),
+        serde_json::Value::Array(items) => items,
+        item => vec![item],
+    }
+}
+
 /// Returns an element with a value, or one for each item of an array.
 fn to_xml(name: &str, value: &Value) -> String {
     let content = match value {
@@ -257,42 +310,90 @@ fn to_xml(name: &str, value: &Value) -> String {
 fn of_xml(text: &str) -> anyhow::Result<Value> {
     let mut reader = quick_xml::Reader::from_str(text);
     reader.config_mut().expand_empty_elements = true;
-    // Each open element has its children so far, and the position where its content begins.
-    let mut open: Vec<(Table, usize)> = Vec::new();
+    let mut open: Vec<OpenElement> = Vec::new();
 
     loop {
         let position = reader.buffer_position() as usize;
         match reader.read_event()? {
-            Event::Start(_) if open.len() < DEPTH_MAX => {
-                open.push((Table::new(), reader.buffer_position() as usize));
-            }
-            Event::End(end) => {
-                let (children, start) = open.pop().context("an element ends twice")?;
-                let Some((parent, _)) = open.last_mut() else { return Ok(children.into()) };
+            Event::Start(element) if open.len() < DEPTH_MAX => open.push(OpenElement {
+                name: element.local_name().as_ref().to_owned(),
+                children: Table::new(),
+                start: reader.buffer_position() as usize,
+            }),
+            Event::End(_) => {
+                let OpenElement { name, children, start } =
+                    open.pop().context("an element ends twice")?;
+                let Some(parent) = open.last_mut() else { return Ok(children.into()) };
+
                 let value = match children.is_empty() {
-                    true => scalar(&unescape(&text[start..position])?),
+                    true => leaf(&name, &unescape(&text[start..position])?),
                     false => children.into(),
                 };
-
-                let name = end.local_name().as_ref().to_owned();
-                let value = match parent.remove(&name) {
+                let value = match parent.children.remove(&name) {
                     Some(Value::Array(mut all)) => {
                         all.push(value);
                         all.into()
                     }
                     Some(first) => vec![first, value].into(),
+                    None if is_list(&parent.name, &name) => vec![value].into(),
                     None => value,
                 };
-                parent.insert(name, value);
+                parent.children.insert(name, value);
             }
-            Event::Start(_) | Event::Eof => bail!("the answer is not a document of S3"),
+            Event::Start(_) | Event::Eof => bail!("the response is not an S3 document"),
             _ => {}
         }
     }
 }
 
-/// Returns a number or a truth value if that has exactly this text, and else a string.
-fn scalar(text: &str) -> Value {
-    let typed = text.parse().map(Value::Integer).ok().or(text.parse().map(Value::Boolean).ok());
-    typed.filter(|value| value.to_string() == text).unwrap_or_else(|| text.into())
+/// An XML element whose end has not been read yet.
+struct OpenElement {
+    name: String,
+    children: Table,
+    /// The position of its content in the document.
+    start: usize,
+}
+
+/// Returns whether S3's schema allows an element to repeat. Its value is then always an array.
+fn is_list(parent: &str, name: &str) -> bool {
+    match name {
+        "Rule" => matches!(parent, "LifecycleConfiguration" | "ReplicationConfiguration"),
+        "Tag" => parent != "Filter",
+        _ => LIST_ELEMENTS.contains(&name),
+    }
+}
+
+/// Returns the value of an element without children. Its type depends only on the element's name, so
+/// that the prefix `2026` is a string like any other.
+fn leaf(name: &str, text: &str) -> Value {
+    let typed = if NUMBER_ELEMENTS.contains(&name) {
+        text.parse().ok().map(Value::Integer)
+    } else if BOOLEAN_ELEMENTS.contains(&name) {
+        text.parse().ok().map(Value::Boolean)
+    } else {
+        OPTIONAL_STRUCTURES.contains(&name).then(|| Table::new().into())
+    };
+    typed.unwrap_or_else(|| text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_type_of_a_field_does_not_depend_on_its_value() {
+        let json = |text: &str| serde_json::to_value(of_xml(text).unwrap()).unwrap();
+        let rules = "<LifecycleConfiguration><Rule><ID>true</ID><Filter><Prefix>2026</Prefix>\
+                     </Filter><Expiration><Days>3</Days></Expiration></Rule>\
+                     </LifecycleConfiguration>";
+        let rule = json!({"ID": "true", "Filter": {"Prefix": "2026"}, "Expiration": {"Days": 3}});
+        assert_eq!(json(rules), json!({ "Rule": [rule] }));
+
+        let rules = "<LifecycleConfiguration><Rule><Filter/></Rule></LifecycleConfiguration>";
+        assert_eq!(json(rules), json!({"Rule": [{"Filter": {}}]}));
+        let lock = "<ObjectLockConfiguration><Rule><X>1</X></Rule></ObjectLockConfiguration>";
+        assert_eq!(json(lock), json!({"Rule": {"X": "1"}}));
+    }
 }

@@ -20,8 +20,9 @@ use wire::operator::{NamespaceBucket, Quota};
 use super::file::{BucketSettings, SECTIONS};
 use super::is_denied;
 use super::setting::{POLICY, SETTINGS, Setting};
-use crate::admin::iam::AccountEntities;
-use crate::admin::iam::bucket::{all_buckets, s3_volume};
+use crate::address::s3_volume;
+use crate::api::buckets_in;
+use crate::iam::AccountEntities;
 
 /// A server. The settings of buckets go through S3, and all else through the admin API.
 pub(super) struct Store<'a> {
@@ -131,7 +132,7 @@ impl<'a> Store<'a> {
             entity.access_keys.retain(|id| keys.contains_key(id));
         }
 
-        let buckets = all_buckets(self.api).await?;
+        let buckets = buckets_in(self.api, &s3_volume()).await?;
         let buckets = buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)).collect();
         let targets = self.api.call(ListTargets { allow_partial: true }).await?;
         Ok(Inventory { accounts, entities, losses, keys, buckets, targets })

@@ -187,7 +187,7 @@ pub(super) fn keys<'a>(
     with_folders: bool,
     is_source: bool,
 ) -> Listing<'a> {
-    let listed = objects(client, location).map(|object| {
+    let listed = objects(client, location, &s3_client::Revision::Current).map(|object| {
         let object = object?;
         let name = object.key.get(location.key.len()..).unwrap_or_default().to_owned();
         let address = S3Address::new(&location.bucket, &object.key);

@@ -11,12 +11,14 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use s3_client::{ListPages, ListRequest, ObjectEntry, S3Client};
+use s3_client::{ListPages, ListRequest, ObjectEntry, Revision, S3Client};
 use serde_json::json;
 
+use super::attributes::AttributeArgs;
 use super::files::{FileKind, FileWalker};
+use super::source::SourceArgs;
 use super::steps::{self, CopyStep, run_concurrently};
-use super::transfer::{Transfers, fetch};
+use super::transfer::{TransferOptions, Transfers, fetch};
 use super::{ConnectionArgs, write_out};
 use crate::address::{Address, S3Address, path_below};
 use crate::output::{not_found, print, print_result, usage};
@@ -29,6 +31,9 @@ Examples:
     # and back: ferrozone cp -r s3://backup/photos photos
   ferrozone cp *.jpg s3://photos/2026/
   ferrozone cp s3://archive/a.txt s3://archive/b.txt
+  ferrozone cp s3://archive/a.txt a.txt --version-id ID
+  ferrozone cp -r s3://archive/2026 restored --snapshot monday
+  ferrozone cp notes s3://archive/ --content-type text/plain --metadata author=ann
   tar c folder | ferrozone cp - s3://backup/folder.tar
 
 Several sources need a folder as their target. Each keeps its name there, also if it is a folder.
@@ -48,13 +53,17 @@ changed since. A command that was interrupted continues when it is given again."
 #[derive(Debug, Args)]
 #[command(after_help = CP_EXAMPLES, override_usage = "ferrozone cp [OPTIONS] <SOURCE>... <TARGET>")]
 pub(crate) struct CpArgs {
-    /// The sources, and then the target: files, folders, s3://BUCKET/KEY, or - for standard input
-    /// or output. Files and objects that exist are replaced.
+    /// The sources, then the target: files, directories, s3://BUCKET/KEY, or - for standard input
+    /// or output. Existing files and objects are overwritten.
     #[arg(required = true)]
     places: Vec<Address>,
-    /// Copy everything below a folder.
+    /// Copy folders recursively.
     #[arg(short, long)]
     recursive: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    attributes: AttributeArgs,
     #[command(flatten)]
     server: ConnectionArgs,
 }
@@ -63,14 +72,14 @@ pub(crate) struct CpArgs {
 #[derive(Debug, Args)]
 #[command(after_help = MV_EXAMPLES, override_usage = "ferrozone mv [OPTIONS] <SOURCE>... <TARGET>")]
 pub(crate) struct MvArgs {
-    /// The sources, and then the target: files, folders or s3://BUCKET/KEY. Files and objects that
-    /// exist are replaced.
+    /// The sources, then the target: files, directories or s3://BUCKET/KEY. Existing files and
+    /// objects are overwritten.
     #[arg(required = true)]
     places: Vec<Address>,
-    /// Move everything below a folder.
+    /// Move folders recursively.
     #[arg(short, long)]
     recursive: bool,
-    /// Only say what would be moved.
+    /// List what would be moved, without moving it.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -84,7 +93,21 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
     let pairs = pairs(&args.places, args.recursive)?;
     let is_json = args.server.json;
 
-    steps::run(&args.server, false, async |transfers| {
+    let options = TransferOptions {
+        is_resumable: false,
+        revision: args.source.revision(),
+        attributes: args.attributes.headers(),
+    };
+    check_options(&pairs, args.recursive, &options)?;
+
+    steps::run(&args.server, options, async |transfers| {
+        let revision = &transfers.options.revision;
+        for (source, _) in &pairs {
+            if let Address::S3(from) = source {
+                args.source.check(&transfers.client, &from.bucket).await?;
+            }
+        }
+
         match pairs.as_slice() {
             [(Address::Standard, Address::S3(to))] => {
                 to.require_key()?;
@@ -96,7 +119,7 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
             }
             [(Address::S3(from), Address::Standard)] => {
                 from.require_key()?;
-                fetch(&transfers.client, from, write_out).await?;
+                fetch(&transfers.client, from, revision, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
             }
             _ => {}
@@ -104,7 +127,7 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
         for (source, _) in &pairs {
             if let Address::S3(from) = source
                 && args.recursive
-                && is_missing(&transfers.client, from).await?
+                && is_missing(&transfers.client, from, revision).await?
             {
                 return Err(not_found(format!(
                     "there is no folder {from}; a single object is copied without --recursive"
@@ -121,16 +144,44 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
     .await
 }
 
+/// Rejects options that would have no effect on a source or its target.
+fn check_options(
+    pairs: &[(Address, Address)],
+    is_recursive: bool,
+    options: &TransferOptions,
+) -> anyhow::Result<()> {
+    for (source, target) in pairs {
+        let [is_from_s3, is_to_s3] = [source, target].map(|it| matches!(it, Address::S3(_)));
+        let problem = match options.revision {
+            _ if !options.attributes.is_empty() && !is_to_s3 => {
+                "--content-type, --metadata and --storage-class require an s3:// target"
+            }
+            Revision::Current => continue,
+            _ if !is_from_s3 => "--version-id and --snapshot require an s3:// source",
+            Revision::Version(_) if is_recursive || pairs.len() > 1 => {
+                "--version-id requires a single object as the source"
+            }
+            Revision::Snapshot(_) if is_to_s3 => {
+                "--snapshot can only download. To restore objects within S3, use `ferrozone \
+                 snapshot rollback` or `ferrozone snapshot clone`"
+            }
+            _ => continue,
+        };
+        return Err(usage(problem));
+    }
+    Ok(())
+}
+
 pub(super) async fn mv(args: MvArgs) -> anyhow::Result<ExitCode> {
     let pairs = pairs(&args.places, args.recursive)?;
     let is_json = args.server.json;
 
-    steps::run(&args.server, true, async |transfers| {
+    steps::run(&args.server, TransferOptions::resumable(), async |transfers| {
         // A missing folder is no fault by itself, because an interrupted run may have moved it.
         for (source, _) in &pairs {
             if let Address::S3(from) = source
                 && args.recursive
-                && is_missing(&transfers.client, from).await?
+                && is_missing(&transfers.client, from, &Revision::Current).await?
             {
                 let key = from.key.strip_suffix('/').unwrap_or(&from.key);
                 let object = S3Address::new(&from.bucket, key);
@@ -166,8 +217,7 @@ async fn run_all(
     act: impl AsyncFn(CopyStep) -> anyhow::Result<String>,
 ) -> anyhow::Result<(u64, u64)> {
     // All sources are planned before the first step, so a wrong one leaves nothing half done.
-    let plans =
-        pairs.iter().map(|(from, to)| plan(&transfers.client, from, to, is_recursive, is_move));
+    let plans = pairs.iter().map(|(from, to)| plan(transfers, from, to, is_recursive, is_move));
     let steps = stream::iter(plans.collect::<Result<Vec<_>, _>>()?).flatten();
     let mut steps = steps::begin_listing(steps).await?;
 
@@ -220,7 +270,7 @@ fn pairs(places: &[Address], is_recursive: bool) -> anyhow::Result<Vec<(Address,
             let rest = from.key.strip_prefix(&folder.key).filter(|_| from.bucket == folder.bucket);
             let top = rest.and_then(|rest| rest.split('/').next());
             if top.is_some_and(|top| names.contains(top) && (is_recursive || Some(top) == rest)) {
-                return Err(usage(format!("{from} lies where the copies go: name another place")));
+                return Err(usage(format!("{from} is inside the target: choose another location")));
             }
         }
     }
@@ -260,8 +310,13 @@ fn make_folder(address: &mut Address) {
 }
 
 /// Returns whether an address names a folder that no key lies in.
-pub(super) async fn is_missing(client: &S3Client, folder: &S3Address) -> anyhow::Result<bool> {
-    Ok(!folder.key.is_empty() && objects(client, folder).next().await.transpose()?.is_none())
+pub(super) async fn is_missing(
+    client: &S3Client,
+    folder: &S3Address,
+    revision: &Revision,
+) -> anyhow::Result<bool> {
+    Ok(!folder.key.is_empty()
+        && objects(client, folder, revision).next().await.transpose()?.is_none())
 }
 
 async fn exists(client: &S3Client, object: &S3Address) -> anyhow::Result<bool> {
@@ -279,17 +334,19 @@ fn outcome(failed: u64, done: &str) -> anyhow::Result<ExitCode> {
 
 /// Returns a step for each file or object of the source.
 fn plan<'a>(
-    client: &'a S3Client,
+    transfers: &'a Transfers,
     source: &'a Address,
     target: &'a Address,
     is_recursive: bool,
     is_move: bool,
 ) -> anyhow::Result<BoxStream<'a, PlannedStep>> {
+    let Transfers { client, options: TransferOptions { revision, attributes, .. }, .. } = transfers;
     Ok(match (source, target) {
         (Address::Path(file), Address::S3(to)) => uploads(file, to, is_recursive)?,
         (Address::S3(from), Address::Path(folder)) if is_recursive => below(
             client,
             from,
+            revision,
             |_| false,
             |from_key| {
                 let file = path_below(folder, relative(&from_key.key, &from.key));
@@ -311,8 +368,8 @@ fn plan<'a>(
             let folder = to.folder();
             if from.bucket == to.bucket && folder.starts_with(&from.key) {
                 return Err(usage(format!(
-                    "{to} lies within {from}, so the copies would be copied again: name another \
-                     place"
+                    "{to} is inside {from}, so the copies would be copied again: choose another \
+                     location"
                 )));
             }
             // A renamed folder takes its markers along. The top of a bucket has none, and one that
@@ -322,13 +379,13 @@ fn plan<'a>(
                 let target = format!("{}{}", to.folder(), relative(key, &from.key));
                 is_rename && !target.is_empty() && !target.starts_with(&from.key)
             };
-            below(client, from, wants_marker, move |from_key| {
+            below(client, from, revision, wants_marker, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
                 let to = S3Address::new(&to.bucket, &key);
                 if to.bucket == from.bucket && key.starts_with(&from.key) {
                     bail!(
-                        "{from_key} would become {to}, and could replace an object of the \
-                         source: name another place"
+                        "{from_key} would become {to}, and could replace an object of the source: \
+                         choose another location"
                     );
                 }
                 Ok(CopyStep::Within { to, from: from_key })
@@ -337,7 +394,7 @@ fn plan<'a>(
         (Address::S3(from), Address::S3(to)) => {
             from.require_key()?;
             let to = named(to, last_name(&from.key));
-            if *from == to {
+            if *from == to && *revision == Revision::Current && attributes.is_empty() {
                 return Err(usage(format!("{from} is both the source and the target")));
             }
             stream::iter([Ok(CopyStep::Within { from: from.clone(), to })]).boxed()
@@ -346,7 +403,7 @@ fn plan<'a>(
             return Err(usage("- can only be copied: use \"ferrozone cp\""));
         }
         (Address::Path(_) | Address::Standard, Address::Path(_) | Address::Standard) => {
-            return Err(usage("neither side is an address of S3 (s3://BUCKET/KEY)"));
+            return Err(usage("neither side is an S3 address (s3://BUCKET/KEY)"));
         }
     })
 }
@@ -370,7 +427,7 @@ fn uploads(
     }
     if !recursive {
         let folder = source.display();
-        return Err(usage(format!("{folder} is a folder: copy what is in it by --recursive")));
+        return Err(usage(format!("{folder} is a folder: to copy its contents, add --recursive")));
     }
 
     let folder = to.folder();
@@ -390,8 +447,13 @@ fn uploads(
 pub(super) fn objects<'a>(
     client: &'a S3Client,
     from: &'a S3Address,
+    revision: &Revision,
 ) -> BoxStream<'a, anyhow::Result<ObjectEntry>> {
-    let request = ListRequest { prefix: from.key.clone(), ..ListRequest::default() };
+    let snapshot = match revision {
+        Revision::Snapshot(name) => Some(name.clone()),
+        _ => None,
+    };
+    let request = ListRequest { prefix: from.key.clone(), snapshot, ..ListRequest::default() };
     listed(client.list_pages(&from.bucket, request), from)
 }
 
@@ -420,10 +482,11 @@ pub(super) fn listed<'a>(
 fn below<'a>(
     client: &'a S3Client,
     from: &'a S3Address,
+    revision: &Revision,
     wants_marker: impl Fn(&str) -> bool + Send + 'a,
     plan: impl Fn(S3Address) -> PlannedStep + Send + 'a,
 ) -> BoxStream<'a, PlannedStep> {
-    objects(client, from)
+    objects(client, from, revision)
         .try_filter(move |it| std::future::ready(!is_folder_marker(it) || wants_marker(&it.key)))
         .map(move |object| plan(S3Address::new(&from.bucket, &object?.key)))
         .boxed()

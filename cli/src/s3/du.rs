@@ -37,7 +37,7 @@ Examples:
 pub(crate) struct DuArgs {
     /// s3://BUCKET or s3://BUCKET/PREFIX [default: each bucket]
     place: Option<S3Address>,
-    /// How many levels of folders get a line of their own. 0 shows only the whole.
+    /// Number of folder levels to list. 0 shows only the total.
     #[arg(short, long, value_name = "N", default_value_t = 1, requires = "place")]
     depth: usize,
     /// Also count older versions and delete markers.

@@ -74,7 +74,7 @@ impl FileWalker {
 
         match entry.path.metadata() {
             Ok(found) if found.is_dir() => {
-                eprintln!("ferrozone: left out {}: it is a link to a folder", shown(&entry.path));
+                eprintln!("ferrozone: skipped {}: it is a link to a folder", shown(&entry.path));
                 Some(FileKind::Link)
             }
             Ok(found) if found.is_file() => Some(FileKind::File(found)),
@@ -82,7 +82,7 @@ impl FileWalker {
                 anyhow!(error).context(format!("look at {}", entry.path.display())),
             )),
             Ok(_) | Err(_) => {
-                eprintln!("ferrozone: left out {}: it is not a file", shown(&entry.path));
+                eprintln!("ferrozone: skipped {}: it is not a file", shown(&entry.path));
                 None
             }
         }

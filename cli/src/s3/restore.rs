@@ -80,15 +80,15 @@ const HEADERS_OF_ONE_VERSION: [&str; 11] = [
 #[derive(Debug, Args)]
 #[command(after_help = UNDELETE_EXAMPLES)]
 pub(crate) struct UndeleteArgs {
-    /// s3://BUCKET/KEY. If it ends with a slash or names no object, it means the folder.
+    /// s3://BUCKET/KEY, or s3://BUCKET/FOLDER for all objects in a folder.
     place: String,
-    /// Everything below a folder, also without a slash at its end.
+    /// Treat the address as a folder, even if an object has the same name.
     #[arg(short, long)]
     recursive: bool,
-    /// Every object that begins with the address.
+    /// Treat the address as a key prefix.
     #[arg(long, conflicts_with = "recursive")]
     prefix: bool,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -99,12 +99,12 @@ pub(crate) struct UndeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
-    /// The time: yesterday, 3h, 1d, 2026-12-26, '2026-12-27 12:40' or 2026-12-27T11:40Z. A day
-    /// means its beginning, and the zone is this machine's.
+    /// The time: yesterday, 3h, 1d, 2026-12-26, '2026-12-27 12:40' or 2026-12-27T11:40Z. A date
+    /// means midnight, in the local time zone.
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Zoned,
-    /// Judge replicas by the time of their arrival. Use it if the first site was attacked, because
-    /// that site chooses their modification times.
+    /// Use the arrival time of replicated objects instead of their modification time. Use this if
+    /// the source site was compromised, because it sets the modification times.
     #[arg(long)]
     by_arrival: bool,
     #[command(flatten)]
@@ -241,7 +241,7 @@ impl RestoreCandidate {
             _ if !latest.is_delete_marker => Ok(RestoreAction::Delete),
             _ if matches!(point, RestorePoint::Undelete) => Err(RestoreFailure::new(
                 "no version left",
-                "all its versions were deleted for good, so it cannot come back",
+                "all its versions were deleted permanently, so it cannot be restored",
             )),
             _ => Ok(RestoreAction::Keep),
         };
@@ -346,7 +346,7 @@ impl KeyRestorer<'_> {
             RestoreAction::Keep => Ok(KeyOutcome::Unchanged),
             _ if !self.is_versioned => Err(RestoreFailure::new(
                 "versioning suspended",
-                "that could overwrite one of its versions for good; enable versioning first",
+                "that could overwrite one of its versions permanently; enable versioning first",
             )),
             RestoreAction::Restore(version) => {
                 if is_same(s3, bucket, &latest, &version).await? {
@@ -447,6 +447,31 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     run(args.keys, point(args.at.timestamp())).await
 }
 
+/// Decides whether an address without a trailing slash means the object or the folder of that name.
+///
+/// A delete marker alone does not make it an object. Clients write one when they are told to delete a
+/// folder without recursion.
+async fn object_or_folder(
+    s3: &S3Client,
+    object: KeySelector,
+    snapshots: &[SnapshotEntry],
+) -> anyhow::Result<KeySelector> {
+    let (mut versions, mut has_marker) = (VersionReader::new(s3, &object), false);
+    while let Some(version) = versions.next().await? {
+        if !version.is_delete_marker {
+            return Ok(object);
+        }
+        has_marker = true;
+    }
+
+    let names = snapshots.iter().rev().map(|it| Some(&*it.name));
+    let chosen = object.clone().or_folder(s3, names).await?;
+    let is_only_marker = has_marker
+        && snapshots.is_empty()
+        && VersionReader::new(s3, &chosen).next().await?.is_none();
+    Ok(if is_only_marker { object } else { chosen })
+}
+
 /// Makes the chosen version of each selected key the current one. Deletes the keys that did not
 /// exist then.
 async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode> {
@@ -467,7 +492,7 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     if !is_versioned && snapshots.is_empty() {
         return Err(Refusal::conflict(format!(
             "versioning of bucket {bucket} is not enabled, and you can read no snapshot of it. \
-             Restoring an object could overwrite its data for good; enable versioning first"
+             Restoring an object could overwrite its data permanently; enable versioning first"
         ))
         .into());
     }
@@ -484,7 +509,9 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
                      that time or before; see \"ferrozone snapshot list s3://{bucket}\""
                 ))
             })?;
-            report.say(&format!("The last snapshot until then is {name}, taken {created}.\n"))?;
+            report.say(&format!(
+                "The last snapshot before that time is {name}, taken {created}.\n"
+            ))?;
             if versioning == Versioning::Suspended {
                 return Err(Refusal::conflict(format!(
                     "versioning of bucket {bucket} is suspended, and its versions may be newer \
@@ -497,8 +524,8 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     }
 
     let place = selector.to_string();
-    if !selector.is_prefix && VersionReader::new(s3, &selector).next().await?.is_none() {
-        selector = selector.or_folder(s3, snapshots.iter().rev().map(|it| Some(&*it.name))).await?;
+    if !selector.is_prefix {
+        selector = object_or_folder(s3, selector, &snapshots).await?;
     }
     let saved = match snapshots.first().filter(|_| report.at.is_some()) {
         Some(snapshot) => saved::all(client, &selector, &snapshot.name),
@@ -537,7 +564,7 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     if restorer.late_keys.get() > 0 {
         eprintln!(
             "ferrozone: for {} the chosen version arrived here later, and its sender has set its \
-             time. If you do not trust that sender, give --by-arrival",
+             time. If you do not trust that sender, add --by-arrival",
             count(restorer.late_keys.get(), "object")
         );
     }

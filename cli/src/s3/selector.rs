@@ -13,7 +13,7 @@ use crate::show::quoted;
 use crate::snapshot_client::{DiffResponse, KeyDifference, SnapshotClient};
 
 /// One key, or all keys with a prefix.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeySelector {
     pub(super) bucket: String,
     pub(super) key: String,

@@ -38,13 +38,13 @@ removed.";
 pub(crate) struct ShareArgs {
     /// s3://BUCKET/KEY
     object: S3Address,
-    /// How long the link works, such as 30m or 12h. S3 allows up to 7d.
+    /// Lifetime of the URL, such as 30m or 12h. The maximum is 7d.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_lifetime)]
     expires: Duration,
-    /// Make a link that stores the object, not one that fetches it.
+    /// Create an upload URL instead of a download URL.
     #[arg(long)]
     upload: bool,
-    /// The server's URL for those who get the link, if it is not the one that this command uses.
+    /// The S3 endpoint to put in the URL, if recipients use another one than this command.
     #[arg(long, value_name = "URL")]
     public_url: Option<Endpoint>,
     #[command(flatten)]
@@ -82,15 +82,15 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
 
     if !args.server.json && args.public_url.is_none() && is_this_machine(endpoint.host()) {
         eprintln!(
-            "ferrozone: this link works only on this machine; name the server's public address \
-             by --public-url"
+            "ferrozone: this link works only on this machine; specify the server's public address \
+             with --public-url"
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
-    let span: Span = text.parse().map_err(|_| "it is not a time such as 30m, 12h or 7d")?;
+    let span: Span = text.parse().map_err(|_| "expected a duration such as 30m, 12h or 7d")?;
     let lifetime =
         span.to_duration(SpanRelativeTo::days_are_24_hours()).map(|lifetime| lifetime.as_secs());
     match lifetime.map(u64::try_from) {

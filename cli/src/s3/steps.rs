@@ -13,10 +13,10 @@ use anyhow::{Context, bail};
 use futures_util::stream::{Stream, StreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::transfer::{FileStamp, Transfers};
-use super::{ConnectionArgs, print};
+use super::transfer::{FileStamp, TransferOptions, Transfers};
 use crate::address::S3Address;
-use crate::output::{Exit, report};
+use crate::connection::ConnectionArgs;
+use crate::output::{Exit, print, report};
 use crate::show::printable;
 
 /// Maximum number of files and objects handled at once.
@@ -83,14 +83,13 @@ impl CopyStep {
     }
 }
 
-/// Runs a command that copies. If it is interrupted or fails, long files that were partly
-/// transferred are left for the next run if `is_resumable` says so, and removed otherwise.
+/// Runs a command that copies. Ctrl-C stops it.
 pub(super) async fn run(
     server: &ConnectionArgs,
-    is_resumable: bool,
+    options: TransferOptions,
     command: impl AsyncFnOnce(&Transfers) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
-    let transfers = Transfers::new(server.s3_client()?, bar(), is_resumable);
+    let transfers = Transfers::new(server.s3_client()?, bar(), options);
     let outcome = tokio::select! {
         outcome = command(&transfers) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted.into()),

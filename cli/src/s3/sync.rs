@@ -31,9 +31,11 @@ use super::compare::{
     times_agree,
 };
 use super::steps::{self, CopyStep, run_concurrently, shown};
+use super::transfer::TransferOptions;
 use super::transfer::{Transfers, fetch, has_content, time_of};
-use super::{ConnectionArgs, print};
 use crate::address::{Address, S3Address, path_below};
+use crate::connection::ConnectionArgs;
+use crate::output::print;
 use crate::output::usage;
 use crate::show::size;
 
@@ -50,7 +52,7 @@ the times leave doubt. Without a checksum the file is copied. Tags, metadata and
 are not compared, as they
 are by \"ferrozone mirror\". An interrupted run continues when the same command is given again.";
 
-const NO_S3: &str = "neither side is an address of S3 (s3://BUCKET/FOLDER)";
+const NO_S3: &str = "neither side is an S3 address (s3://BUCKET/FOLDER)";
 
 /// Arguments of `ferrozone sync`.
 #[derive(Debug, Args)]
@@ -60,18 +62,17 @@ pub(crate) struct SyncArgs {
     source: Address,
     /// Folder, s3://BUCKET or s3://BUCKET/FOLDER
     target: Address,
-    /// Also delete from the target what the source does not have. Nothing is deleted if something
-    /// could not be copied.
+    /// Delete files or objects that are not in the source. Nothing is deleted if a copy fails.
     #[arg(long)]
     delete: bool,
-    /// Only say what would be copied and deleted.
+    /// List what would be copied and deleted, without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Neither copy nor delete names that match, such as '*.tmp' or 'cache/*'. A * also matches
-    /// slashes. Can be repeated.
+    /// Exclude names that match a pattern, such as '*.tmp' or 'cache/*'. A * also matches slashes.
+    /// Can be repeated.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<Pattern>,
-    /// Compare all files of equal size by a checksum, not only where the times leave doubt.
+    /// Compare all files of equal size by checksum, instead of relying on modification times.
     #[arg(long)]
     checksum: bool,
     #[command(flatten)]
@@ -115,13 +116,13 @@ pub(super) async fn run(args: SyncArgs) -> anyhow::Result<ExitCode> {
             if from.bucket == to.bucket
                 && (from.key.starts_with(&to.key) || to.key.starts_with(&from.key)) =>
         {
-            let advice = "name two places of which neither is in the other";
+            let advice = "the source and the target must not contain each other";
             return Err(usage(format!("{from} and {to} overlap: {advice}")));
         }
         _ => {}
     }
 
-    steps::run(&args.server, true, async |transfers| {
+    steps::run(&args.server, TransferOptions::resumable(), async |transfers| {
         let report = RefCell::new(SyncReport { dry_run: args.dry_run, ..SyncReport::default() });
         Synchronizer { args: &args, transfers, source, target, report }.run().await
     })
@@ -135,7 +136,7 @@ impl SyncLocation {
             Address::S3(location) => {
                 Self::Keys(S3Address::new(&location.bucket, &location.folder()))
             }
-            Address::Standard => return Err(usage("- cannot be synchronised: name a folder")),
+            Address::Standard => return Err(usage("- cannot be synchronized: specify a folder")),
         })
     }
 }
@@ -186,7 +187,8 @@ impl Synchronizer<'_> {
             return Some("not everything could be copied");
         }
         let is_empty = report.copied + report.unchanged == 0 && report.only_in_target > 0;
-        is_empty.then_some("the source is empty; use \"ferrozone rm --recursive\" if that is right")
+        is_empty
+            .then_some("the source is empty; to empty the target, use \"ferrozone rm --recursive\"")
     }
 
     /// Compares the two locations.
@@ -362,7 +364,7 @@ impl Synchronizer<'_> {
                 hash.update(bytes);
                 Ok(())
             };
-            fetch(client, object, update).await?;
+            fetch(client, object, &s3_client::Revision::Current, update).await?;
             anyhow::Ok(hash.finalize())
         };
         Ok(hash(from).await? == hash(to).await?)

@@ -27,12 +27,13 @@ use indicatif::ProgressBar;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use s3_client::{
-    ContentCheck, Error, GetObject, ListRequest, ObjectHead, Payload, S3Client, StoredPart,
-    UploadedPart,
+    ContentCheck, Error, GetObject, ListRequest, ObjectHead, Payload, Revision, S3Client,
+    StoredPart, UploadedPart, VersionEntry,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
+use super::attributes;
 use crate::address::S3Address;
 use crate::atomic_file::{AtomicFile, read_all, sync_name};
 
@@ -73,14 +74,29 @@ impl FileStamp {
     }
 }
 
+/// What applies to all transfers of a command.
+#[derive(Default)]
+pub(super) struct TransferOptions {
+    /// Whether partly transferred files are kept, so that the next run can resume them.
+    pub(super) is_resumable: bool,
+    /// Which state of the source objects is read.
+    pub(super) revision: Revision,
+    /// Headers that set metadata of the new objects.
+    pub(super) attributes: HeaderMap,
+}
+
+impl TransferOptions {
+    pub(super) fn resumable() -> Self {
+        Self { is_resumable: true, ..Self::default() }
+    }
+}
+
 /// Copies to and from one server.
 pub(super) struct Transfers {
     pub(super) client: S3Client,
     pub(super) bar: ProgressBar,
     memory: Semaphore,
-    /// Whether long files that were only partly transferred are left for the next run, which
-    /// continues them.
-    is_resumable: bool,
+    pub(super) options: TransferOptions,
     /// False once the server is known to lack RenameObject.
     may_rename: AtomicBool,
     /// Multipart uploads that were begun and not completed.
@@ -92,13 +108,13 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    pub(super) fn new(client: S3Client, bar: ProgressBar, is_resumable: bool) -> Self {
+    pub(super) fn new(client: S3Client, bar: ProgressBar, options: TransferOptions) -> Self {
         let memory = Semaphore::new(MEMORY_MIB as usize);
         Self {
             client,
             bar,
             memory,
-            is_resumable,
+            options,
             may_rename: AtomicBool::new(true),
             unfinished: Mutex::default(),
             unsynced: Mutex::default(),
@@ -182,7 +198,7 @@ impl Transfers {
         length: u64,
         to: &S3Address,
     ) -> anyhow::Result<Option<(String, Vec<StoredPart>)>> {
-        if !self.is_resumable {
+        if !self.options.is_resumable {
             return Ok(None);
         }
 
@@ -268,7 +284,8 @@ impl Transfers {
                 .with_context(|| format!("make folder {}", folder.display()))?;
         }
 
-        let object = self.client.get_object(&from.bucket, &from.key).await?;
+        let revision = &self.options.revision;
+        let object = self.client.get_revision(&from.bucket, &from.key, revision, None).await?;
         let (etag, length) =
             (object.head.etag().map(str::to_owned), object.head.length().unwrap_or_default());
         let modified = object.head.headers.get(LAST_MODIFIED).and_then(|time| time.to_str().ok());
@@ -279,7 +296,9 @@ impl Transfers {
         let mut out = match (&etag, &check) {
             // Without a check, nobody would notice if the old and the new bytes did not fit
             // together.
-            (Some(etag), Some(_)) if self.is_resumable => AtomicFile::resume(file, 0o666, etag)?,
+            (Some(etag), Some(_)) if self.options.is_resumable => {
+                AtomicFile::resume(file, 0o666, etag)?
+            }
             _ => AtomicFile::begin_replacing(file, 0o666)?,
         };
 
@@ -298,7 +317,7 @@ impl Transfers {
 
         self.bar.inc_length(length);
         self.bar.inc(present);
-        receive(&self.client, from, object, present, |bytes| {
+        receive(&self.client, from, revision, object, present, |bytes| {
             self.bar.inc(bytes.len() as u64);
             check.iter_mut().for_each(|check| check.update(bytes));
             out.write(bytes)
@@ -350,8 +369,49 @@ impl Transfers {
 
     /// Copies an object within the server.
     pub(super) async fn copy(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<()> {
-        self.client.copy_object(&from.bucket, &from.key, &to.bucket, &to.key).await?;
+        let TransferOptions { revision, attributes, .. } = &self.options;
+        let version_id = match revision {
+            Revision::Version(id) => id.clone(),
+            _ => String::new(),
+        };
+        let source = VersionEntry { key: from.key.clone(), version_id, ..VersionEntry::default() };
+
+        let (mut headers, mut acl) = (HeaderMap::new(), None);
+        if !attributes.is_empty() || from == to {
+            let head = self.client.head_version(&from.bucket, &source).await?.headers;
+            headers = attributes::for_copy(&head, attributes, from == to);
+
+            // A change of metadata must not change who can read or delete the object.
+            if from == to && *revision == Revision::Current {
+                let now = Timestamp::from_millisecond(wire::clock::now_ms() as i64)?;
+                headers.extend(attributes::locks_of(&head, now));
+                acl = self.shared_acl(from, &source).await?;
+            }
+        }
+        self.client.copy_version(&from.bucket, &source, &to.bucket, &to.key, headers).await?;
+
+        if let Some(acl) = acl {
+            let restored =
+                self.client.put_version_document(&to.bucket, &source, "acl", acl, HeaderMap::new());
+            restored.await.context("the metadata was changed, but the ACL was not restored")?;
+        }
         Ok(())
+    }
+
+    /// Returns an object's ACL if it grants access to anyone besides the owner.
+    async fn shared_acl(
+        &self,
+        object: &S3Address,
+        version: &VersionEntry,
+    ) -> anyhow::Result<Option<String>> {
+        match self.client.get_document(&object.bucket, Some(version), "acl").await {
+            Ok(acl) => Ok(Some(acl).filter(|acl| acl.matches("<Grant>").count() > 1)),
+            Err(Error::S3(error)) if matches!(error.status.as_u16(), 403 | 501) => {
+                crate::output::warn(&format!("the ACL of {object} cannot be read, so it is reset"));
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Renames an object, unless it changes meanwhile. Returns false if it must be copied instead.
@@ -433,9 +493,9 @@ impl Transfers {
     /// Removes what unfinished uploads left on the server, unless the next run continues them.
     pub(super) async fn abort_unfinished(&self) {
         let unfinished = std::mem::take(&mut *self.unfinished.lock());
-        if self.is_resumable {
+        if self.options.is_resumable {
             for (to, _) in &unfinished {
-                eprintln!("ferrozone: {to} is partly stored; the same command continues it");
+                eprintln!("ferrozone: {to} is partly uploaded; repeat the command to resume");
             }
             return;
         }
@@ -453,12 +513,13 @@ impl Transfers {
     }
 
     async fn put(&self, to: &S3Address, payload: Payload) -> anyhow::Result<()> {
-        self.client.put_object_with(&to.bucket, &to.key, payload, headers_of(to)).await?;
+        self.client.put_object_with(&to.bucket, &to.key, payload, self.headers_of(to)).await?;
         Ok(())
     }
 
     async fn begin(&self, to: &S3Address) -> anyhow::Result<String> {
-        let id = self.client.create_multipart_upload(&to.bucket, &to.key, headers_of(to)).await?;
+        let id =
+            self.client.create_multipart_upload(&to.bucket, &to.key, self.headers_of(to)).await?;
         self.unfinished.lock().push((to.clone(), id.clone()));
         Ok(id)
     }
@@ -488,12 +549,15 @@ impl Transfers {
         self.unfinished.lock().retain(|(_, other)| other != id);
         Ok(())
     }
-}
 
-/// Returns the headers of a new object. Browsers show a page or picture only if its type is known.
-fn headers_of(to: &S3Address) -> HeaderMap {
-    let kind = mime_guess::from_path(&to.key).first_raw();
-    kind.map(|kind| (CONTENT_TYPE, HeaderValue::from_static(kind))).into_iter().collect()
+    /// Returns the headers of a new object. Browsers show a page or picture only if its type is known.
+    fn headers_of(&self, to: &S3Address) -> HeaderMap {
+        let mut headers = self.options.attributes.clone();
+        if let Some(kind) = mime_guess::from_path(&to.key).first_raw() {
+            headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(kind));
+        }
+        headers
+    }
 }
 
 /// Returns whether two objects have the same content and time.
@@ -505,11 +569,12 @@ fn is_alike(one: &ObjectHead, other: &ObjectHead) -> bool {
 pub(super) async fn fetch(
     client: &S3Client,
     from: &S3Address,
+    revision: &Revision,
     mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let object = client.get_object(&from.bucket, &from.key).await?;
+    let object = client.get_revision(&from.bucket, &from.key, revision, None).await?;
     let mut check = object.head.content_check();
-    receive(client, from, object, 0, |bytes| {
+    receive(client, from, revision, object, 0, |bytes| {
         check.iter_mut().for_each(|check| check.update(bytes));
         take(bytes)
     })
@@ -521,6 +586,7 @@ pub(super) async fn fetch(
 async fn receive(
     client: &S3Client,
     from: &S3Address,
+    revision: &Revision,
     mut object: GetObject,
     mut received: u64,
     mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
@@ -530,7 +596,7 @@ async fn receive(
         if object.head.length() == Some(received) {
             return Ok(());
         }
-        object = rest(client, from, received, etag.as_deref()).await?;
+        object = rest(client, from, revision, received, etag.as_deref()).await?;
     }
 
     let mut resumptions = 0;
@@ -546,7 +612,7 @@ async fn receive(
             }
             Err(_) => {
                 resumptions += 1;
-                object = rest(client, from, received, etag.as_deref()).await?;
+                object = rest(client, from, revision, received, etag.as_deref()).await?;
             }
         }
     }
@@ -557,10 +623,11 @@ async fn receive(
 async fn rest(
     client: &S3Client,
     from: &S3Address,
+    revision: &Revision,
     received: u64,
     etag: Option<&str>,
 ) -> anyhow::Result<GetObject> {
-    let object = client.get_object_range(&from.bucket, &from.key, received, None).await?;
+    let object = client.get_revision(&from.bucket, &from.key, revision, Some(received)).await?;
     if object.head.etag() != etag {
         bail!("the object was replaced while it was read: try again");
     }
@@ -570,7 +637,7 @@ async fn rest(
 /// Refuses content that is not the object's.
 fn verify(check: Option<ContentCheck>) -> anyhow::Result<()> {
     if check.is_some_and(|check| !check.is_equal()) {
-        bail!("the bytes that arrived are not those that the server has stored: try again");
+        bail!("the downloaded data does not match the stored object: try again");
     }
     Ok(())
 }
@@ -605,7 +672,7 @@ async fn read_part(file: &Arc<File>, offset: u64, length: u64) -> anyhow::Result
         file.read_exact_at(&mut bytes, offset)?;
         Ok::<_, std::io::Error>(Bytes::from(bytes))
     };
-    tokio::task::spawn_blocking(read).await?.context("read the file; did it become shorter?")
+    tokio::task::spawn_blocking(read).await?.context("read the file, which may have been truncated")
 }
 
 async fn read_up_to(source: &mut (impl AsyncRead + Unpin), length: u64) -> anyhow::Result<Bytes> {

@@ -20,15 +20,12 @@ use crate::connection::ConnectionArgs;
 use crate::output::{self, write_out};
 use crate::show::{printable, size};
 
-const EXAMPLES: &str = "\
-Examples:
-  ferrozone watch s3://photos/uploads/
-  ferrozone watch s3://photos --cursor-file photos.cursor --json | ./make-thumbnails
-  ferrozone watch s3://photos --cursor-file photos.cursor --once     # for cron
-
-The server keeps changes for a day, as long as the bucket is watched at least once a day. If changes
-since the cursor are gone, the command fails with ExpiredCursor. A cursor works only for the user and
-the prefix that it was made for.";
+const EXAMPLES: &str = "Examples:  ferrozone watch s3://photos/uploads/  ferrozone watch \
+    s3://photos --cursor-file photos.cursor --json | ./make-thumbnails  ferrozone watch \
+    s3://photos --cursor-file photos.cursor --once     # for cronThe server keeps changes for a \
+    day, as long as the bucket is watched at least once a day. If changessince the cursor are \
+    gone, the command fails with ExpiredCursor. A cursor works only for the user andthe prefix \
+    that it was made for.";
 
 /// The pause before a server that did not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -41,13 +38,13 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct WatchArgs {
     /// s3://BUCKET or s3://BUCKET/PREFIX
     place: S3Address,
-    /// Continue at this cursor, which --json prints with each change [default: now].
+    /// Resume from this cursor, which --json prints with each change [default: now].
     #[arg(long, conflicts_with = "cursor_file")]
     cursor: Option<String>,
-    /// Continue at the cursor in this file if it exists, and keep the cursor there.
+    /// Resume from the cursor in this file, and keep the file up to date.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
-    /// End as soon as no more changes wait.
+    /// Exit when there are no more pending changes.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -84,8 +81,7 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
     let read = async |cursor: Option<&str>| {
         let body = client.watch_changes(bucket, key, cursor).await;
         let body = body.with_context(|| format!("watch {}", args.place))?;
-        serde_json::from_slice::<ChangePage>(&body)
-            .context("the server is no Ferrozone that can watch")
+        serde_json::from_slice::<ChangePage>(&body).context("the server does not support watching")
     };
 
     let mut saved_at: Option<Instant> = None;
@@ -96,7 +92,7 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
                 if has_begun && !args.once && error.downcast_ref().is_some_and(is_passing) =>
             {
                 if !std::mem::replace(&mut is_away, true) {
-                    eprintln!("ferrozone: {error:#}; the watch continues when the server answers");
+                    eprintln!("ferrozone: {error:#}; the watch continues when the server responds");
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;

@@ -69,7 +69,7 @@ fn lost_meta_node_is_replaced() {
     assert!(holders.count() >= 2, "{located}");
 
     let error = cluster.run(&first, &format!("admin om remove-peer {lost}")).refused(3);
-    assert!(error.contains("survive 0 failures, not 1"), "{error}");
+    assert!(error.contains("tolerate 0 failures instead of 1"), "{error}");
 
     cluster.run(&first, &format!("admin om transfer-leader --to {second}")).good();
     wait_until("the second leads", || {
@@ -110,7 +110,13 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     let node = cluster.names(Role::Meta).remove(0);
     let status = |ca: &Path| {
         let mut command = program().command();
-        command.args(["status", "--admin", &format!("https://{node}:9001"), "--cluster-file"]);
+        command.args([
+            "status",
+            "--verbose",
+            "--admin",
+            &format!("https://{node}:9001"),
+            "--cluster-file",
+        ]);
         Output::of(command.arg(cluster.cluster_file(&node)).arg("--ca").arg(ca))
     };
 
@@ -151,7 +157,8 @@ fn commands_reach_s3_over_https() {
     let error = run("stat s3://photos/a", &export_ca(&other)).refused(6);
     assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
 
-    let env = Output::of(program().command().arg("env").arg(cluster.data(&node))).good();
+    let env =
+        Output::of(program().command().args(["env", "--data-dir"]).arg(cluster.data(&node))).good();
     assert!(
         env.contains(&format!("https://{node}:9000")) && env.contains("AWS_SECRET_ACCESS_KEY="),
         "{env}"

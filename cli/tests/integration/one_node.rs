@@ -33,9 +33,14 @@ fn every_noun_answers_with_a_table_and_with_json() {
 
     let status = stable(&server.run("status").good());
     // The disk belongs to the test machine, so it may be full without any fault of this program.
-    let is_disk_full =
-        status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
-    assert!(is_disk_full || status.starts_with("All is well.\nNo disk may fail"), "{status}");
+    let is_disk_full = status.contains("WARNING: Disk") && status.matches("WARNING").count() == 1;
+    assert!(
+        is_disk_full || status.starts_with("Health: Healthy\nRedundancy: No redundancy"),
+        "{status}"
+    );
+    assert!(status.contains("\nNodes: # of # online\nDisks: # of # online\n"), "{status}");
+
+    let status = stable(&server.run("status --verbose").good());
     let glance = "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\n\
                   om state ";
     assert!(status.contains(glance) && status.contains("\ndatanodes # of # live;"), "{status}");
@@ -58,12 +63,12 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin pipeline list", "ID REPLICAS DATANODES OPEN CONTAINERS\n# # of # node1 #\n"),
         (
             "admin repair",
-            "missing # containers: no whole replica can be reached\nunder-replicated # \
+            "missing # containers: no intact replica can be reached\nunder-replicated # \
              containers\n",
         ),
         ("admin where s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\netag"),
-        ("sh volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
-        ("sh bucket list /s3v", "BUCKET OWNER OBJECTS QUOTA USED QUOTA CREATED LINK TO\nphotos"),
+        ("volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
+        ("bucket list --volume /s3v", "BUCKET ACCOUNT OBJECTS USED QUOTA NOTE\nphotos"),
         ("ls -r s3://photos", "# # # MiB a/b\n"),
         ("stat s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\n"),
     ] {
@@ -93,12 +98,12 @@ fn every_noun_answers_with_a_table_and_with_json() {
 
     server.run("admin om set-replication three --bucket photos").refused(3);
     server.run("admin om set-replication one --bucket s3://photos").good();
-    assert!(server.run("sh bucket info /s3v/photos").good().contains("1 datanode"));
+    assert!(server.run("bucket show /s3v/photos").good().contains("1 datanode"));
     server.run("admin om set-replication default --bucket photos").good();
     server.run("admin om transfer-leader --to 1").good();
 
     server.run("rm s3://photos/a/b").good();
-    server.run("sh bucket delete /s3v/photos").good();
+    server.run("bucket delete /s3v/photos").good();
 }
 
 #[test]
@@ -107,25 +112,24 @@ fn namespace_has_owners_bounds_and_links() {
     std::fs::write(server.directory().join("small"), "x").unwrap();
     std::fs::write(server.directory().join("large"), vec![0; 2 << 20]).unwrap();
 
-    server.run("sh volume create /sales --user ann --space-quota 1GiB --namespace-quota 1").good();
-    let volume = server.run("sh volume info sales").good();
+    server.run("volume create /sales --owner ann --bytes 1GiB --buckets 1").good();
+    let volume = server.run("volume show sales").good();
     assert!(
         volume.contains("ann")
             && volume.contains("0 of 1\n")
             && volume.contains("0 B of 1.0 GiB\n"),
         "{volume}"
     );
-    server.run("sh volume update /sales --user bob").good();
-    assert!(server.run("sh volume list --user ann").good().starts_with("none"));
-    assert!(server.run("sh volume list --user bob").good().contains("\nsales "));
+    server.run("volume set-owner /sales bob").good();
+    assert!(server.run("volume list --owner ann").good().starts_with("none"));
+    assert!(server.run("volume list --owner bob").good().contains("\nsales "));
 
-    server.run("sh bucket create /sales/q1-2026 --space-quota 1MiB --namespace-quota 1").good();
-    let error = server.run("sh bucket create /sales/q2-2026").refused(3);
+    server.run("bucket create /sales/q1-2026").good();
+    server.run("bucket quota /sales/q1-2026 --bytes 1MiB --objects 1").good();
+    let error = server.run("bucket create /sales/q2-2026").refused(3);
     assert!(error.contains("volume sales"), "{error}");
-    let error = server.run("sh key put /sales/q1-2026/a small").refused(2);
-    assert!(error.contains("is now \"ferrozone cp FILE s3://BUCKET/KEY\""), "{error}");
 
-    let link = server.run("sh bucket link /sales/q1-2026 s3://first-quarter").good();
+    let link = server.run("bucket link /sales/q1-2026 s3://first-quarter").good();
     assert!(link.contains("link to") && link.contains("/sales/q1-2026"), "{link}");
     server.run("cp small s3://first-quarter/a").good();
     assert!(server.run("cp small s3://first-quarter/b").code != 0, "the bucket takes one key");
@@ -134,22 +138,22 @@ fn namespace_has_owners_bounds_and_links() {
     server.run("cp small s3://first-quarter/b").good();
     assert!(server.run("cp large s3://first-quarter/c").code != 0, "the bucket takes 1 MiB");
 
-    server.run("sh bucket clrquota /sales/q1-2026 --space-quota").good();
+    server.run("bucket quota /sales/q1-2026 --clear --objects 5").good();
     server.run("cp large s3://first-quarter/c").good();
-    let bucket = server.run("sh bucket info /sales/q1-2026").good();
+    let bucket = server.run("bucket show /sales/q1-2026").good();
     assert!(bucket.contains("3 of 5\n") && bucket.contains("2.0 MiB, no quota\n"), "{bucket}");
     assert_eq!(server.run("cat s3://first-quarter/a").good(), "x");
 
-    server.run("sh volume delete /sales").refused(3);
-    server.run("sh bucket delete /sales/q1-2026").refused(3);
-    server.run("sh volume info /none").refused(4);
-    server.run("sh bucket info /s3v/none").refused(4);
-    server.run("sh bucket list /none").refused(4);
+    server.run("volume delete /sales").refused(3);
+    server.run("bucket delete /sales/q1-2026").refused(3);
+    server.run("volume show /none").refused(4);
+    server.run("bucket show /s3v/none").refused(4);
+    server.run("bucket list --volume /none").refused(4);
     server.run("stat s3://first-quarter/none").refused(4);
-    server.run("sh volume delete /s3v").refused(1);
-    server.run("sh bucket delete /s3v/first-quarter").good();
+    server.run("volume delete /s3v").refused(1);
+    server.run("bucket delete /s3v/first-quarter").good();
     assert!(
-        server.run("sh bucket info /sales/q1-2026").good().contains("3 of 5"),
+        server.run("bucket show /sales/q1-2026").good().contains("3 of 5"),
         "a link is not its source"
     );
 }
@@ -244,26 +248,25 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     let forged = format!("{{\"id\":\"{id}\",\"key\":\"{}\"}}", "00".repeat(32));
     std::fs::write(&other, forged).unwrap();
     let error = server.run(&format!("status --cluster-file {}", other.display())).refused(5);
-    assert!(error.contains("is the cluster key the same?"), "{error}");
+    assert!(error.contains("check the cluster key"), "{error}");
 
     std::fs::write(&other, identity.replace(&id, "11111111-1111-1111-1111-111111111111")).unwrap();
-    let error =
-        server.run(&format!("sh volume list --cluster-file {}", other.display())).refused(5);
+    let error = server.run(&format!("volume list --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("another cluster"), "{error}");
 
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = server.run(&format!("status --admin http://{nobody}")).refused(6);
-    assert!(error.contains("is the node up"), "{error}");
+    assert!(error.contains("Check that the node is running"), "{error}");
 
     // The kernel accepts connections for a stopped process, but nothing answers.
     let stopped = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = stopped.local_addr().unwrap();
     let error = server.run(&format!("status --admin http://{address}")).refused(6);
-    assert!(error.contains(&format!("no answer from http://{address}")), "{error}");
+    assert!(error.contains(&format!("no response from http://{address}")), "{error}");
 
     let error =
         Output::of(program().command().current_dir(server.directory()).args(["status"])).refused(2);
     assert!(error.contains("--config node.toml"), "{error}");
     let error = server.run("status --admin ftp://x").refused(2);
-    assert!(error.contains("must begin with http://"), "{error}");
+    assert!(error.contains("must start with http://"), "{error}");
 }

@@ -202,7 +202,7 @@ impl Gateway {
             return Ok(decision(
                 &query,
                 &rules,
-                "; whoever began an upload may do it with that upload",
+                "; the initiator of an upload may do it with that upload",
             ));
         }
 
@@ -272,7 +272,7 @@ fn headers_of(pairs: &[(String, String)]) -> Result<HeaderMap, CallError> {
     for (name, value) in pairs {
         let header = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
         let (name, value) =
-            header.ok_or_else(|| invalid(format!("{name}={value} is no header")))?;
+            header.ok_or_else(|| invalid(format!("{name}={value} is not a valid header")))?;
         headers.try_append(name, value).map_err(|_| invalid("there are too many headers"))?;
     }
     Ok(headers)

@@ -11,7 +11,7 @@ use auth::{
     UserIdentity, WriteArguments,
 };
 use client::http::tls::TlsSession;
-use client::http::{ClientOrigin, Holder};
+use client::http::{ClientOrigin, Holder, SignerName};
 use http::header::{AsHeaderName, CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -66,7 +66,7 @@ pub(crate) struct ConnectionInfo {
     /// Whether it came by way of the web console.
     pub(crate) is_console: bool,
     /// Where the console learns who has signed its request.
-    pub(crate) signer: Option<Arc<OnceLock<Holder>>>,
+    pub(crate) signer: Option<Arc<OnceLock<(Holder, SignerName)>>>,
     /// Its place on the S3 port. None for the console, whose port has its own limits.
     pub(crate) slot: Option<Arc<ConnectionSlot>>,
     /// Whether replication reads through it, inside this process. No rate limit applies.
@@ -83,7 +83,10 @@ impl ConnectionInfo {
         }
         if let (Some(signer), Caller::User(user)) = (&self.signer, caller) {
             let identity = &user.identity;
-            signer.get_or_init(|| Holder::new(&identity.account_id, identity.iam()));
+            let principal = identity.iam();
+            signer.get_or_init(|| {
+                (Holder::new(&identity.account_id, principal), SignerName::new(principal))
+            });
         }
         Ok(payer)
     }
@@ -537,7 +540,7 @@ impl RequestContext {
             return Ok(None);
         }
         let turn = Box::pin(self.gateway.visitor_lookups.reserve(&payer.ungrouped(), 1, 1)).await;
-        turn.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to begin"))
+        turn.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to start"))
     }
 
     /// Waits for the memory to read or write a document. A small one needs no grant.

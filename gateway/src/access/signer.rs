@@ -41,7 +41,7 @@ pub(crate) struct Signer {
     pub(crate) identity: Arc<UserIdentity>,
     /// The policies of an IAM user or role. A root has none.
     pub(crate) permissions: Permissions,
-    /// Whether one of them is a grant for a bucket, as `ferrozone admin key create` makes them.
+    /// Whether one of them is a grant for a bucket, as `ferrozone key create` makes them.
     pub(crate) has_grants: bool,
     /// What calls to OM say that they rely on.
     pub(crate) authority: Authority,

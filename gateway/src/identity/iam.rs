@@ -590,7 +590,7 @@ impl IamCall<'_> {
                 })?
             }
             (Verb::ListAttachments, _) if entity.account != self.account() => {
-                let what = "ListEntitiesForPolicy of a ready-made policy";
+                let what = "ListEntitiesForPolicy of a built-in policy";
                 return Err(S3Error::not_implemented(what).into());
             }
             (Verb::ListAttachments, _) => {
@@ -618,7 +618,7 @@ impl IamCall<'_> {
         let form = self.call.form;
         if entity.account != self.account() {
             return Err(
-                S3Error::access_denied_openly("Ready-made policies cannot be changed.").into()
+                S3Error::access_denied_openly("Built-in policies cannot be changed.").into()
             );
         }
 

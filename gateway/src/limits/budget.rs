@@ -109,7 +109,9 @@ impl Budget {
     ) -> Result<BudgetGrant, S3Error> {
         tokio::time::timeout(RESERVE_TIMEOUT, self.wait_for(payer, preferred, minimum))
             .await
-            .map_err(|_| S3Error::slow_down("the memory for request bodies and answers is used up"))
+            .map_err(|_| {
+                S3Error::slow_down("the memory for request and response bodies is exhausted")
+            })
     }
 
     /// Like [`Self::reserve`], but waits as long as it takes.

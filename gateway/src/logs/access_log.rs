@@ -193,7 +193,7 @@ impl Write for RotatingLogFile {
             // If no file can be opened now, this one gets the lines until one can.
             match Self::begin(self.retention.clone()) {
                 Ok(next) => *self = Self { failure: self.failure.clone(), ..next },
-                Err(error) => failure = Some(format!("no new file can be begun: {error}")),
+                Err(error) => failure = Some(format!("cannot create a new file: {error}")),
             }
         }
 

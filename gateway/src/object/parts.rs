@@ -181,7 +181,7 @@ pub(crate) async fn get_upload(
     // Upload ids can be guessed, so an anonymous caller cannot add to a user's upload, unlike on
     // MinIO.
     if upload.initiator().id != context.writer()?.id {
-        return Err(S3Error::access_denied("another user began this multipart upload"));
+        return Err(S3Error::access_denied("another user initiated this multipart upload"));
     }
     Ok(upload)
 }

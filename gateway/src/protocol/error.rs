@@ -338,7 +338,7 @@ impl From<Throttled> for S3Error {
         Self::new(
             "SlowDown",
             StatusCode::TOO_MANY_REQUESTS,
-            format!("The request was refused: {throttled}."),
+            format!("The request was rejected: {throttled}."),
         )
         .with_header("retry-after", throttled.retry_after_s.to_string())
     }
@@ -459,8 +459,8 @@ impl From<Rejection> for S3Error {
                 let hint = match unit {
                     wire::om::QuotaUnit::Buckets => "",
                     _ => {
-                        " Older versions and unfinished multipart uploads count too. So do the users, \
-                         policies and bucket settings of an account, beyond 1.5 MiB."
+                        " Older versions and unfinished multipart uploads count too. So do the \
+                         users, policies and bucket settings of an account, beyond 1.5 MiB."
                     }
                 };
                 let message = format!(

@@ -142,7 +142,8 @@ impl Gateway {
     /// Answers an S3 request of the web console, which does not use the S3 port. It is
     /// authenticated like any other. `peer` is the address that it came from.
     ///
-    /// If the signature is right, the response has the signer as its extension [`Holder`].
+    /// If the signature is right, the response has the signer as its extensions [`Holder`] and
+    /// [`SignerName`](client::http::SignerName).
     pub fn handle_console_request(
         self: Arc<Self>,
         request: Request,
@@ -160,8 +161,9 @@ impl Gateway {
         };
         Box::pin(async move {
             let mut response = service::new(self, info).oneshot(request).await.into_response();
-            if let Some(signer) = signer.get() {
-                response.extensions_mut().insert(Holder::clone(signer));
+            if let Some((holder, name)) = signer.get() {
+                response.extensions_mut().insert(Holder::clone(holder));
+                response.extensions_mut().insert(name.clone());
             }
             response
         })

@@ -221,7 +221,7 @@ async fn operators_ask_what_a_user_may_do() {
             "no rule allows s3:GetObject on bucket/key to anonymous requests",
         ),
         ("", "s3:ListBucket", "public/", false, "no rule allows"),
-        ("alt", "s3:AbortMultipartUpload", "a", false, "whoever began an upload"),
+        ("alt", "s3:AbortMultipartUpload", "a", false, "the initiator of an upload"),
     ] {
         let decision = gateway.check_access(&question(user, action, key)).await.unwrap();
         assert_eq!(decision.is_allowed, is_allowed, "{user} {action} {key}: {}", decision.why);
@@ -250,7 +250,7 @@ async fn senseless_questions_are_refused() {
         (question("alt", "s3:ListAllMyBuckets", ""), "about no bucket"),
         (
             CheckAccess { headers: header("a b"), ..question("alt", "s3:GetObject", "key") },
-            "is no header",
+            "is not a valid header",
         ),
         (
             CheckAccess {

@@ -128,7 +128,9 @@ fn sentence(
         }
         VerdictReason::BucketOwner => format!("{who} owns the bucket and may do {what}"),
         VerdictReason::ObjectOwner => format!("{who} owns the object and may do {what}"),
-        VerdictReason::Uploader => format!("{who} began the multipart upload and may do {what}"),
+        VerdictReason::Uploader => {
+            format!("{who} initiated the multipart upload and may do {what}")
+        }
         VerdictReason::Statement(position) => {
             format!("{} {verb} {what} to {who}", statement(position))
         }

@@ -299,7 +299,7 @@ fn note_rewrite(lent: &LentBlock, is_alone: bool, setbacks: &Setbacks) {
         _ => "failed",
     };
     metrics::block_rewritten(why);
-    tracing::debug!(block = %lent.block, why, "began to write a block again");
+    tracing::debug!(block = %lent.block, why, "restarted the write of a block");
 }
 
 /// Whether asking for a loan again would not help.

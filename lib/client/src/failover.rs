@@ -260,7 +260,7 @@ impl<S: ?Sized> PeerTable<S> {
         if let Some(FailoverPeer { address: Some(address), .. }) = self.peers.remove(&index) {
             tracing::info!(
                 peer = %address,
-                "a peer that nobody names a member any more is forgotten"
+                "forgot a peer that is no longer a member"
             );
         }
         true
@@ -281,7 +281,8 @@ impl<S: ?Sized> PeerTable<S> {
         tracing::warn!(
             through = through.map_or("", HostPort::as_str),
             seconds = partition.since.elapsed().as_secs(),
-            "the leader does not answer this node, only others: check the network between them"
+            "the leader responds to other nodes, but not to this one: check the network between \
+             them"
         );
     }
 
@@ -400,7 +401,7 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         if table.find_named(address).is_some() || !table.evict_if_full() {
             return;
         }
-        tracing::info!(peer = %address, "a member that is not configured here");
+        tracing::debug!(peer = %address, "learned of a new member");
         table.add(Some(address.clone()), connect(address, Routing::Direct), Some(Instant::now()));
     }
 
@@ -561,7 +562,7 @@ async fn until<R, E: Into<CallError>>(
     attempt: AttemptFuture<'_, R, E>,
 ) -> Result<R, CallError> {
     let Some(deadline) = deadline else { return attempt.await.map_err(E::into) };
-    let late = |_| Failure::new(Status::Unknown, "a peer does not answer");
+    let late = |_| Failure::new(Status::Unknown, "a peer is not responding");
     timeout_at(deadline, attempt).await.map_err(late)?.map_err(E::into)
 }
 
@@ -668,7 +669,7 @@ impl FailoverCall {
 
     /// Returns the failure of a call that no peer answered.
     fn give_up(&mut self, name: &str) -> CallError {
-        let silence = || Failure::new(Status::Retry, "no peer answers");
+        let silence = || Failure::new(Status::Retry, "no peer is responding");
         let failure = self.last.take().unwrap_or_else(silence);
         tracing::debug!(call = name, %failure, "a call was given up");
         self.failed(failure)

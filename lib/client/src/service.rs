@@ -131,9 +131,8 @@ pub async fn call_node<C: NodeCall>(
     request: C,
 ) -> Result<C::Reply, Failure> {
     let reply = node.handle(request.into()).await?;
-    C::unwrap_reply(reply).ok_or_else(|| {
-        Failure::new(Status::Internal, "the node answered another question than was asked")
-    })
+    C::unwrap_reply(reply)
+        .ok_or_else(|| Failure::new(Status::Internal, "the node sent a response of the wrong type"))
 }
 
 /// Makes a typed call to OM. For example, `call_om(om, GetBucket { .. })` returns a `BucketInfo`.
@@ -147,15 +146,14 @@ pub fn call_om<C: OmCall>(
 
 /// Returns the error about an answer of OM that belongs to another kind of call.
 pub fn wrong_reply() -> CallError {
-    Failure::new(Status::Internal, "om answered another question than was asked").into()
+    Failure::new(Status::Internal, "om sent a response of the wrong type").into()
 }
 
 /// Makes a typed call to SCM.
 pub async fn call_scm<C: ScmCall>(scm: &dyn ScmService, request: C) -> Result<C::Reply, Failure> {
     let reply = scm.handle(request.into()).await?;
-    C::unwrap_reply(reply).ok_or_else(|| {
-        Failure::new(Status::Internal, "scm answered another question than was asked")
-    })
+    C::unwrap_reply(reply)
+        .ok_or_else(|| Failure::new(Status::Internal, "scm sent a response of the wrong type"))
 }
 
 /// Makes a typed call to a gateway.
@@ -164,8 +162,7 @@ pub async fn call_gateway<C: GatewayCall>(
     request: C,
 ) -> Result<C::Reply, CallError> {
     let reply = gateway.handle(request.into()).await?;
-    let other =
-        || Failure::new(Status::Internal, "the gateway answered another question than was asked");
+    let other = || Failure::new(Status::Internal, "the gateway sent a response of the wrong type");
     C::unwrap_reply(reply).ok_or_else(|| other().into())
 }
 

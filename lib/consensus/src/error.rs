@@ -37,7 +37,7 @@ pub enum StoreError {
     /// and nothing is changed.
     #[error(
         "entry {index} of the log needs a newer version of ferrozone: start this node with the \
-         program that the others run"
+         version that the others run"
     )]
     UnknownEntry {
         /// The entry's index.
@@ -110,8 +110,8 @@ pub enum LogError {
         what: String,
     },
     /// The log was written by another version of the program.
-    #[error("the log in {} has format {found}, this program knows {known}: use the program that \
-             wrote it", dir.display())]
+    #[error("the log in {} has format {found}, but this version supports {known}: use the version \
+         that wrote it", dir.display())]
     Format {
         /// The log's directory.
         dir: PathBuf,
@@ -177,8 +177,8 @@ pub enum OpenError {
     },
     /// The replica was found to be wrong, and this was noted.
     #[error(
-        "{} holds replica {raft_id}, which was found to be wrong: {why}. It would answer from \
-         wrong rows, so it is not opened again. {ADVICE}",
+        "{} holds replica {raft_id}, which was found to be wrong: {why}. It would return wrong \
+         rows, so it is not opened again. {ADVICE}",
         dir.display()
     )]
     Quarantined {
@@ -191,7 +191,7 @@ pub enum OpenError {
     },
     /// A file was written by another version of the program.
     #[error(
-        "{} has format {found}, this program knows {known}: use the program that wrote it",
+        "{} has format {found}, but this version supports {known}: use the version that wrote it",
         path.display()
     )]
     Format {
@@ -214,8 +214,8 @@ pub enum OpenError {
     },
     /// The state has tables that this program does not know.
     #[error(
-        "{} has tables {found:?}, and this program does not know all of them: use the program that \
-         wrote it",
+        "{} has tables {found:?}, and this version does not know all of them: use the version \
+         that wrote it",
         path.display()
     )]
     Tables {
@@ -241,8 +241,8 @@ pub enum OpenError {
     },
     /// The replay needs a damaged row, and there is no backup to rebuild the state from.
     #[error(
-        "the state file in {} is damaged and has no usable backup: {what}. Some of the last changes \
-         before the server stopped cannot be applied. {ADVICE}",
+        "the state file in {} is damaged and has no usable backup: {what}. Some of the last \
+         changes before the server stopped cannot be applied. {ADVICE}",
         dir.display()
     )]
     ReplayBlocked {
@@ -296,13 +296,13 @@ pub enum OpenError {
 }
 
 /// What to do about a store from before the baseline.
-const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) once on all nodes of the store, \
-    wait until it is ready, and then start this version";
+const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) once on all nodes of the \
+    store, wait until it is ready, and then start this version";
 
 /// What to do about damaged rows in a state that is in use.
-pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone admin \
-    damage` names the keys that cannot be read, and `ferrozone admin delete-damaged` deletes one. \
-    docs/recovery.md says how to go back to a backup instead";
+pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone \
+    admin damage` lists the keys that cannot be read, and `ferrozone admin delete-damaged` \
+    deletes one. To roll back to a backup instead, see docs/recovery.md";
 
 /// What to do about a replica that cannot be opened.
 pub(crate) const ADVICE: &str = "If most other voters work, it is replaced. Otherwise `ferrozone \
@@ -339,7 +339,7 @@ pub enum SnapshotError {
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
     /// Another version of the program made it.
-    #[error("the snapshot has format {found}, this program knows {known}")]
+    #[error("the snapshot has format {found}, but this version supports {known}")]
     Format {
         /// The version found.
         found: u32,
@@ -359,7 +359,7 @@ pub enum SnapshotError {
         found: uuid::Uuid,
     },
     /// It holds tables this program does not know.
-    #[error("the snapshot has tables {found:?}, which this program does not know")]
+    #[error("the snapshot has tables {found:?}, which this version does not know")]
     Tables {
         /// Its tables.
         found: Vec<String>,
@@ -480,7 +480,7 @@ pub enum ProposeError {
         hint: Option<u64>,
     },
     /// Too many commands are under way; this one was not taken. Try again later.
-    #[error("too many commands are under way")]
+    #[error("too many commands are in progress")]
     Overloaded,
     /// Leadership is about to go to another replica; the command was not taken. Try again in a
     /// moment.

@@ -176,7 +176,7 @@ impl<R> GroupInner<R> {
                         refused = %head.from.address,
                         answers = %known,
                         "two processes run under one raft id, one of them from a copied \
-                         directory: stop the one that is refused and wipe its directory"
+                         directory: stop the one that is rejected and wipe its directory"
                     );
                 }
                 Err(DUPLICATE_SENDER)
@@ -542,7 +542,7 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
             Err(UNVERIFIED_SENDER) => return Ok(()),
             Err(why) => {
                 handle.shared.metrics.packets_refused.increment(1);
-                let text = format!("a batch of messages is refused: {why}");
+                let text = format!("rejected a batch of messages: {why}");
                 return Err(Failure::new(Status::Invalid, text));
             }
         };
@@ -573,7 +573,7 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         });
         let refused = |why: String| {
             handle.shared.metrics.packets_refused.increment(1);
-            Failure::new(Status::Invalid, format!("a snapshot is refused: {why}"))
+            Failure::new(Status::Invalid, format!("rejected a snapshot: {why}"))
         };
         let (message, received) = incoming.map_err(refused)?.receive(&handle.shared, body).await?;
 

@@ -234,7 +234,7 @@ fn decode_of(
 
         let message = Message::parse_from_bytes(bytes).map_err(|_| "a message is unreadable")?;
         if message.from != head.from.raft_id || message.to != head.to_raft_id {
-            return Err("a message is from or to somebody else");
+            return Err("a message has the wrong sender or recipient");
         }
         if !is_wanted(message.get_msg_type()) {
             return Err("a message is none that peers send this way");

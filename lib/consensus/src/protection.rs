@@ -148,8 +148,8 @@ impl Protection {
 
         tracing::error!(
             group = %self.group,
-            "the state file in {} is damaged: {what}. No wrong answer was given. The process \
-             starts again and rebuilds the file from its backup and the log",
+            "the state file in {} is damaged: {what}. No wrong data was returned. The process \
+             restarts and rebuilds the file from its backup and the log",
             self.disk.name()
         );
         let (rebuilds, rebuilt_ns) = status.unproven_rebuilds;

@@ -147,8 +147,7 @@ impl LogStore {
     /// See [`Log::roll_early`].
     pub(crate) fn roll_early(&mut self) -> bool {
         let rolled = self.log.roll_early();
-        rolled
-            .unwrap_or_else(|error| fatal(&self.group, "cannot begin a segment of the log", &error))
+        rolled.unwrap_or_else(|error| fatal(&self.group, "cannot create a log segment", &error))
     }
 
     /// See [`Log::close`].

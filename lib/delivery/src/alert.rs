@@ -47,6 +47,6 @@ pub async fn send_alert(target: &Target, alert: &Alert) -> Result<(), String> {
     let id = format!("alert-{}", sequence_text(wire::random::u64()));
     let sent = async { Webhook::new(target)?.post(request, &id, body.into()).await };
     let sent = tokio::time::timeout(SEND_TIMEOUT, sent).await;
-    sent.map_err(|_| "the webhook has not answered in time")?
+    sent.map_err(|_| "the webhook did not respond in time")?
         .map_err(|error: AttemptError| error.message)
 }

@@ -212,7 +212,7 @@ impl Broker {
             let mut error = error.clone();
             let _ = timeout_at(*connected_at + NATS_ERROR_TIME, error.changed()).await;
             let error = error.borrow().clone();
-            return error.map_or(Ok(()), |error| bail!("NATS has refused the event: {error}"));
+            return error.map_or(Ok(()), |error| bail!("NATS rejected the event: {error}"));
         }
 
         let mut headers = async_nats::HeaderMap::new();
@@ -228,7 +228,9 @@ impl Broker {
         ensure!(
             ack["error"].is_null() && ack["seq"].is_u64(),
             "JetStream has not stored the event: {}",
-            ack["error"]["description"].as_str().unwrap_or("its answer is not an acknowledgement")
+            ack["error"]["description"]
+                .as_str()
+                .unwrap_or("its response is not an acknowledgement")
         );
         Ok(())
     }

@@ -85,7 +85,7 @@ impl EventTarget {
             }
         };
         let sent = tokio::time::timeout(SEND_TIMEOUT, send).await;
-        sent.map_err(|_| anyhow!("no answer within {SEND_TIMEOUT:?}"))?
+        sent.map_err(|_| anyhow!("no response within {SEND_TIMEOUT:?}"))?
     }
 }
 

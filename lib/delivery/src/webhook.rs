@@ -101,6 +101,6 @@ impl Webhook {
             return Ok(());
         }
         let blame = if REFUSALS.contains(&status) { Blame::Message } else { Blame::Unknown };
-        Err(AttemptError::new(blame, &format!("the webhook answered {status}")))
+        Err(AttemptError::new(blame, &format!("the webhook returned {status}")))
     }
 }

@@ -79,7 +79,7 @@ impl FromStr for Endpoint {
         let (is_https, default_port) = match uri.scheme_str() {
             Some("http") => (false, HTTP_PORT),
             Some("https") => (true, HTTPS_PORT),
-            _ => return Err(refuse("must begin with http:// or https://")),
+            _ => return Err(refuse("must start with http:// or https://")),
         };
 
         let authority = uri.authority().ok_or_else(|| refuse("names no host"))?;

@@ -23,7 +23,7 @@ pub enum Error {
     #[error("http exchange failed")]
     Transport(#[source] TransportError),
     /// The connection, the response or its next piece did not arrive within the configured time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The body of the response is longer than the caller's limit.
     #[error("response body is longer than {limit} bytes")]

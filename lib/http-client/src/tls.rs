@@ -83,7 +83,7 @@ pub struct TrustStore {
 
 /// A file of authorities that cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("use the authority {}", .path.display())]
+#[error("use the CA certificate {}", .path.display())]
 pub struct TrustStoreError {
     path: PathBuf,
     source: BoxError,

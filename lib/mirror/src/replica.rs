@@ -133,7 +133,7 @@ pub async fn within_timeout<T, E: Into<anyhow::Error>>(
     request: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T> {
     let outcome = tokio::time::timeout(STALL_TIMEOUT, request).await;
-    outcome.map_err(|_| anyhow!("no answer within {STALL_TIMEOUT:?}"))?.map_err(Into::into)
+    outcome.map_err(|_| anyhow!("no response within {STALL_TIMEOUT:?}"))?.map_err(Into::into)
 }
 
 impl KeyReplication<'_> {

@@ -51,13 +51,13 @@ pub(crate) enum FetchError {
     NotPublic,
     #[error("cannot be reached, or its certificate is not trusted")]
     Unreachable(String),
-    #[error("did not answer in time")]
+    #[error("did not respond in time")]
     Timeout,
-    #[error("answered with more than {RESPONSE_BYTES_MAX} bytes")]
+    #[error("returned more than {RESPONSE_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("answered with a redirect, which is not followed")]
+    #[error("returned a redirect, which is not followed")]
     Redirect,
-    #[error("answered with status {}", .0.as_u16())]
+    #[error("returned status {}", .0.as_u16())]
     Status(StatusCode),
 }
 

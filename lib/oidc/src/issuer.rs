@@ -121,7 +121,7 @@ impl Issuer {
                 drop(fetching);
                 let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, turns.clone().acquire_owned()).await
                 else {
-                    let message = "Other issuers of the account are slow to answer. Try again.";
+                    let message = "Other issuers of the account are slow to respond. Try again.";
                     return Err(Error::Unavailable(message.to_owned()));
                 };
                 awaited_turn = Some(turn);

@@ -130,7 +130,7 @@ impl RelyingParty {
     pub async fn finish(&self, flow: &str, state: &str, code: &str) -> Result<Identity, Error> {
         if !self.is_open(flow, state, clock::steady_ns()) {
             return Err(Error::invalid(
-                "This sign-in was begun in another browser, took too long, or the server has \
+                "This sign-in was started in another browser, took too long, or the server has \
                  restarted. Sign in again.",
             ));
         }
@@ -170,10 +170,10 @@ impl RelyingParty {
         match serde_json::from_slice(&body).unwrap_or_default() {
             TokenResponse { id_token: Some(token), .. } if status == StatusCode::OK => Ok(token),
             TokenResponse { error: Some(error), .. } => Err(Error::Invalid(format!(
-                "The issuer refused the sign-in with the error {error:.ERROR_CHARS_MAX$}."
+                "The issuer rejected the sign-in with the error {error:.ERROR_CHARS_MAX$}."
             ))),
             _ => Err(Error::Unavailable(format!(
-                "The issuer's token_endpoint answered with status {} and without an ID token.",
+                "The issuer's token_endpoint returned status {} and no ID token.",
                 status.as_u16()
             ))),
         }

@@ -219,7 +219,7 @@ async fn run_any_detached(
             return outcome.map_err(|_| io::Error::other("a thread met a bug"));
         }
     }
-    let message = format!("it has not answered for {} s", limit.as_secs());
+    let message = format!("it has not responded for {} s", limit.as_secs());
     Err(io::Error::new(io::ErrorKind::TimedOut, message))
 }
 

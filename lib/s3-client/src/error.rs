@@ -32,7 +32,7 @@ pub enum Error {
     #[error("http exchange failed")]
     Transport(#[source] http_client::TransportError),
     /// The response, or its next piece, did not arrive within the configured time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The server answered with an error.
     #[error(transparent)]

@@ -42,6 +42,6 @@ pub use error::{Error, S3Error};
 pub use http_client::Endpoint;
 pub use list::{ListPage, ListPages, ListRequest, ObjectEntry};
 pub use multipart::{StoredPart, UploadedPart, etag_of_parts};
-pub use object::{CopyOutcome, DeleteFailure, GetObject, ObjectHead, PutOutcome};
+pub use object::{CopyOutcome, DeleteFailure, GetObject, ObjectHead, PutOutcome, Revision};
 pub use sign::Credentials;
 pub use version::{VersionEntry, VersionPages, Versioning};

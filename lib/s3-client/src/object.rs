@@ -48,6 +48,18 @@ pub struct ObjectHead {
     pub headers: HeaderMap,
 }
 
+/// Which state of an object is read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Revision {
+    /// The current version.
+    #[default]
+    Current,
+    /// The version with this id.
+    Version(String),
+    /// The object in the bucket's snapshot with this name. Servers other than Ferrozone may ignore this.
+    Snapshot(String),
+}
+
 /// An object whose body is still to be read.
 pub struct GetObject {
     /// The headers that precede the body.
@@ -205,11 +217,40 @@ impl S3Client {
         first: u64,
         last: Option<u64>,
     ) -> Result<GetObject, Error> {
+        self.get_range(S3Call::object(Method::GET, bucket, key)?, first, last).await
+    }
+
+    /// Starts to read one state of an object: all of it with its checksum, or from the byte offset
+    /// `first` to the end.
+    pub async fn get_revision(
+        &self,
+        bucket: &str,
+        key: &str,
+        revision: &Revision,
+        first: Option<u64>,
+    ) -> Result<GetObject, Error> {
+        let query: &[(&str, &str)] = match revision {
+            Revision::Current => &[],
+            Revision::Version(id) => &[("versionId", id)],
+            Revision::Snapshot(name) => &[("snapshotName", name)],
+        };
+        let call = S3Call::object(Method::GET, bucket, key)?.query(query);
+        match first {
+            Some(first) => self.get_range(call, first, None).await,
+            None => self.get(self.with_checksum(call)).await,
+        }
+    }
+
+    async fn get_range(
+        &self,
+        mut call: S3Call<'_>,
+        first: u64,
+        last: Option<u64>,
+    ) -> Result<GetObject, Error> {
         let range = match last {
             Some(last) => format!("bytes={first}-{last}"),
             None => format!("bytes={first}-"),
         };
-        let mut call = S3Call::object(Method::GET, bucket, key)?;
         call.headers.insert(RANGE, HeaderValue::from_str(&range).expect("digits fit a header"));
 
         let object = self.get(call).await?;

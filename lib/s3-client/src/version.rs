@@ -205,20 +205,32 @@ impl S3Client {
         &self,
         bucket: &str,
         version: &VersionEntry,
-        headers: HeaderMap,
+        mut headers: HeaderMap,
     ) -> Result<CopyOutcome, Error> {
-        let path = encode::path(bucket, &version.key);
-        let source =
-            format!("{path}?{}", encode::query(&[("versionId", version.version_id.as_str())]));
-        let mut call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, &version.key)? };
-
         if !version.storage_class.is_empty() {
             let class = HeaderValue::from_str(&version.storage_class).map_err(|_| {
                 Error::Request(format!("storage class {:?}", version.storage_class))
             })?;
-            call.headers.insert(STORAGE_CLASS, class);
+            headers.insert(STORAGE_CLASS, class);
         }
-        self.copy(&source, call).await
+        self.copy_version(bucket, version, bucket, &version.key, headers).await
+    }
+
+    /// Copies a version of at most 5 GiB within the server, with further request headers. An empty
+    /// version id means the current version.
+    pub async fn copy_version(
+        &self,
+        from_bucket: &str,
+        version: &VersionEntry,
+        bucket: &str,
+        key: &str,
+        headers: HeaderMap,
+    ) -> Result<CopyOutcome, Error> {
+        let mut source = encode::path(from_bucket, &version.key);
+        if !version.version_id.is_empty() {
+            source += &format!("?{}", encode::query(&version.query()));
+        }
+        self.copy(&source, S3Call { headers, ..S3Call::object(Method::PUT, bucket, key)? }).await
     }
 }
 

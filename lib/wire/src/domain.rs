@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::clock::UnixMs;
 use crate::host::HostPort;
 use crate::ids::{DatanodeId, NodeId};
 
@@ -121,6 +122,20 @@ pub struct NodeHardware {
     pub drives: BTreeMap<String, Drive>,
     /// The number of data disks that it was started with. `None` in the report of a single disk.
     pub data_disks: Option<usize>,
+    /// When the process started, by its own clock. `None` in the report of a single disk.
+    pub started_ms: Option<UnixMs>,
+    /// Where clients reach it, if it is a node of a cluster and serves S3.
+    pub urls: Option<NodeUrls>,
+}
+
+/// The URLs at which clients on other machines reach a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct NodeUrls {
+    /// The S3 endpoint, such as `http://node1:9000`.
+    pub s3: String,
+    /// The admin port, such as `https://node1:9001`.
+    pub admin: String,
 }
 
 /// The state files of a process that lie on hard disks, and the memory that can cache them.

@@ -8,6 +8,7 @@ pub mod chunk;
 pub mod clock;
 pub mod cluster_key;
 pub mod datanode;
+pub mod diagnostics;
 pub mod domain;
 pub mod erasure;
 pub mod failpoint;

@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
+use crate::domain::NodeUrls;
 use crate::host::HostPort;
 use crate::ids::{ClusterId, DatanodeId, NodeId};
 
@@ -204,6 +205,12 @@ pub struct NodeInfo {
     pub datanodes: Vec<DatanodeId>,
     /// Where a second process has claimed its identity in the last ten minutes.
     pub duplicate_at: Option<HostPort>,
+    /// When its process started, by its own clock. `None` if SCM's leader has no report from it.
+    #[serde(default)]
+    pub started_ms: Option<UnixMs>,
+    /// Where clients reach it. `None` without a report, without S3, and for a single server.
+    #[serde(default)]
+    pub urls: Option<NodeUrls>,
 }
 
 impl NodeInfo {

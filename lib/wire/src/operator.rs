@@ -394,6 +394,10 @@ pub struct ScmOverview {
     /// What an operator must do, if too few datanodes remain for the store's default replication.
     #[serde(default)]
     pub remedy: Option<String>,
+    /// How long a datanode is silent before its data is rebuilt at the latest, in milliseconds:
+    /// `scm.dead_after` plus `scm.repair_delay`.
+    #[serde(default)]
+    pub rebuild_after_ms: u64,
 }
 
 /// The answer to [`GetCoding`](crate::erasure::GetCoding).

@@ -10,6 +10,7 @@ use serde_bytes::ByteBuf;
 
 use crate::call::service_calls;
 use crate::clock::UnixMs;
+use crate::diagnostics::{GetRecentLog, GetSettings, LogEntry, Setting};
 use crate::group::{GroupInfo, ProtectionState};
 use crate::host::HostPort;
 use crate::ids::{ClusterId, OmGroupId};
@@ -271,6 +272,8 @@ service_calls! {
     read MeasureNode => NodeLoad,
     read GetKeyState => KeyState,
     once AdvanceKey => (),
+    read GetRecentLog => Vec<LogEntry>,
+    read GetSettings => Vec<Setting>,
 }
 
 /// Asks a node what it holds of the metadata.

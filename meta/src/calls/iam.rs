@@ -254,7 +254,7 @@ fn prepare(om: &Om, change: &mut EntityChange) -> Result<(), Rejection> {
     for edit in &mut change.edits {
         match edit {
             Edit::Create { .. } | Edit::CreateIfMissing if is_reserved => {
-                let message = format!("{} is the name of a ready-made policy.", change.name);
+                let message = format!("{} is the name of a built-in policy.", change.name);
                 return Err(Rejection::Iam(IamErrorKind::EntityAlreadyExists, message));
             }
             Edit::Attach(policy) if policy.is_built_in => {
@@ -270,7 +270,7 @@ fn prepare(om: &Om, change: &mut EntityChange) -> Result<(), Rejection> {
 /// Returns the name of a ready-made policy in its own spelling.
 fn built_in_name(policy: &PolicyRef) -> Result<String, Rejection> {
     built_in_policy(&policy.name).map(|found| found.name.to_owned()).ok_or_else(|| {
-        let message = format!("There is no ready-made policy with name {}.", policy.name);
+        let message = format!("There is no built-in policy with name {}.", policy.name);
         Rejection::Iam(IamErrorKind::NoSuchEntity, message)
     })
 }

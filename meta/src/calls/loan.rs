@@ -145,7 +145,7 @@ impl Om {
         let asked = workers::extra_lease(self, memory, &filter, &request.held);
         let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)
             .await
-            .map_err(|_| refused("scm does not answer"))?
+            .map_err(|_| refused("scm is not responding"))?
             .map_err(|it| if it.blocks_writes() { it } else { refused(&it.message) })?;
 
         let loan = match lease {

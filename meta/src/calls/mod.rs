@@ -115,7 +115,7 @@ impl OmService for Om {
             }
             Err(CallError::Failed(failure)) => {
                 self.metrics().failures.increment(1);
-                tracing::debug!(%failure, "a request got no answer");
+                tracing::debug!(%failure, "a request got no response");
             }
         }
         outcome

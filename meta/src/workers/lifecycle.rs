@@ -673,7 +673,7 @@ pub(crate) fn preview(
             .decode(from)
             .ok()
             .and_then(|bytes| wire::message_pack::decode(&bytes).ok())
-            .ok_or_else(|| invalid("no page begins there"))?,
+            .ok_or_else(|| invalid("the continuation marker is invalid"))?,
     };
     let search = LifecycleSearch {
         bucket: found.id,

@@ -307,7 +307,7 @@ impl Worker for Reconciliation {
 
         let found = ReconciliationPass { ended_ms: clock::now_ms(), ..pass.found.clone() };
         save(om, memory, None, Some(found.clone())).await?;
-        tracing::info!(?found, "a pass of reconciliation ended");
+        tracing::info!(?found, "finished a reconciliation scan");
         memory.reconciliation.set_last(Some(found), pause_ms(om)?, false);
         self.pass = None;
 

@@ -151,8 +151,8 @@ impl Worker for Contacts {
             tracing::warn!(
                 asked = asked.join(", "),
                 %error,
-                "no node with a voter answers: start them. If they have moved or were replaced, start \
-                 this node with --peers and the address of any other node"
+                "no node with metadata is responding: start them. If they have moved or were \
+                 replaced, start this node with --peers and the address of any other node"
             );
         }
 
@@ -186,7 +186,7 @@ impl Worker for Contacts {
 
 /// Limits a call that would otherwise search for a leader at addresses that may all be outdated.
 async fn in_time<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = |_| Err(Failure::new(Status::Retry, "no answer in time"));
+    let late = |_| Err(Failure::new(Status::Retry, "timed out"));
     timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late)
 }
 

@@ -80,12 +80,12 @@ impl Config {
     fn check_disks(&self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.all_disks().find(|disk| !seen.insert(*disk)) {
-            bail!("{} is named twice. Name each disk once", twice.display());
+            bail!("{} is specified twice. Specify each disk once", twice.display());
         }
 
         if !self.disks.is_empty() && !self.has_role(Role::Datanode) {
             bail!(
-                "node.roles leaves out datanode, so the node has no disks for objects. Give it only one directory"
+                "node.roles omits datanode, so the node has no disks for objects. Specify only one directory"
             );
         }
         Ok(())
@@ -115,7 +115,7 @@ fn expand(path: &Path, into: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 
     let range = first.parse::<u32>().ok().zip(last.parse().ok()).filter(|(from, to)| from <= to);
     let (from, to) = range.with_context(|| {
-        format!("{} has no range of rising numbers; write /d{{1...4}}", path.display())
+        format!("{} is not an ascending range; expected the form /d{{1...4}}", path.display())
     })?;
     let width = first.len();
     (from..=to)
@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn mistakes_are_refused() {
         for (directories, part) in [
-            (&["/d{1...3}", "/d2/"][..], "/d2 is named twice"),
-            (&["/d{4...1}"], "no range of rising numbers"),
-            (&["/d{a...c}"], "no range of rising numbers"),
+            (&["/d{1...3}", "/d2/"][..], "/d2 is specified twice"),
+            (&["/d{4...1}"], "not an ascending range"),
+            (&["/d{a...c}"], "not an ascending range"),
             (&["/d{1...4000000000}"], "at most 256 disks"),
         ] {
             let error = load(directories).unwrap_err();

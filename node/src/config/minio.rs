@@ -141,7 +141,7 @@ impl Variables {
         }
         if let Some(url) = dirs.iter().find(|dir| dir.to_string_lossy().contains("://")) {
             bail!(
-                "{} names drives of several MinIO servers. A cluster of Ferrozone is set up \
+                "{} lists drives of several MinIO servers. A Ferrozone cluster is set up \
                  differently: see docs/cluster.md and docs/docker.md. Nothing was changed",
                 url.display()
             );

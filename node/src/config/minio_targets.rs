@@ -113,7 +113,7 @@ impl TargetVariables<'_> {
             TargetKind::Kafka => {
                 if self.is_on("SASL") {
                     if self.take("SASL_MECHANISM").is_some_and(|it| it.to_lowercase() != "plain") {
-                        return Err("the only mechanism of SASL here is plain".to_owned());
+                        return Err("the only supported SASL mechanism is plain".to_owned());
                     }
                     (user, secret) = (self.take("SASL_USERNAME"), self.take("SASL_PASSWORD"));
                 }

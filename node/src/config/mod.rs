@@ -11,6 +11,7 @@
 //! Not here: credentials and identities that the first start makes (`identity`).
 
 mod disks;
+mod effective;
 mod keys;
 mod load;
 mod minio;
@@ -184,9 +185,9 @@ mod tests {
     #[test]
     fn nonsense_is_refused_with_the_way_to_write_it() {
         for (text, part) in [
-            ("[om]\ndelete_grace = \"soon\"", "write 500ms"),
+            ("[om]\ndelete_grace = \"soon\"", "such as 500ms"),
             ("[om]\ndelete_grace = 10", "10 has no unit"),
-            ("[om]\ncache = \"much\"", "is no size"),
+            ("[om]\ncache = \"much\"", "is not a size"),
             ("[om]\nlifecycle_day = \"25h\"", "it must be 24h"),
             ("[scm]\ncontainer_size = \"1KiB\"", "must be 4MiB to 16GiB"),
             (
@@ -194,9 +195,9 @@ mod tests {
                 "all names under A.test are websites",
             ),
             ("[s3]\nsingle_replica_classes = [\"GLACIER\"]", "there is no class GLACIER"),
-            ("[console]\ns3_url = \"s3.example.com\"", "write https://s3.example.com"),
+            ("[console]\ns3_url = \"s3.example.com\"", "the form https://s3.example.com"),
             ("[console]\ns3_url = \"https://a.test/s3\"", "without a path"),
-            ("[console]\nurl = \"console.test\"", "write https://console.example.com"),
+            ("[console]\nurl = \"console.test\"", "the form https://console.example.com"),
             ("[s3]\ncors_origins = [\"*.*\"]", "at most one *"),
             ("[console]\noidc_client_id = \"c\"", "set all of console.oidc_issuer"),
             ("[console]\noidc_session_duration = \"13h\"", "must be 15m to 12h"),

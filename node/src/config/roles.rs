@@ -60,6 +60,18 @@ impl Group {
 }
 
 impl Config {
+    /// Returns the URL by which other machines reach the port that listens at the URL `local`.
+    /// Only a node of a cluster knows it. A single server gets `local` back.
+    pub fn public_url(&self, local: &str, has_tls: bool) -> String {
+        let Some((host, _)) = self.advertise.as_ref().and_then(|it| it.as_str().rsplit_once(':'))
+        else {
+            return local.to_owned();
+        };
+        let url = if has_tls { local.replace("http://", "https://") } else { local.to_owned() };
+        url.replace("://0.0.0.0:", &format!("://{host}:"))
+            .replace("://[::]:", &format!("://{host}:"))
+    }
+
     /// Returns the node's name, or its machine's host name if the node has the default name.
     pub(crate) fn name_for_people(&self) -> String {
         let is_named = self.node.name != super::sections::Node::default().name;
@@ -87,7 +99,7 @@ impl Config {
     pub(super) fn check_node(&self) -> anyhow::Result<()> {
         let roles = &self.node.roles;
         if roles.iter().collect::<BTreeSet<_>>().len() != roles.len() || roles.is_empty() {
-            bail!("node.roles must name each role once, and at least one");
+            bail!("node.roles must list each role once, and at least one");
         }
         if self.node.name.is_empty() {
             bail!("node.name must not be empty");
@@ -175,7 +187,7 @@ mod tests {
     fn contradictions_are_rejected_with_what_to_do() {
         for (text, part) in [
             ("[node]\nroles = [\"om\", \"scm\"]".to_owned(), "needs om, scm and datanode"),
-            ("[node]\nroles = [\"gateway\", \"gateway\"]".to_owned(), "name each role once"),
+            ("[node]\nroles = [\"gateway\", \"gateway\"]".to_owned(), "list each role once"),
             ("[node]\nroles = [\"recon\"]".to_owned(), "unknown variant `recon`"),
             ("[s3]\ncertificate = \"c\"".to_owned(), "both s3.certificate and s3.key"),
             ("[scm]\ndead_after = \"1s\"".to_owned(), "longer than scm.stale_after"),

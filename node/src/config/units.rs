@@ -30,7 +30,7 @@ impl FromStr for Size {
     fn from_str(text: &str) -> Result<Self, String> {
         let size = bytesize::ByteSize::from_str(text);
         size.map(|size| Self(size.as_u64()))
-            .map_err(|_| format!("{text:?} is no size; write 64MiB or 5GiB"))
+            .map_err(|_| format!("{text:?} is not a size such as 64MiB or 5GiB"))
     }
 }
 
@@ -55,7 +55,7 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || format!("{text:?} is no span of time; write 500ms, 10s, 5m, 1h or 7d");
+        let refuse = || format!("{text:?} is not a duration such as 500ms, 10s, 5m, 1h or 7d");
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let number: u64 = digits.trim().parse().map_err(|_| refuse())?;
 
@@ -107,7 +107,8 @@ impl TryFrom<String> for Schedule {
         if text == "off" {
             return Ok(Self(None));
         }
-        let refuse = || format!("{text:?} is no schedule; write off, or INTERVAL:KEEP as in 1d:7");
+        let refuse =
+            || format!("{text:?} is not a schedule; expected off, or INTERVAL:KEEP as in 1d:7");
         let (every, keep) = text.split_once(':').ok_or_else(refuse)?;
         let (Span(every), keep) = (every.parse()?, keep.parse().map_err(|_| refuse())?);
         SnapshotSchedule::new(every.as_secs(), keep).map(|schedule| Self(Some(schedule)))

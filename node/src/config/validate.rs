@@ -79,7 +79,7 @@ impl Config {
             bail!("s3.block_size must be from 1MiB to 256MiB");
         }
         if block_bytes > BLOCK_BYTES_DEFAULT && self.body_memory_bytes() < 4 * block_bytes {
-            bail!("s3.block_size needs an s3.body_memory of four times as much: raise that");
+            bail!("s3.body_memory must be at least four times s3.block_size");
         }
         Ok(())
     }
@@ -142,14 +142,14 @@ impl Config {
 
         let is_role = |arn: &&String| arn.starts_with("arn:aws:iam::") && arn.contains(":role/");
         if let Some(role) = console.oidc_roles.iter().find(|role| !is_role(role)) {
-            bail!("console.oidc_roles has {role}; write arn:aws:iam::ACCOUNT:role/NAME");
+            bail!("console.oidc_roles has {role}; expected arn:aws:iam::ACCOUNT:role/NAME");
         }
         if let Some(url) = &console.oidc_redirect_url
             && !(url.starts_with("http") && url.ends_with('/'))
         {
             bail!(
-                "console.oidc_redirect_url is {url}; write the URL of the console's page, with a \
-                 slash at its end: https://console.example.com/"
+                "console.oidc_redirect_url is {url}; expected the console's URL with a trailing \
+                 slash: https://console.example.com/"
             );
         }
 
@@ -167,14 +167,16 @@ impl Config {
             parsed.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")))
         };
         if let Some(url) = self.console.url.as_ref().filter(|url| !is_absolute(url)) {
-            bail!("console.url is {url}; write https://console.example.com");
+            bail!("console.url is {url}; expected the form https://console.example.com");
         }
 
         let Some(url) = &self.console.s3_url else { return Ok(()) };
         let parsed: axum::http::Uri =
             url.parse().with_context(|| format!("console.s3_url: {url}"))?;
         if !is_absolute(url) || parsed.path() != "/" || parsed.query().is_some() {
-            bail!("console.s3_url is {url}; write https://s3.example.com, without a path");
+            bail!(
+                "console.s3_url is {url}; expected the form https://s3.example.com, without a path"
+            );
         }
         Ok(())
     }

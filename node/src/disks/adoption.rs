@@ -44,7 +44,8 @@ pub fn allow_adoption(dir: &Path) -> anyhow::Result<Option<String>> {
     let (found, path) = (Findings::of(dir)?, dir.display());
     ensure!(
         found.has_datanode,
-        "{path} is no data disk of a node. An empty disk needs no adoption: start the node with it"
+        "{path} is not a data disk of a node. An empty disk needs no adoption: start the node \
+         with it"
     );
     let node = found.node.map(|(_, name)| name);
     let Some(cluster) = found.cluster.filter(|_| node.is_some() || found.is_released) else {

@@ -351,7 +351,7 @@ impl Disk {
 
 /// The error of a disk that cannot be written, but may still be read.
 #[derive(Debug, thiserror::Error)]
-#[error("its datanode met an error, which the log describes")]
+#[error("its datanode failed; see the log for the error")]
 pub(crate) struct WriteFailure;
 
 /// Returns the name under which operators see the disk in a directory.

@@ -61,7 +61,7 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
         }
         tracing::warn!(
             found = %marker.display(),
-            "found data of {store}, which is not served: docs/mirror.md says how to copy it"
+            "found data of {store}, which is not served. To copy it, see docs/mirror.md"
         );
     }
     Ok(())

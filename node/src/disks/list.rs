@@ -198,6 +198,20 @@ pub(crate) fn is_harmless(name: &str) -> bool {
 /// # Errors
 /// If the directory is missing or holds anything.
 pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
+    check_replacement(dir)?;
+    write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
+}
+
+/// Returns whether a server has formatted a directory as one of its disks.
+pub fn is_formatted(dir: &Path) -> bool {
+    fs::exists(&dir.join(LIST_NAME))
+}
+
+/// Checks that a directory can replace a disk, without changing it.
+///
+/// # Errors
+/// If the directory is missing or holds anything.
+pub fn check_replacement(dir: &Path) -> anyhow::Result<()> {
     if !fs::is_dir(dir) {
         bail!("{} does not exist: mount the new disk there first", dir.display());
     }
@@ -208,5 +222,5 @@ pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
             dir.display()
         );
     }
-    write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
+    Ok(())
 }

@@ -37,4 +37,4 @@ pub(crate) mod survey;
 
 pub use self::adoption::allow_adoption;
 pub use self::holdings::newest_page as newest_stamp_page;
-pub use self::list::allow_replacement;
+pub use self::list::{allow_replacement, check_replacement, is_formatted};

@@ -76,9 +76,9 @@ pub(crate) async fn refuse_unmounted(
     let noted = on_disk(read).await.ok().flatten().unwrap_or_default();
     if let Some((dir, noted)) = noted.iter().find(|(_, noted)| !noted.is_mounted) {
         bail!(
-            "{} has no data, and nothing is mounted at {}, where it was at the last start. Nothing \
-             was changed. Mount the disk and start again. If the old data is gone for good and you \
-             want to begin anew there, delete {}",
+            "{} has no data, and nothing is mounted at {}, where it was at the last start. \
+             Nothing was changed. Mount the disk and start again. If the old data is permanently \
+             lost and you want a new store there, delete {}",
             dir.display(),
             noted.mount_point.display(),
             noted.note.display()
@@ -93,7 +93,7 @@ pub(crate) async fn refuse_unmounted(
     for (dir, device) in devices.iter().filter(|(dir, _)| !noted.contains_key(*dir)) {
         if let Some(other) = by_device.insert(device, dir) {
             bail!(
-                "{} and {} are empty and lie on one device, so their disks may not be mounted. \
+                "{} and {} are empty and on the same device, so their disks may not be mounted. \
                  Nothing was changed. Mount the disks and start again. If you want a new store \
                  that does not survive the loss of this device, start once with --one-device",
                 other.display(),
@@ -149,8 +149,8 @@ pub(crate) async fn write(
     {
         tracing::info!(
             why = format!("{error:#}"),
-            "did not note where the disks are mounted, so a start without them may begin a new \
-             store. cluster.marker_dir names a directory for the note"
+            "could not record where the disks are mounted, so a start without them may create a \
+             new store. Set cluster.marker_dir to a writable directory"
         );
     }
 }

@@ -21,7 +21,7 @@ use crate::files::write_unless_disk_full;
 /// The name of the marker. Only its existence counts.
 const MARKER_NAME: &str = "lived.json";
 /// The text for a person who finds the marker.
-const MARKER_TEXT: &str = "This server has kept data here, and must not start without it.";
+const MARKER_TEXT: &str = "This server has stored data here, and must not start without it.";
 
 /// Refuses the data disk `dir` of a single server if a part of the store is missing there. Blocking.
 pub(crate) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result<()> {
@@ -40,8 +40,9 @@ pub(crate) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
     if has_run {
         let part = dir.join(DATANODE_NAME);
         let lost = format!(
-            "If the disk is lost, so are the objects on it, because backups hold only metadata. To \
-             begin anew without it, make it an empty directory and run `ferrozone disk replace {}`",
+            "If the disk is lost, so are the objects on it, because backups hold only metadata. \
+             To continue without it, make it an empty directory and run `ferrozone disk replace \
+             {}`",
             part.display()
         );
         parts.push((part, lost));
@@ -49,8 +50,8 @@ pub(crate) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
 
     if let Some((part, lost)) = parts.iter().find(|(part, _)| is_empty(part)) {
         bail!(
-            "{0} is missing or empty, and this server has kept data there. If it lies on a disk of \
-             its own, mount that disk. {lost}",
+            "{0} is missing or empty, and this server has stored data there. If it is on a \
+             separate disk, mount that disk. {lost}",
             part.display()
         );
     }

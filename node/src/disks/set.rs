@@ -75,7 +75,9 @@ impl DiskSet {
         let unused = self.slots.lock().clone().into_iter().filter_map(|(path, disk)| {
             let why = disk.map_or_else(Some, |disk| match disk.may_return() {
                 true => disk.fault().map(str::to_owned),
-                false => Some(format!("{} (only a restart takes it back)", disk.fault()?)),
+                false => {
+                    Some(format!("{} (it returns to service only after a restart)", disk.fault()?))
+                }
             })?;
             Some(UnusedDisk { path: name_of(&self.config, &path), why })
         });

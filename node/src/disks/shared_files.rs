@@ -97,8 +97,8 @@ impl SharedFiles {
             // Some file systems show every file to all users.
             let list = Some(disk.path.join(LIST_NAME)).filter(|list| fs::exists(list));
             list.iter().try_for_each(|list| check_private(list)).context(
-                "the disk cannot keep the store's keys. If its file system has no permissions, such \
-                 as exFAT, mount it with umask=077",
+                "the disk cannot protect the store's keys. If its file system has no permissions, \
+                 such as exFAT, mount it with umask=077",
             )?;
             disk.keeps_shared_files.store(true, Ordering::Relaxed);
             copy_shared_files(&files, &disk.path)

@@ -76,7 +76,7 @@ impl NodeStamps {
         if let Some(names) = mixed {
             bail!(
                 "a recovery was run on {names}, but not on the other disks, and nothing was \
-                 changed. If that was a trial on a copy, take the copy out. Otherwise run: {}",
+                 changed. If that was a trial on a copy, remove the copy. Otherwise run: {}",
                 config.recover_command()
             );
         }
@@ -94,8 +94,8 @@ impl NodeStamps {
             Some(note) if stamps.newest.lock().is_behind(&note.stamp) => {
                 tracing::warn!(
                     note = %note.path.display(),
-                    "all disks are older than at the last run, so they were restored from a copy or \
-                     a snapshot. Access keys that were revoked since may work again"
+                    "all disks are older than at the last run, so they were restored from a copy \
+                     or a snapshot. Access keys that were revoked since may work again"
                 );
             }
             _ => {}

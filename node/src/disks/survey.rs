@@ -328,7 +328,7 @@ async fn survey_disks(
     let is_complete = missing.is_empty();
     let has_data = found.iter().any(|findings| !findings.is_empty());
     if !has_data && !is_complete {
-        bail!("no store is founded while a directory cannot be read: {}", reasons(&left_out));
+        bail!("cannot create a store while a directory cannot be read: {}", reasons(&left_out));
     }
     if !has_data {
         let unasked = found.iter().filter(|at| !at.is_replacement);
@@ -339,8 +339,7 @@ async fn survey_disks(
     let is_unmounted = |at: &mut Findings| at.is_empty() && !at.is_replacement && !is_complete;
     for findings in found.extract_if(.., is_unmounted) {
         let missing = Vec::from_iter(missing.iter().map(String::as_str)).join(", ");
-        let why =
-            format!("it is empty, so perhaps it is not mounted (the server misses {missing})");
+        let why = format!("it is empty, so it may not be mounted (missing: {missing})");
         left_out.insert(findings.path, why);
     }
 
@@ -368,7 +367,7 @@ async fn survey_disks(
         && config.data_disk_count() == 1
         && newest.as_ref().is_some_and(|file| file.list.has_several_data_disks)
     {
-        bail!("this store has several data disks, but only one is named. Nothing was changed");
+        bail!("this store has several data disks, but only one is specified. Nothing was changed");
     }
     if is_alone {
         refuse_missing_objects(config, &found, &left_out).await?;
@@ -626,11 +625,11 @@ pub(crate) fn refuse_mistakes(found: &[Findings]) -> anyhow::Result<()> {
         for other in &found[..at] {
             let (a, b) = (&one.real_path, &other.real_path);
             let mistake = if a.starts_with(b) || b.starts_with(a) {
-                "are the same directory, or one lies in the other. Name each disk once"
+                "are the same directory, or one is inside the other. Specify each disk once"
             } else if one.id().is_some() && one.id() == other.id() {
-                "hold the same disk, or one is a copy of the other. Name only one of them"
+                "hold the same disk, or one is a copy of the other. Specify only one of them"
             } else if one.cluster.zip(other.cluster).is_some_and(|(a, b)| a != b) {
-                "belong to different stores. Leave one of them out"
+                "belong to different stores. Omit one of them"
             } else if let Some([a, b]) = other.different_nodes(one) {
                 &format!("belong to different nodes, {a} and {b}. {FOREIGN_DISK_ADVICE}")
             } else if !has_lists && one.is_only_directory() && other.is_only_directory() {

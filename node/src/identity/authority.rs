@@ -28,14 +28,13 @@ impl CertificateAuthority {
     pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = generate_key().context("generate the CA key")?;
         let params = authority_params(cluster);
-        let certificate =
-            params.self_signed(&key).context("sign the authority's certificate")?.pem();
+        let certificate = params.self_signed(&key).context("sign the CA certificate")?.pem();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
     /// Takes the authority of a cluster from its certificate and its key in PEM.
     pub(crate) fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
-        let key = KeyPair::from_pem(key).context("the authority's key is damaged")?;
+        let key = KeyPair::from_pem(key).context("the CA key is damaged")?;
         // An issuer needs only its name and key, and the name follows from the cluster's id.
         Ok(Self { certificate, issuer: Issuer::new(authority_params(cluster), key) })
     }
@@ -72,7 +71,7 @@ impl CertificateAuthority {
 /// Returns the fingerprint of an authority's certificate in PEM.
 pub(crate) fn fingerprint_of(certificate: &str) -> anyhow::Result<Fingerprint> {
     let pem = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).ok();
-    Ok(Fingerprint::of(&pem.context("the authority's certificate is damaged")?.1.contents))
+    Ok(Fingerprint::of(&pem.context("the CA certificate is damaged")?.1.contents))
 }
 
 /// Generates an ECDSA key, which browsers accept.

@@ -172,17 +172,14 @@ impl ClusterIdentity {
         step: AdvanceKey,
         authority: Option<String>,
     ) -> anyhow::Result<Self> {
-        const OVERTAKEN: &str = "another rotation is under way, or it has missed an earlier one";
+        const OVERTAKEN: &str = "another rotation is in progress, or it has missed an earlier one";
         let state = self.state();
         match step {
             AdvanceKey::Prepare(from, next) => {
                 let is_newest = Some((next.generation, KeyId::of(&next.key))) >= state.next
                     && next.generation > self.generation;
                 ensure!(from == state.key && self.previous.is_none() && is_newest, OVERTAKEN);
-                ensure!(
-                    next.authority.is_some() == authority.is_some(),
-                    "the authority is missing"
-                );
+                ensure!(next.authority.is_some() == authority.is_some(), "the CA is missing");
 
                 let abandoned = self.next.replace(next.clone()).filter(|it| it.key != next.key);
                 self.former_keys.splice(..0, abandoned.map(|it| it.key));

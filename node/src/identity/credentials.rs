@@ -77,8 +77,8 @@ impl Credentials {
                 if is_outdated && is_in_read_only_directory(file) {
                     tracing::warn!(
                         file = %file.display(),
-                        "the environment gave other root credentials than this read-only file: \
-                         commands that take them from the file will be denied access"
+                        "the root credentials in the environment differ from this read-only file, \
+                         so commands that read the file will be denied access"
                     );
                 } else if is_outdated {
                     write_unless_disk_full(file, &given)?;

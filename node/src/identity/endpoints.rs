@@ -45,8 +45,9 @@ impl Endpoints {
     pub fn credentials(data_dir: &Path) -> anyhow::Result<Credentials> {
         let endpoints: Option<Self> = read_json(&Self::file(data_dir))?;
         match endpoints.and_then(|endpoints| endpoints.credentials_file) {
-            Some(file) => read_json(&file)?
-                .with_context(|| format!("{} does not exist any more", file.display())),
+            Some(file) => {
+                read_json(&file)?.with_context(|| format!("{} no longer exists", file.display()))
+            }
             None => Credentials::load(data_dir),
         }
     }

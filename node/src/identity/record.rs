@@ -421,8 +421,8 @@ pub(crate) fn reject_keys_of_cluster(
 ) -> anyhow::Result<()> {
     ensure!(
         keys.authority.is_none(),
-        "{} has the keys of a cluster, but this node's disks are empty. Let it join again with \
-         `ferrozone cluster token` from another node. To found a new store, move that file away",
+        "{} has the keys of a cluster, but this node's disks are empty. Rejoin it with `ferrozone \
+         cluster token` from another node. To create a new store, move that file away",
         config.cluster_file().display()
     );
     Ok(())
@@ -446,17 +446,17 @@ fn keys_of_single_server(config: &Config) -> anyhow::Result<ClusterIdentity> {
     let (file, dir) = (config.cluster_file(), config.data_dir.display());
     ensure!(
         !fs::exists(&config.data_dir.join(NODE_NAME)),
-        "{dir} belongs to a node of a cluster, but its {NODE_NAME} cannot be used. If its first start \
-         was interrupted, repeat that command. If the file is corrupt and the other nodes are \
-         healthy, empty the directory and join again"
+        "{dir} belongs to a node of a cluster, but its {NODE_NAME} cannot be used. If its first \
+         start was interrupted, repeat that command. If the file is corrupt and the other nodes \
+         are healthy, empty the directory and join again"
     );
 
     let data_cluster = cluster_of_data(config);
     let cluster = match read_json::<ClusterIdentity>(&file)? {
         Some(ClusterIdentity { id, .. }) if data_cluster.is_some_and(|other| other != id) => bail!(
-            "{0} is of cluster {id}, but the data in {dir} is not: one of them was brought from \
-             elsewhere. If the data is the right one, move {0} away and start again: it is then \
-             written anew for this data",
+            "{0} belongs to cluster {id}, but the data in {dir} does not: one of them was copied \
+             from elsewhere. If the data is correct, move {0} away and start again, which creates \
+             a new file for this data",
             file.display()
         ),
         Some(cluster) => cluster,
@@ -469,8 +469,8 @@ fn keys_of_single_server(config: &Config) -> anyhow::Result<ClusterIdentity> {
                 tracing::warn!(
                     file = %file.display(),
                     cluster = %id,
-                    "the cluster's file was missing and is written anew: objects that the server \
-                     encrypted cannot be read until the former file is back"
+                    "the cluster file was missing and has been recreated: objects that the server \
+                     encrypted cannot be read until the former file is restored"
                 );
             }
             write_json(&file, &generated)?;

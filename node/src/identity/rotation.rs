@@ -62,7 +62,7 @@ impl NodeKeys {
         self.key.set_ring(ring);
         if after != before {
             let KeyState { generation, phase, .. } = after.state();
-            tracing::info!(generation, ?phase, "took a step in the rotation of the cluster key");
+            tracing::info!(generation, ?phase, "completed a step of the cluster key rotation");
         }
         *self.identity.lock() = after;
         Ok(())

@@ -77,8 +77,8 @@ fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
     let token = text.trim();
     ensure!(
         token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
-        "the token of {key} needs at least {TOKEN_LENGTH_MIN} ASCII characters and no spaces; make \
-         one with `openssl rand -hex 32`"
+        "the token of {key} needs at least {TOKEN_LENGTH_MIN} ASCII characters and no spaces; \
+         generate one with `openssl rand -hex 32`"
     );
     Ok(Some(token.to_owned()))
 }

@@ -73,10 +73,10 @@ async fn try_open(
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
                 "the disk is full: keys that were changed in the configuration or removed from it \
-                 stay as they were until a start with room"
+                 remain unchanged until a start with free space"
             );
         }
-        outcome => outcome.context("make the root user known")?,
+        outcome => outcome.context("register the root user")?,
     }
     create_buckets(config, cluster, &roles.om, &session).await?;
     super::minio_targets::store(config, &root_user(cluster).id, &session).await?;
@@ -169,7 +169,7 @@ async fn create_buckets(
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
                 tracing::warn!(
                     bucket = %name,
-                    "the disk is full: if this bucket does not exist yet, it is not made now"
+                    "the disk is full: if this bucket does not exist yet, it is not created now"
                 );
             }
             // The start depends on group 0 alone.
@@ -177,8 +177,8 @@ async fn create_buckets(
                 tracing::warn!(
                     bucket = %name,
                     %failure,
-                    "an OM group did not answer: if this bucket does not exist yet, it is not \
-                     made now"
+                    "an OM group did not respond: if this bucket does not exist yet, it is not \
+                     created now"
                 );
             }
             Err(error) => return Err(error).with_context(|| format!("create bucket {name}")),
@@ -193,9 +193,9 @@ fn gateway_config(config: &Config, shared: GatewayConfig) -> anyhow::Result<Gate
     let connections_max = open_files::share(s3.connections_max, 2);
     if connections_max < s3.connections_max {
         tracing::warn!(
-            "{connections_max} connections are served at once, not {} (s3.connections_max): the \
-             process may open only {} files. Raise its hard limit (ulimit -Hn, or LimitNOFILE of \
-             systemd) to twice the number of connections",
+            "{connections_max} concurrent connections are served instead of {} \
+             (s3.connections_max): the process may open only {} files. Raise its hard limit \
+             (ulimit -Hn, or LimitNOFILE of systemd) to twice the number of connections",
             s3.connections_max,
             open_files::limit()
         );

@@ -84,7 +84,7 @@ impl Vault {
         let token = token
             .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
         let token = HeaderValue::from_str(token.trim())
-            .map_err(|_| failed("the token is no header".to_owned()))?;
+            .map_err(|_| failed("the token is not a valid header value".to_owned()))?;
 
         let path = format!("{}/{verb}/{key}", self.engine);
         let (status, response) = self.post(&path, &token, body).await.map_err(failed)?;
@@ -137,7 +137,7 @@ impl Vault {
             response.collect(RESPONSE_BYTES_MAX).await.map(|body| (status, body))
         };
 
-        let exchange = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| "no answer in time")?;
+        let exchange = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| "timed out")?;
         let (status, response) = exchange.map_err(|error| error.to_string())?;
         Ok((status, serde_json::from_slice(&response).unwrap_or_default()))
     }
@@ -155,7 +155,9 @@ impl KeyService for Vault {
         let body = json!({ "plaintext": BASE64_STANDARD.encode(data_key.0) });
         let sealed = self.call("encrypt", key, &body, "ciphertext").await?;
         if !self.has_sealed(sealed.as_bytes()) {
-            return Err(Failure::new(Status::Internal, "Vault's answer is not a sealed key").into());
+            return Err(
+                Failure::new(Status::Internal, "Vault's response is not a sealed key").into()
+            );
         }
         Ok(ByteBuf::from(sealed))
     }
@@ -165,7 +167,7 @@ impl KeyService for Vault {
         let plain = self.call("decrypt", key, &body, "plaintext").await?;
         let plain = BASE64_STANDARD.decode(plain).ok().and_then(|plain| plain.try_into().ok());
         let key = plain
-            .ok_or_else(|| Failure::new(Status::Internal, "Vault's answer is not a data key"))?;
+            .ok_or_else(|| Failure::new(Status::Internal, "Vault's response is not a data key"))?;
         Ok(DataKey(key))
     }
 

@@ -118,7 +118,7 @@ impl AutomaticBackups {
                 && !had_refused
             {
                 let (disk, error) = (disk.name(), format!("{error:#}"));
-                tracing::info!(disk, error, "its automatic backup was not begun or deleted");
+                tracing::info!(disk, error, "its automatic backup could not be created or deleted");
             }
         }
     }

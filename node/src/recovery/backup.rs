@@ -68,7 +68,7 @@ impl LocalBackups {
         let leader = leader_info(&self.om_client, &*self.scm_client, group);
         let leader = timeout(CATCH_UP_TIMEOUT, leader).await.ok().flatten();
         let Some(leader) = leader else {
-            let message = "no leader answers, so this node's metadata may be out of date";
+            let message = "no leader is responding, so this node's metadata may be out of date";
             return if needs_leader { Err(Failure::new(Status::Retry, message)) } else { Ok(()) };
         };
 

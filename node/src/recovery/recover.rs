@@ -203,8 +203,8 @@ impl Recovery {
         let to_fetch = to_fetch.or_else(|| remote?.newest_replica(group));
         if plan.is_none() && to_fetch.is_none() {
             bail!(
-                "no usable metadata of {} was found, and nothing was changed. Mount all disks that \
-                 still work, start all nodes that do, or name a backup with {}. {}",
+                "no usable metadata of {} was found, and nothing was changed. Mount all disks \
+                 that still work, start all nodes that do, or specify a backup with {}. {}",
                 group.name(),
                 if self.options.is_only { "a further --only" } else { "--from FILE" },
                 survey.problems.join(". ")
@@ -306,8 +306,8 @@ impl Recovery {
             });
             if best.collect::<Vec<_>>() > own {
                 bail!(
-                    "node {0} has newer metadata than this one, and nothing was changed. Start this \
-                     node again, stop {0}, and run `ferrozone recover` there",
+                    "node {0} has newer metadata than this one, and nothing was changed. Start \
+                     this node again, stop {0}, and run `ferrozone recover` there",
                     survey.node
                 );
             }
@@ -382,6 +382,6 @@ pub(crate) async fn continue_without_other_disk(
         );
     }
     recovery.run(true, true).await?;
-    tracing::warn!("the metadata continues from the disk that is left. Nothing is lost");
+    tracing::warn!("continuing with the metadata on the remaining disk. Nothing is lost");
     Ok(())
 }

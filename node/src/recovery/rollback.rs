@@ -87,7 +87,7 @@ impl RollbackGuard {
     pub(crate) async fn show_stamps(&self, group: Group, limit: Duration) -> Result<(), Failure> {
         let (begun, stamps, groups) = (Instant::now(), &self.node.stamps, group.of_same_era());
         let disks = stamps.accepted.lock().disks;
-        let late = |_| Err(Failure::new(Status::Retry, "no leader has answered"));
+        let late = |_| Err(Failure::new(Status::Retry, "no leader has responded"));
         let verdicts = timeout(limit, self.fetch_verdicts(&groups)).await.unwrap_or_else(late);
 
         let mut accepted = stamps.accepted.lock();

@@ -96,8 +96,8 @@ impl Upgrade {
                         tracing::warn!(
                             error = format!("{error:#}"),
                             "could not upgrade the metadata yet, so S3 is not served. All nodes \
-                             need the new program, and backup.dir or the data directory needs \
-                             room for a backup"
+                             need the new version, and backup.dir or the data directory needs \
+                             space for a backup"
                         );
                         RETRY_INTERVAL
                     }

@@ -54,10 +54,10 @@ impl Replicas {
                 let stopped =
                     stop_reasons(voters).map(|why| format!(" A replica has not opened: {why}."));
                 bail!(
-                    "the metadata of {} lacks changes that {} knows of, so it is older than it was. \
-                     Nothing was served or deleted.{} If a disk or a directory is absent, or was set \
-                     back to a copy or a snapshot, put the right one there and start again. \
-                     Otherwise run: {}",
+                    "the metadata of {} lacks changes that {} knows of, so it is older than it \
+                     was. Nothing was served or deleted.{} If a disk or a directory is missing, \
+                     or was rolled back to a copy or a snapshot, restore the right one and start \
+                     again. Otherwise run: {}",
                     voters.group.name(),
                     names.join(", "),
                     String::from_iter(stopped.take(1)),
@@ -108,10 +108,14 @@ impl Replicas {
         let unused = self.unused_text().into_iter();
         let advice = match self.node.disks.list.lock().await.paths.len() {
             2 if alive > 0 && !self.node.config.has_one_voter() => {
-                "Mount the other disk. If it is lost, nothing else is: put an empty directory in its \
-                 place, run `ferrozone disk replace DIR`, and start again".to_owned()
+                "Mount the other disk. If it is lost, nothing else is: put an empty directory in \
+                 its place, run `ferrozone disk replace DIR`, and start again"
+                    .to_owned()
             }
-            _ => format!("Mount and name the others. If they are lost, run: {}", self.node.config.recover_command()),
+            _ => format!(
+                "Mount and specify the others. If they are lost, run: {}",
+                self.node.config.recover_command()
+            ),
         };
         bail!(
             "too few of the disks with the metadata of {} can be used. {}. {advice}",

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::AdminContext;
-use admin_api::{Problem, ProblemCode, Severity};
+use admin_api::{Problem, ProblemCode, Severity, node_of};
 use client::router::OmRouter;
 use client::service::call_om;
 use futures_util::future::join_all;
@@ -44,9 +44,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(14);
 const REFUSAL_PAUSE_MS: u64 = 3_600_000;
 /// Maximum length of a message in bytes. ntfy shows 4 KiB.
 const MESSAGE_BYTES_MAX: usize = 3900;
-/// Maximum number of characters of a problem's description, and of its advice.
-const WHAT_CHARS_MAX: usize = 300;
-const ACTION_CHARS_MAX: usize = 640;
+/// Maximum length in bytes of a problem's description, and of each of its other texts.
+const WHAT_BYTES_MAX: usize = 300;
+const DETAIL_BYTES_MAX: usize = 640;
 
 /// Changes of [`AlertState::announced`].
 type Notes = BTreeMap<String, Option<String>>;
@@ -92,9 +92,10 @@ fn subject_of(key: &str) -> Option<&str> {
     key.splitn(4, ' ').nth(3)
 }
 
-/// Returns one line of at most `max` characters. Users choose the names in it.
+/// Returns one line of at most `max` bytes. Users choose the names in it.
 fn clip(text: &str, max: usize) -> String {
-    text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(max).collect()
+    let end = (0..=max.min(text.len())).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    text[..end].replace(char::is_control, " ")
 }
 
 impl ProblemTracker {
@@ -102,12 +103,17 @@ impl ProblemTracker {
         let of_target =
             |name| problems.iter().map(move |it| (format!("{name} {}", identity(it)), it));
         let present = BTreeMap::from_iter(state.targets.keys().flat_map(of_target));
-        // A disk that was slow and is dead now is not well again.
+        // A slow disk has not recovered if it has failed since, or if its node is down. Nor has a
+        // problem ended that is now the consequence of another.
+        let all = || problems.iter().flat_map(Problem::with_consequences);
         let has_ended = |key: &&String| {
-            let is_same = |it: &Problem| subject_of(key) == Some(&it.subject) && is_outage(it);
-            !problems.iter().any(|it| hides(it, key))
-                && !present.contains_key(*key)
-                && !problems.iter().any(is_same)
+            let is_same =
+                |it: &Problem| key.split_once(' ').is_some_and(|(_, id)| id == identity(it));
+            let is_covered = |it: &Problem| {
+                let subject = subject_of(key).unwrap_or_default();
+                is_outage(it) && [subject, node_of(subject)].contains(&it.subject.as_str())
+            };
+            !all().any(|it| hides(it, key) || is_same(it) || is_covered(it))
         };
 
         self.due.retain(|_, begun| begun.is_some());
@@ -132,14 +138,10 @@ impl ProblemTracker {
 
         let (mut text, mut notes) = (String::new(), Notes::new());
         for (key, begun) in due {
-            let what = begun.as_ref().map(|problem| clip(&problem.what, WHAT_CHARS_MAX));
+            let what = begun.as_ref().map(|problem| clip(&problem.what, WHAT_BYTES_MAX));
             let paragraph = match begun.as_ref().zip(what.as_ref()) {
-                Some((problem, what)) => format!(
-                    "{:?}: {what}\nWhat to do: {}\n\n",
-                    problem.severity,
-                    clip(&problem.action, ACTION_CHARS_MAX)
-                ),
-                None => format!("Ended: {}\n\n", state.announced.get(key)?),
+                Some((problem, what)) => paragraph(problem, what),
+                None => format!("Resolved: {}\n\n", state.announced.get(key)?),
             };
             if text.len() + paragraph.len() > MESSAGE_BYTES_MAX {
                 break;
@@ -151,11 +153,24 @@ impl ProblemTracker {
         let news = match worst {
             Some(Severity::Critical) => "critical",
             Some(Severity::Warning) => "warning",
-            None => "a problem has ended",
+            None => "resolved",
         };
         let (title, text) = (format!("Ferrozone on {source}: {news}"), text.trim_end().to_owned());
         Some((Alert { title, text, is_urgent: worst == Some(Severity::Critical) }, notes))
     }
+}
+
+/// Describes a problem that has started. `what` is its clipped description.
+fn paragraph(problem: &Problem, what: &str) -> String {
+    let mut text = format!("{:?}: {what}\n", problem.severity);
+    for (label, detail) in
+        [("Impact", &problem.impact), ("Status", &problem.response), ("Action", &problem.action)]
+    {
+        if !detail.is_empty() {
+            text += &format!("{label}: {}\n", clip(detail, DETAIL_BYTES_MAX));
+        }
+    }
+    text + "\n"
 }
 
 /// Returns whether status cannot see the problem with this key while `cause` lasts.
@@ -167,7 +182,8 @@ fn hides(cause: &Problem, key: &str) -> bool {
 
     // An added OM group says nothing about the hardware or about other groups.
     let (code, subject) = (key.split(' ').nth(1).unwrap_or_default(), subject_of(key));
-    let is_hardware = ["Disk", "Datanode", "Link"].iter().any(|kind| code.starts_with(kind));
+    let is_hardware =
+        ["Node", "Disk", "Datanode", "Link"].iter().any(|kind| code.starts_with(kind));
     let is_other =
         |name: &str| name != cause.subject && (is_added(name) || matches!(name, "om" | "scm"));
     !is_hardware && !subject.is_some_and(is_other)
@@ -177,7 +193,10 @@ fn hides(cause: &Problem, key: &str) -> bool {
 fn is_outage(problem: &Problem) -> bool {
     use ProblemCode::{DatanodeDead, DatanodeSilent, DatanodeStale, DatanodeUnknown};
     problem.severity == Severity::Critical
-        || matches!(problem.code, ProblemCode::DiskFailed | ProblemCode::DiskUnused)
+        || matches!(
+            problem.code,
+            ProblemCode::NodeDown | ProblemCode::DiskFailed | ProblemCode::DiskUnused
+        )
         || matches!(problem.code, DatanodeSilent | DatanodeStale | DatanodeDead | DatanodeUnknown)
 }
 
@@ -203,8 +222,8 @@ pub async fn report_refused_start(config: &Config, error: &anyhow::Error) {
     let Some((_, sent, targets)) = due.filter(|it| !it.2.is_empty()) else { return };
 
     let alert = Alert {
-        title: format!("Ferrozone on {}: a start has failed", config.name_for_people()),
-        text: clip(&format!("{error:#}"), WHAT_CHARS_MAX + ACTION_CHARS_MAX),
+        title: format!("Ferrozone on {}: failed to start", config.name_for_people()),
+        text: clip(&format!("{error:#}"), WHAT_BYTES_MAX + DETAIL_BYTES_MAX),
         is_urgent: true,
     };
     let outcomes = join_all(targets.values().map(|target| send_alert(target, &alert))).await;
@@ -308,8 +327,7 @@ mod tests {
     /// Returns the message after problems with these codes were seen, `SETTLE_TIME` apart.
     fn text_after(announced: &[ProblemCode], looks: &[&[ProblemCode]]) -> Option<String> {
         let problem = |code: &ProblemCode| {
-            let (what, action, subject) = (format!("{code:?}"), "act".into(), "d1".into());
-            Problem { code: *code, severity: Severity::Warning, what, action, subject }
+            Problem::new(*code, Severity::Warning, format!("{code:?}"), "act").about("d1")
         };
         let target = json!({"settings": {"kind": "webhook", "url": "http://x"}});
         let announced = announced.iter().map(problem);
@@ -329,10 +347,8 @@ mod tests {
     #[test]
     fn an_added_om_group_that_is_down_hides_only_what_it_could_show() {
         use ProblemCode::{DiskNearlyFull, KeysAtRisk, ServiceSilent, VoterSilent};
-        let problem = |code, subject: &str| {
-            let (what, action, subject) = (String::new(), String::new(), subject.into());
-            Problem { code, severity: Severity::Warning, what, action, subject }
-        };
+        let problem =
+            |code, subject: &str| Problem::new(code, Severity::Warning, "", "").about(subject);
         for (code, subject, is_hidden) in [
             (DiskNearlyFull, "d1", false),
             (ServiceSilent, "om1", false),
@@ -350,8 +366,8 @@ mod tests {
         use ProblemCode::{DatanodeDead, DatanodeSilent, DiskSlow, DiskUnused, ServiceSilent};
         assert_eq!(text_after(&[], &[&[DiskSlow], &[], &[DiskSlow]]), None);
         let missed = text_after(&[], &[&[DiskSlow], &[DiskSlow], &[], &[]]);
-        assert_eq!(missed.unwrap(), "Warning: DiskSlow\nWhat to do: act");
-        assert_eq!(text_after(&[DiskSlow], &[&[], &[]]).unwrap(), "Ended: DiskSlow");
+        assert_eq!(missed.unwrap(), "Warning: DiskSlow\nAction: act");
+        assert_eq!(text_after(&[DiskSlow], &[&[], &[]]).unwrap(), "Resolved: DiskSlow");
         assert_eq!(text_after(&[DiskSlow], &[&[], &[], &[DiskSlow]]), None);
         assert_eq!(text_after(&[DatanodeSilent], &[&[DatanodeDead], &[DatanodeDead]]), None);
         for hiding in [ServiceSilent, DiskUnused] {

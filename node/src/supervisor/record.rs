@@ -51,8 +51,8 @@ impl Worker for RecordKeeper {
         {
             tracing::warn!(
                 %error,
-                "this machine could not note its cluster. If it loses all its disks, start it with \
-                 --join"
+                "this machine could not record its cluster. If it loses all its disks, start it \
+                 with --join"
             );
         }
 

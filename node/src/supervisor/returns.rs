@@ -47,7 +47,10 @@ impl Supervisor {
         path: &Path,
         absence: &mut Absence,
     ) -> anyhow::Result<()> {
-        ensure!(absence.old.iter().all(|old| old.may_return()), "only a restart takes it back");
+        ensure!(
+            absence.old.iter().all(|old| old.may_return()),
+            "it returns to service only after a restart"
+        );
         let findings = self.examine(path, absence.checks.clone()).await;
         absence.has_failed_test |= findings.is_err();
         let findings = findings?;
@@ -60,7 +63,7 @@ impl Supervisor {
             ensure!(!is_needed, "it is still read, and may have the last copies");
 
             old.take_out("it is opened again");
-            ensure!(old.wait_for_release().await, "calls still wait for it");
+            ensure!(old.wait_for_release().await, "requests are still waiting for it");
             ensure!(old.may_return(), "a sync has failed on it");
             old.close().await;
             for replica in self.replicas.on_disk(old) {
@@ -177,6 +180,6 @@ fn test_write(path: &Path) -> anyhow::Result<()> {
     let written = file.write_at(0, &[&data]).and_then(|()| file.sync_all());
     let read = written.and_then(|()| file.read_uncached(0, data.len()));
     dir.remove(TEST_NAME)?;
-    ensure!(read? == data, "it returns other bytes than were written");
+    ensure!(read? == data, "it returns data that differs from what was written");
     Ok(())
 }

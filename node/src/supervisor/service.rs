@@ -75,6 +75,10 @@ impl NodeService for NodeEndpoint {
                 step.await.map_err(anyhow::Error::from).flatten().map_err(failed)?;
                 NodeReply::AdvanceKey(())
             }
+            NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(crate::logging::recent()),
+            NodeRequest::GetSettings(_) => {
+                NodeReply::GetSettings(supervisor.node.config.settings())
+            }
             NodeRequest::MeasureNode(request) => {
                 NodeReply::MeasureNode(supervisor.measure(&request.peers).await)
             }

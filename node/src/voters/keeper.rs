@@ -372,7 +372,7 @@ impl VoterKeeper {
             if is_outvoted {
                 let (group, disk) = (self.voters.group.name(), replica.disk.name());
                 let doubt = format!(
-                    "the replica of {group} on {disk} had other rows than most voters, so it is \
+                    "the replica of {group} on {disk} differed from the majority, so it is \
                      replaced and its files are set aside in replaced-*"
                 );
                 manager.guard.hold_deletion(self.voters.group, doubt).await?;
@@ -403,7 +403,7 @@ impl VoterKeeper {
             let silence = before.get(&raft_id).copied().unwrap_or_default() + self.interval;
             self.silences.insert(raft_id, silence);
             if silence > limit {
-                replica.bulkhead.stop("it does not answer its leader");
+                replica.bulkhead.stop("it is not responding to its leader");
                 if is_learner {
                     self.paused_until.insert(replica.disk.id, Instant::now() + 10 * limit);
                 }
@@ -477,7 +477,7 @@ impl VoterKeeper {
             Ok(())
         } else if is_kept {
             let aside = on_disk(move || holdings::set_aside(&dir, wire::clock::now_ms())).await?;
-            tracing::warn!(dir = %aside.display(), "a replica was set aside; delete it when nothing is missed");
+            tracing::warn!(dir = %aside.display(), "a replica was set aside; delete it when the store is healthy");
             Ok(())
         } else {
             tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");

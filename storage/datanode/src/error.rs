@@ -43,8 +43,8 @@ pub enum OpenError {
     },
     /// The disk has a format version that this program does not know.
     #[error(
-        "the disk {disk} has format version {version}, this program knows {known}: start a newer \
-         program"
+        "the disk {disk} has format version {version}, but this binary supports {known}: start a \
+         newer version"
     )]
     UnknownVersion {
         /// The disk.
@@ -84,9 +84,9 @@ pub enum OpenError {
     },
     /// The index is damaged, and there is too little space for a copy of its intact rows.
     #[error(
-        "index.redb on the disk {disk} is damaged, and the disk has no room to mend it. No data is \
-         lost. Free {needed_mib} MiB and start again. If you cannot, delete that file: the next \
-         start then reads all data on the disk to make it again"
+        "index.redb on the disk {disk} is damaged, and the disk has no space to repair it. No \
+         data is lost. Free {needed_mib} MiB and start again. If you cannot, delete that file: \
+         the next start then reads all data on the disk to rebuild it"
     )]
     NoRoomToSalvage {
         /// The disk.
@@ -147,7 +147,7 @@ pub enum BlockError {
     #[error("container {0} is not here")]
     NoContainer(ContainerId),
     /// The container takes no blocks, or not this one.
-    #[error("container {0} refuses the block: {1}")]
+    #[error("container {0} rejected the block: {1}")]
     Refused(ContainerId, &'static str),
     /// Another write of the same block is under way.
     #[error("block {0} is being written")]

@@ -363,7 +363,7 @@ fn delete_blocks(node: &DatanodeInner, commands: VecDeque<DatanodeCommand>) {
                 orders.push(DeletionOrder { container, transaction, blocks, purged });
             }
             (Err(error), _) => {
-                tracing::warn!(container = %command.container, %error, "a deletion was refused");
+                tracing::warn!(container = %command.container, %error, "rejected a deletion");
             }
             _ => {}
         }
@@ -396,7 +396,7 @@ impl DatanodeInner {
     fn accepts_term(&self, command: &DatanodeCommand) -> bool {
         let highest = self.term.fetch_max(command.term, Ordering::SeqCst);
         if command.term < highest {
-            tracing::warn!(term = command.term, highest, "command of an old SCM leader refused");
+            tracing::warn!(term = command.term, highest, "rejected a command of an old SCM leader");
         }
         command.term >= highest
     }

@@ -277,7 +277,8 @@ impl IndexHealth {
         let why = format!("a block index is damaged: {damage}");
         tracing::error!(
             disk = %self.disk.name(),
-            "{why}. No wrong answer was given, and no block is lost. The next start mends the index"
+            "{why}. No wrong data was returned, and no block is lost. The next start repairs the \
+             index"
         );
         if self.note() && steady_ns() >= *restart_from_ns {
             platform::abort::restart(&why);

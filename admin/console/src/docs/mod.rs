@@ -130,7 +130,7 @@ fn page(name: &str, query: &str) -> Page {
     }
 
     let body = format!(
-        "<h1>There is no such page</h1>\n<p>Search for it, or begin at the <a href=\"{}\">first \
+        "<h1>There is no such page</h1>\n<p>Search for it, or start at the <a href=\"{}\">first \
          page</a>.</p>\n",
         link(&up, "")
     );

@@ -1,5 +1,5 @@
 // Answers two questions of operators: may somebody do this, and why was this request refused? The
-// same as `ferrozone admin access`.
+// same as `ferrozone access`.
 
 import { useEffect, useState } from "preact/hooks";
 import type { AccessDecision, CheckAccess, RefusedRequest } from "./admin-api";
@@ -39,7 +39,7 @@ export function WhoCan({ bucket = "" }: { bucket?: string }) {
   };
   return (
     <>
-      <h2>May somebody do this?</h2>
+      <h2>Check a permission</h2>
       <form class="row end-aligned" onSubmit={ask}>
         <Field name="User">
           <input name="user" placeholder="anyone, not signed in" spellcheck={false} />
@@ -108,9 +108,9 @@ export function WhyRefused({ place }: { place: Route }) {
   };
   return (
     <>
-      <h2>Why was a request refused?</h2>
+      <h2>Explain a denied request</h2>
       <form class="row end-aligned" onSubmit={ask}>
-        <Field name="Id of the request, as in its error">
+        <Field name="Request ID from the error">
           <input name="request" required defaultValue={id} spellcheck={false} />
         </Field>
         <button>Explain</button>
@@ -139,8 +139,8 @@ export function WhyRefused({ place }: { place: Route }) {
         </div>
       )}
       <p class="quiet">
-        Servers remember the latest refusals until they restart. In a terminal:{" "}
-        <Command text="ferrozone admin access explain ID" />
+        Servers remember recent denials until they restart. In a terminal:{" "}
+        <Command text="ferrozone access explain ID" />
       </p>
     </>
   );

@@ -137,7 +137,7 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
   const now = (
     <>
       {!document ? (
-        "Off. Requests to this bucket are not written down."
+        "Off. Requests to this bucket are not logged."
       ) : isBlocked ? (
         <span class="warning">
           On, but lost: the policy of <Name of={target} /> has a Deny statement that rejects the
@@ -145,8 +145,8 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
         </span>
       ) : isLost ? (
         <span class="warning">
-          On, but lost: <Name of={target} /> does not let the service for access logs write there.
-          Saving this setting permits it.
+          On, but lost: <Name of={target} /> does not let the logging service write there. Saving
+          this setting permits it.
         </span>
       ) : (
         <>
@@ -188,8 +188,8 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
               value={String(isShown)}
               onChange={(event) => setOn(event.currentTarget.value === "true")}
             >
-              <option value="true">are written down</option>
-              <option value="false">are not written down</option>
+              <option value="true">are logged</option>
+              <option value="false">are not logged</option>
             </select>
           </Field>
         )}
@@ -197,7 +197,7 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
           <>
             <Field
               name="Into the bucket"
-              about="Another bucket of yours. Saving lets the service for access logs write there."
+              about="Another bucket of yours. Saving lets the logging service write there."
             >
               <input
                 name="target"
@@ -208,7 +208,7 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
               />
             </Field>
             <OwnBuckets />
-            <Field name="Under names that begin with" about="A folder ends with /.">
+            <Field name="Key prefix" about="A folder ends with /.">
               <input
                 name="prefix"
                 defaultValue={document ? prefix : `${bucket}/`}

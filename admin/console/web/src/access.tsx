@@ -132,14 +132,14 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
           <table class="told">
             <thead>
               <tr>
-                <th>Who may do what</th>
+                <th>Effective permissions</th>
                 <th>Because of</th>
               </tr>
             </thead>
             <tbody>
               <tr>
                 <td>
-                  <Name of={rules.owner.name} /> may do everything that no rule forbids.
+                  <Name of={rules.owner.name} /> has full access unless a rule denies it.
                 </td>
                 <td>Owner</td>
               </tr>
@@ -186,19 +186,19 @@ function OfBucket({ place, bucket }: { place: Route; bucket: string }) {
 type Props = { place: Route; bucket: string; rules: Rules; loaded: LoadState<Rules> };
 
 const BLOCKED: Record<keyof Block, string> = {
-  BlockPublicPolicy: "New policies that let everybody in are refused",
-  RestrictPublicBuckets: "Policies that let everybody in do not count",
-  BlockPublicAcls: "New grants that let everybody in are refused",
-  IgnorePublicAcls: "Grants that let everybody in do not count",
+  BlockPublicPolicy: "Reject new public policies",
+  RestrictPublicBuckets: "Ignore public policies",
+  BlockPublicAcls: "Reject new public ACLs",
+  IgnorePublicAcls: "Ignore public ACLs",
 };
 
 function PublicAccess({ place, bucket, rules: { block }, loaded }: Props) {
   const number = BLOCKS.filter((name) => block[name]).length;
   const now =
     number === BLOCKS.length
-      ? "Blocked. No policy and no grant can let everybody in by mistake."
+      ? "Blocked. No policy or ACL can make this bucket public."
       : number === 0
-        ? "Allowed. Policies and grants can let everybody in."
+        ? "Allowed. Policies and ACLs can make this bucket public."
         : `Blocked in part: ${BLOCKS.filter((name) => block[name])
             .map((name) => BLOCKED[name].toLowerCase())
             .join("; ")}.`;
@@ -222,10 +222,10 @@ function PublicAccess({ place, bucket, rules: { block }, loaded }: Props) {
 }
 
 const OWNERSHIP: Record<string, string> = {
-  BucketOwnerEnforced: "The bucket’s owner owns all objects. Grants do not count.",
+  BucketOwnerEnforced: "The bucket’s owner owns all objects. ACLs are disabled.",
   BucketOwnerPreferred:
-    "Whoever stores an object owns it, unless they leave it to the bucket’s owner. Grants count.",
-  ObjectWriter: "Whoever stores an object owns it, and decides who may read it. Grants count.",
+    "Whoever stores an object owns it, unless they leave it to the bucket’s owner. ACLs are enabled.",
+  ObjectWriter: "Whoever stores an object owns it, and decides who may read it. ACLs are enabled.",
 };
 
 function Owners({ place, bucket, rules, loaded }: Props) {
@@ -286,7 +286,7 @@ function Grants({ place, bucket, rules, loaded }: Props) {
   );
   const now = told.length
     ? told.join(" ")
-    : "The bucket itself is granted to nobody. Each object can have grants of its own.";
+    : "The bucket’s ACL has no grants. Each object can have its own ACL.";
   return (
     <Setting
       place={place}
@@ -328,7 +328,7 @@ function Grants({ place, bucket, rules, loaded }: Props) {
           </Field>
         </div>
         {rules.block.BlockPublicAcls && (
-          <p class="warning">This bucket refuses grants to everybody: see Public access.</p>
+          <p class="warning">This bucket rejects public ACLs: see Public access.</p>
         )}
         <p class="quiet">A policy can do the same, and is easier to read.</p>
       </Form>

@@ -19,7 +19,7 @@ export function Activity({ place }: { place: Route }) {
   const shown = hour.value && isYoung(hour.value) ? hour.value : day.value;
   if (!hour.value || !shown)
     return (
-      <>{hour.problem ? <Problem of={hour.problem} /> : <p class="quiet">Asking the gateways</p>}</>
+      <>{hour.problem ? <Problem of={hour.problem} /> : <p class="quiet">Loading requests</p>}</>
     );
   const { requests, errors, latency, bytes } = charts(shown.period_ms);
   return (
@@ -29,7 +29,7 @@ export function Activity({ place }: { place: Route }) {
       <Bottleneck />
       {hour.value.silent.map((gateway) => (
         <p class="problem" key={gateway}>
-          No answer from gateway <Name of={gateway} />. Its requests are missing here.
+          No response from gateway <Name of={gateway} />. Its requests are missing here.
         </p>
       ))}
       <h2>
@@ -156,8 +156,8 @@ function Latest({ place }: { place: Route }) {
       {value && requests.length === 0 && (
         <p class="quiet">
           {text || status
-            ? "No such request lately."
-            : "No requests yet. They appear here as they are answered."}
+            ? "No recent request matches."
+            : "No requests yet. They appear here as they complete."}
         </p>
       )}
     </>

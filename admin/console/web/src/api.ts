@@ -47,7 +47,7 @@ export function isExisting(problem: unknown): boolean {
 
 export type Account = {
   access_key: string;
-  /** The access key, or the name of a person who signed in through an issuer. */
+  /** The name of the user, or of a person who signed in through an issuer. */
   name: string;
   /** When the keys of this session expire, if they are temporary. */
   expires_ms: number | null;
@@ -78,7 +78,7 @@ async function call(url: string, init: RequestInit = {}): Promise<Response> {
     throw new Failure(
       0,
       "unreachable",
-      `The server does not answer.${isChange ? " Nothing is known of the last change." : ""}`,
+      `The server is not responding.${isChange ? " The last change may or may not have been applied." : ""}`,
     );
   }
   if (answer.ok) return answer;
@@ -112,7 +112,7 @@ export function failure(status: number, text: string, requestId: string | null):
   // The answer to a HEAD has no text.
   const plain =
     { 403: "Access Denied", 404: "There is no such object." }[status] ??
-    `The server answered with status ${status}.`;
+    `The server returned status ${status}.`;
   return new Failure(status, code, message || plain, requestId ?? "");
 }
 

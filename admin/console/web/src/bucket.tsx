@@ -39,7 +39,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
       const { entries } = await listVersions(bucket, "", undefined);
       if (entries.length > 0)
         throw new Error(
-          `It still holds objects or old versions. This deletes it with all of them, for good: ferrozone rb --force s3://${bucket}`,
+          `It still holds objects or old versions. This deletes it with all of them permanently: ferrozone rb --force s3://${bucket}`,
         );
       setProblem(undefined);
       setDoomed(true);
@@ -69,7 +69,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
         <BucketHead bucket={bucket} page="bucket" />
         {clients}
         <h2>Remove</h2>
-        <p>Programs can no longer read under this name. The snapshot stays.</p>
+        <p>Clients can no longer read under this name. The snapshot stays.</p>
         <Problem of={problem} />
         <button class="danger" onClick={remove}>
           Remove link
@@ -124,7 +124,7 @@ export function Bucket({ place, user }: { place: Route; user: Account }) {
           onNo={() => setDoomed(false)}
         >
           <p>
-            If it has scheduled snapshots, they are deleted too, with all that they hold, for good.
+            If it has scheduled snapshots, they are deleted too, permanently, with all their data.
           </p>
         </Confirm>
       )}

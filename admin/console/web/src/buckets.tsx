@@ -119,7 +119,7 @@ export function Buckets({ place, user }: { place: Route; user: Account }) {
 function BucketRow({ of: bucket, isCounted }: { of: CountedBucket; isCounted: boolean }) {
   const { name, usage, created } = bucket;
   const unknown = isCounted && (
-    <span class="quiet" title="You may not list the whole bucket, or the server did not answer">
+    <span class="quiet" title="You may not list the whole bucket, or the server did not respond">
       unknown
     </span>
   );

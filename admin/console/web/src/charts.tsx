@@ -66,7 +66,7 @@ export function charts(period_ms: number): {
     },
     latency: {
       title: "Latency (p99)",
-      about: "99 of 100 requests had the beginning of their answer within this time.",
+      about: "99 of 100 requests received their first byte within this time.",
       format: duration,
       top: (highest) => roundUp(Math.max(highest, 1000)),
       lines: ["read", "write"].map((kind) => ({

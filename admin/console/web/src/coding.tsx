@@ -41,7 +41,7 @@ export function Conversion({ of: coding }: { of: CodingInfo }) {
 
 function choiceText({ choice, code: name, recommended_code }: CodingInfo): string {
   const code = codeOf(name);
-  if (choice === "off") return "Erasure coding is off. What is already coded stays so.";
+  if (choice === "off") return "Erasure coding is off. Existing erasure-coded data is unchanged.";
   if (!code && recommended_code) {
     return `New data keeps its replicas. The code ${recommended_code} would save space, but cannot be undone.`;
   }
@@ -50,7 +50,7 @@ function choiceText({ choice, code: name, recommended_code }: CodingInfo): strin
   return `The code is ${code.name}${chosen}: any ${code.data} of ${code.shards} shards are enough to read.`;
 }
 
-/** The section of the page Cluster. */
+/** The section of the page Advanced. */
 export function Coding({ of: coding }: { of: CodingInfo }) {
   return (
     <>
@@ -70,8 +70,8 @@ export function Coding({ of: coding }: { of: CodingInfo }) {
                 <th class="number">Data</th>
                 <th class="number">Raw space</th>
                 <th class="number">Bytes per byte</th>
-                <th class="number">Disks that may fail</th>
-                <th class="number">Nodes that may fail</th>
+                <th class="number">Disk failures tolerated</th>
+                <th class="number">Node failures tolerated</th>
               </tr>
             </thead>
             <tbody>

@@ -63,9 +63,7 @@ function kept(rules: Rule[], fields: FormData): string {
 async function define({ bucket, usage }: Props, name: string, settings: object, secret: string) {
   const old = (await admin<TargetInfo[]>(TARGET_LIST)).find((other) => other.name === name);
   if (old && (old.settings.buckets?.join() !== bucket || old.subscriptions.length > 0))
-    throw new Error(
-      `There is a target ${name} already. Choose another name, or leave the URL out.`,
-    );
+    throw new Error(`There is a target ${name} already. Choose another name, or omit the URL.`);
   const whole = { ...settings, accounts: [usage!.owner], buckets: [bucket] };
   await admin(`${TARGETS}/${encodeURIComponent(name)}`, { settings: whole, secret }, "PUT");
 }
@@ -98,7 +96,7 @@ function Test({ name }: { name: string }) {
     setOutcome({ note: "Sending…" });
     try {
       const { error } = await admin<TargetTestResult>(`${TARGETS}/${name}/test`, {});
-      if (error) throw new Error(`${name} has not accepted the test event: ${error}`);
+      if (error) throw new Error(`${name} did not accept the test event: ${error}`);
       setOutcome({ note: `${name} accepted it.` });
     } catch (problem) {
       setOutcome({ problem });
@@ -156,7 +154,7 @@ function RuleFields({ rules, targets, usage }: PartProps & { rules: Rule[] }) {
 /** Returns the name of the new rule's target. It is empty if the form only removes rules. */
 function chosenTarget(fields: FormData): string {
   if (!text(fields, "target") && (text(fields, "url") || text(fields, "prefix")))
-    throw new Error("Name the target of the new rule.");
+    throw new Error("Enter the target of the new rule.");
   return text(fields, "target");
 }
 
@@ -174,7 +172,7 @@ function notificationRule(node: Element): Rule {
   return {
     node,
     target,
-    sentence: `${target} is told when ${objects} is ${joined(events, "or")}.`,
+    sentence: `${target} is notified when ${objects} is ${joined(events, "or")}.`,
   };
 }
 
@@ -214,7 +212,11 @@ function Notifications(props: PartProps) {
   };
   const now = rules && (
     <>
-      {rules.length > 0 ? <Rules {...props} rules={rules} /> : "No program is told of changes."}
+      {rules.length > 0 ? (
+        <Rules {...props} rules={rules} />
+      ) : (
+        "No event notifications are configured."
+      )}
       {secret && (
         <>
           <p>Its requests are signed with this secret, which is not shown again.</p>
@@ -326,7 +328,7 @@ function Replication(props: PartProps) {
             >
               <input name="url" type="url" />
             </Field>
-            <Field name="Access key there" about="Best one that may only replicate.">
+            <Field name="Access key there" about="Preferably one that is limited to replication.">
               <input name="user" autocomplete="off" spellcheck={false} />
             </Field>
             <Field name="Secret key there">
@@ -338,7 +340,8 @@ function Replication(props: PartProps) {
           </>
         )}
         <p class="quiet">
-          Objects are read with your access key, so replication stops if that ends.{" "}
+          Objects are read with your access key, so replication stops if that key is disabled or
+          deleted.{" "}
           <a href="docs/replication" target="_blank">
             About replication
           </a>

@@ -24,7 +24,7 @@ const KINDS = {
       user.groups.join(SEPARATOR),
       String(user.access_keys.length),
     ],
-    empty: "A user is a person or an app. It may do nothing until a policy allows it.",
+    empty: "A user is a person or an app. It has no permissions until a policy grants them.",
   },
   group: {
     plural: "groups",
@@ -33,7 +33,7 @@ const KINDS = {
       policyNames(group).join(SEPARATOR),
       group.references.toLocaleString("en"),
     ],
-    empty: "The policies of a group count for all its members.",
+    empty: "The policies of a group apply to all its members.",
   },
   policy: {
     plural: "policies",
@@ -88,7 +88,7 @@ export function Entities({ place, kind }: { place: Route; kind: keyof typeof KIN
       <header class="row">
         <h1>
           {total === undefined ? `The ${plural}` : count(total, kind, plural)}
-          {total !== undefined && readyMade.length > 0 && `, and ${readyMade.length} ready-made`}
+          {total !== undefined && readyMade.length > 0 && `, and ${readyMade.length} built in`}
         </h1>
         <span class="grow" />
         <AccountChoice place={place} current={account.value} />
@@ -119,7 +119,7 @@ export function Entities({ place, kind }: { place: Route; kind: keyof typeof KIN
                 <td>
                   <EntityLink place={place} kind={kind} name={item.name} />
                 </td>
-                {("id" in item ? cells(item) : [item.description, "ready-made"]).map(
+                {("id" in item ? cells(item) : [item.description, "built in"]).map(
                   (text, index) => (
                     <td class={classOf(index)} title={text}>
                       <Name of={text} />

@@ -101,7 +101,7 @@ export function BuiltInPanel({ place, policy }: { place: Route; policy: BuiltInP
     <Panel place={place} title={policy.name}>
       <p>{policy.description}</p>
       <p class="quiet">
-        This policy is ready-made and cannot be changed. Attach it on the page of a user or group.
+        This policy is built in and cannot be changed. Attach it on the page of a user or group.
       </p>
       <DocumentText of={policy.document} />
     </Panel>
@@ -246,7 +246,7 @@ function Policies(props: SectionProps & { builtIn: BuiltInPolicyInfo[] }) {
       />
       {doomed && (
         <Confirm
-          title={`Delete the inline policy ${doomed}, for good`}
+          title={`Delete the inline policy ${doomed} permanently`}
           verb="Delete inline policy"
           onYes={() => {
             setDoomed(undefined);
@@ -472,7 +472,7 @@ function Deletion({ place, entity, onDeleted }: DeletionProps) {
       </button>
       {isDoomed && (
         <Confirm
-          title={`Delete the ${kind} ${name}, for good`}
+          title={`Delete the ${kind} ${name} permanently`}
           verb={`Delete ${name}`}
           onYes={() => attempt(remove())}
           onNo={() => setDoomed(false)}

@@ -120,10 +120,10 @@ export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolea
     const text = !silent
       ? "A container with a part of it has " +
         (code ? "too few intact shards" : "no intact replica") +
-        ". The page Cluster names the objects that are affected."
+        ". The page Advanced lists the objects that are affected."
       : silent.code
-        ? `Not readable now: a part of it needs ${silent.code.data} shards, and fewer answer.`
-        : "Not readable now: no datanode with a part of it answers.";
+        ? `Not readable now: a part of it needs ${silent.code.data} shards, and fewer are available.`
+        : "Not readable now: no datanode with a part of it is responding.";
     return { isReadable: false, text };
   }
 
@@ -176,7 +176,7 @@ export function Where({ place }: { place: Route }) {
     <div class="page">
       <BucketHead bucket={bucket} page="where" prefix={folder} name={key.slice(folder.length)} />
       <Problem of={problem} />
-      {!blocks && !problem && <p class="quiet">Asking the cluster</p>}
+      {!blocks && !problem && <p class="quiet">Loading the location</p>}
       {blocks && !problem && (
         <>
           <p class={isReadable ? "verdict" : "verdict bad"}>{text}</p>

@@ -87,7 +87,7 @@ function AllKeys({ place }: { place: Route }) {
               ? !keys.problem && "Loading"
               : filter
                 ? "No user or access key has this in its name."
-                : "Give each app a key of its own, with the button above or with: ferrozone admin key create --user app --allow read,write --bucket demo"
+                : "Give each app a key of its own, with the button above or with: ferrozone key create --user app --allow read,write --bucket demo"
           }
         />
       </div>
@@ -155,14 +155,14 @@ export function KeyActions({ place: { account }, info, keys, onRefusal }: Action
       )}
       {isDoomed && (
         <Confirm
-          title={`Delete the key ${access_key} of ${user}, for good`}
+          title={`Delete the key ${access_key} of ${user} permanently`}
           verb="Delete key"
           onYes={() => attempt(remove())}
           onNo={() => setDoomed(false)}
         >
           <p>
-            Requests with it are refused from now on, and the sessions that it began end. The user
-            and its policies stay. To stop the key for a while, disable it instead.
+            Requests with it are rejected from now on, and its sessions are revoked. The user and
+            its policies stay. To stop the key for a while, disable it instead.
           </p>
         </Confirm>
       )}

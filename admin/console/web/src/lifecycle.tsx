@@ -68,7 +68,7 @@ function sentences(rule: Element): string {
   const of = (name: string) => field(rule, name);
   const days = (number: string) => `after ${count(Number(number), "day")}`;
   const conditions = [
-    of("Prefix") && `whose names begin with ${visible(of("Prefix"))}`,
+    of("Prefix") && `whose names start with ${visible(of("Prefix"))}`,
     ...[...rule.querySelectorAll("Tag")].map(
       (tag) => `with the tag ${visible(field(tag, "Key"))} = ${visible(field(tag, "Value"))}`,
     ),
@@ -89,14 +89,14 @@ function sentences(rule: Element): string {
     of("Expiration > Date") &&
       `Objects${which} are deleted on ${of("Expiration > Date").slice(0, 10)}.`,
     of("NoncurrentVersionExpiration") &&
-      `Old versions${which} are deleted for good ${days(of("NoncurrentDays"))}${of("NewerNoncurrentVersions") && `, except the newest ${of("NewerNoncurrentVersions")}`}.`,
+      `Old versions${which} are deleted permanently ${days(of("NoncurrentDays"))}${of("NewerNoncurrentVersions") && `, except the newest ${of("NewerNoncurrentVersions")}`}.`,
     of("DaysAfterInitiation") &&
       `Unfinished uploads${which} are deleted ${days(of("DaysAfterInitiation"))}.`,
     of("ExpiredObjectDeleteMarker") === "true" &&
       `Deletions${which} that hide nothing are forgotten.`,
     ...moves,
   ].filter(Boolean);
-  return `${of("Status") === "Enabled" ? "" : "Switched off: "}${told.join(" ")}`;
+  return `${of("Status") === "Enabled" ? "" : "Disabled: "}${told.join(" ")}`;
 }
 
 /** Describes the enabled rules that may delete current objects with this prefix. */
@@ -241,7 +241,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
   };
   const now = value?.length
     ? value.map((rule) => <p>{sentences(rule)}</p>)
-    : "None. Nothing is deleted by itself.";
+    : "None. Nothing is deleted automatically.";
   return (
     <Setting
       place={place}
@@ -253,16 +253,13 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
     >
       <Form place={place} loaded={loaded} onSave={save} onForget={forget}>
         <p class="quiet">
-          The server follows them every night. Where old versions are kept, a deleted object becomes
+          The server applies them every night. Where old versions are kept, a deleted object becomes
           an old version. Locked objects stay until their lock ends.
         </p>
         {rules.map((rule, index) => (
           <fieldset key={rule.at}>
             <legend>Rule {index + 1}</legend>
-            <Field
-              name="For names that begin with"
-              about="A folder ends with /. Empty: the whole bucket."
-            >
+            <Field name="Key prefix" about="A folder ends with /. Empty: the whole bucket.">
               <input name={`prefix${rule.at}`} defaultValue={rule.prefix} spellcheck={false} />
             </Field>
             <Field name="Delete objects after days">
@@ -275,7 +272,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
               />
             </Field>
             <div class="row">
-              <Field name="Delete old versions for good after days">
+              <Field name="Permanently delete old versions after days">
                 <input
                   name={`oldDays${rule.at}`}
                   type="number"
@@ -317,7 +314,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
             </button>
           </fieldset>
         ))}
-        {rules.length + others.length === 0 && <p>Nothing will be deleted by itself.</p>}
+        {rules.length + others.length === 0 && <p>Nothing will be deleted automatically.</p>}
         {others.length > 0 && (
           <p class="quiet">
             {others.length === 1

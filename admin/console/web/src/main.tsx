@@ -3,30 +3,37 @@
 
 import {
   Activity as ActivityIcon,
+  Bell,
   BookOpen,
   Database,
+  FileWarning,
   Gauge,
   KeyRound,
   LayoutDashboard,
   LogOut,
   ScrollText,
   Server,
+  Settings,
   ShieldCheck,
   User,
   Users,
+  Wrench,
 } from "lucide-preact";
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { Access } from "./access";
 import { Activity } from "./activity";
+import { Advanced } from "./advanced";
+import { Alerts, TARGETS } from "./alerts";
 import { type Account, account, mayRead, signOut, usage, whenSignedOut } from "./api";
 import { Bucket } from "./bucket";
-import { Cluster } from "./cluster";
+import { CONFIGURATION, Configuration, LOG, Logs } from "./diagnostics";
 import { Entities } from "./entities";
 import { visible } from "./format";
 import { ACCESS_KEYS, ENTITIES } from "./iam";
 import { Logo } from "./icons";
 import { Keys } from "./keys";
+import { Nodes } from "./nodes";
 import { Objects } from "./objects";
 import { Overview } from "./overview";
 import { Palette } from "./palette";
@@ -57,7 +64,7 @@ const PAGES = [
   { path: "users", name: "Users", Icon: User, inside: [], needs: USERS },
   { path: "groups", name: "Groups", Icon: Users, inside: [], needs: USERS },
   { path: "policies", name: "Policies", Icon: ScrollText, inside: [], needs: USERS },
-  { path: "cluster", name: "Cluster", Icon: Server, inside: [], needs: STATUS },
+  { path: "nodes", name: "Nodes", Icon: Server, inside: [], needs: STATUS },
   {
     path: "activity",
     name: "Activity",
@@ -65,6 +72,16 @@ const PAGES = [
     inside: [],
     needs: "/api/v1/activity?span=hour",
   },
+  { path: "alerts", name: "Alerts", Icon: Bell, inside: [], needs: TARGETS },
+  { path: "logs", name: "Logs", Icon: FileWarning, inside: [], needs: LOG },
+  {
+    path: "configuration",
+    name: "Configuration",
+    Icon: Settings,
+    inside: [],
+    needs: CONFIGURATION,
+  },
+  { path: "advanced", name: "Advanced", Icon: Wrench, inside: [], needs: STATUS },
 ];
 /** The pages that show one account. The choice of it stays from one to the next. */
 const ACCOUNT_PAGES = ["keys", "users", "groups", "policies"];
@@ -183,8 +200,16 @@ function Page({ place, user }: { place: Route; user: Account }) {
       return <Entities key={`groups ${place.account}`} place={place} kind="group" />;
     case "policies":
       return <Entities key={`policies ${place.account}`} place={place} kind="policy" />;
-    case "cluster":
-      return <Cluster section={place.section} mayChange={user.is_operator} />;
+    case "nodes":
+      return <Nodes place={place} />;
+    case "alerts":
+      return <Alerts />;
+    case "logs":
+      return <Logs />;
+    case "configuration":
+      return <Configuration key={place.name} place={place} />;
+    case "advanced":
+      return <Advanced section={place.section} mayChange={user.is_operator} />;
     case "activity":
       return <Activity place={place} />;
     case "where":

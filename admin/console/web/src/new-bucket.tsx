@@ -54,7 +54,7 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
       </span>
       <label
         class="row"
-        title="Deleted objects can come back for a week, and take space that long."
+        title="Deleted objects can be restored for a week, and use space until then."
       >
         <input type="checkbox" name="snapshots" />
         Daily snapshots, keep {DAILY.keep}

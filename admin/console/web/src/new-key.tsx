@@ -61,7 +61,7 @@ export function NewKey({ place, user }: { place: Route; user: Account }) {
       {hasMore && (
         <p class="warning">
           The user <EntityLink place={place} kind="user" name={owner.name} /> has other policies or
-          groups too. They count for this key as well.
+          groups too. They apply to this key as well.
         </p>
       )}
       <Secret of={key} />
@@ -108,7 +108,7 @@ function KeyForm({ place, back, onCreated }: FormProps) {
     event.preventDefault();
     const fields = new FormData(event.currentTarget as HTMLFormElement);
     const allow = fields.getAll("allow") as Right[];
-    if (allow.length === 0) return setProblem("Choose at least one thing that the app may do.");
+    if (allow.length === 0) return setProblem("Choose at least one permission.");
 
     const grant = { allow, bucket: text(fields, "bucket"), prefix: text(fields, "prefix") };
     const request: CreateAccessKey = {
@@ -154,7 +154,7 @@ function KeyForm({ place, back, onCreated }: FormProps) {
       </datalist>
       <Field
         name="Prefix"
-        about="Only objects whose names begin with this. End it with a slash to mean a folder."
+        about="Only objects whose names start with this. End it with a slash to mean a folder."
       >
         <input name="prefix" placeholder="the whole bucket" autocomplete="off" spellcheck={false} />
       </Field>

@@ -101,7 +101,7 @@ export function ObjectLock({ bucket, name, about, onChange }: Props) {
           onYes={() => retain(unconfirmed.wanted)}
           onNo={() => setUnconfirmed(undefined)}
         >
-          <p>Nobody can undo this or delete the version before then, not even root.</p>
+          <p>No user can undo this or delete the version before then, not even root.</p>
         </Confirm>
       ) : (
         unconfirmed && (
@@ -111,7 +111,7 @@ export function ObjectLock({ bucket, name, about, onChange }: Props) {
             onYes={() => retain(unconfirmed.wanted)}
             onNo={() => setUnconfirmed(undefined)}
           >
-            <p>Users and lifecycle rules can then delete the version for good.</p>
+            <p>Users and lifecycle rules can then delete the version permanently.</p>
           </Confirm>
         )
       )}

@@ -152,7 +152,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
       <Problem of={problem} />
       {marker && (
         <p class="row">
-          This object is deleted. Its older versions can come back.
+          This object is deleted. Its older versions can be restored.
           {versions[1]?.isDeleted === false && (
             <button onClick={() => change(undelete(marker, versions[1]!))}>
               <ArchiveRestore />
@@ -221,7 +221,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
           <h3>Share</h3>
           <form class="row" onSubmit={makeLink}>
             <label class="row">
-              Anybody may read it for
+              Anyone with the link can read it for
               <select name="expiry">
                 {EXPIRIES.map(([text, seconds]) => (
                   <option value={seconds}>{text}</option>
@@ -285,13 +285,13 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
       )}
       {replacing && (
         <Confirm
-          title={`Replace ${visible(name)} for good`}
+          title={`Replace ${visible(name)} permanently`}
           verb="Replace"
           onYes={() => change(restore(bucket, name, replacing.versionId!))}
           onNo={() => setReplacing(undefined)}
         >
           <p>
-            Versioning is suspended, so the version that was stored without it cannot come back.
+            Versioning is suspended, so the version that was stored without it cannot be restored.
           </p>
         </Confirm>
       )}
@@ -299,8 +299,8 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
         <Confirm
           title={
             doomed.versionId
-              ? "Delete this version for good"
-              : `Delete ${visible(name)}, ${size(doomed.size)}, for good`
+              ? "Delete this version permanently"
+              : `Delete ${visible(name)}, ${size(doomed.size)} permanently`
           }
           verb={doomed.versionId ? "Delete version" : "Delete object"}
           onYes={eraseForGood}
@@ -308,7 +308,7 @@ export function ObjectPanel({ user, bucket, name, revision, onClose, onChange }:
         >
           <p>
             {doomed.versionId
-              ? `The version of ${exact(doomed.modified!)} cannot come back.`
+              ? `The version of ${exact(doomed.modified!)} cannot be restored.`
               : "This bucket keeps no new versions, so only an earlier snapshot can undo this."}
           </p>
         </Confirm>

@@ -297,7 +297,7 @@ function Folder({ place, bucket, user }: { place: Route; bucket: string; user: A
       </div>
       {showsDeleted && (
         <p class="quiet">
-          Deleted objects that can come back. Folders are shown whether they hold some or not.{" "}
+          Deleted objects that can be restored. Folders are shown whether they hold some or not.{" "}
           <a href={address({ page: "snapshots", bucket, prefix })}>Snapshots</a> may hold more.
         </p>
       )}

@@ -6,12 +6,12 @@ import { Command, Name } from "./components";
 /** Returns a sentence for each group that does not answer. */
 export function silentGroups(groups: OmGroupStatus[] = []): string {
   const silent = groups.filter(({ is_founded, overview }) => is_founded && !overview);
-  return silent.map(({ id }) => `OM group ${id} does not answer.`).join(" ");
+  return silent.map(({ id }) => `OM group ${id} is not responding.`).join(" ");
 }
 
 function State({ is_founded, is_moving, overview, nodes }: OmGroupStatus) {
-  if (!is_founded) return <td class="warning">being founded on {nodes.join(", ")}</td>;
-  if (!overview) return <td class="bad">does not answer</td>;
+  if (!is_founded) return <td class="warning">being created on {nodes.join(", ")}</td>;
+  if (!overview) return <td class="bad">not responding</td>;
   return <td class="good">{is_moving ? `moves to ${nodes.join(", ")}` : "answers"}</td>;
 }
 

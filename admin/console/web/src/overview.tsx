@@ -2,17 +2,18 @@
 
 import { CircleAlert, CircleCheck, TriangleAlert } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import type { Activity, ClusterStatus } from "./admin-api";
+import type { Activity, ClusterStatus, OmOverview, Tolerance } from "./admin-api";
 import { summary } from "./activity";
 import type { Account } from "./api";
 import { Charts, charts, useHistory } from "./charts";
 import { Conversion, codeOf } from "./coding";
 import { ago, count, size } from "./format";
 import { Command, Copy, Name, Problem, Size, Time } from "./components";
+import { Rebuild } from "./nodes";
 import { silentGroups } from "./om-groups";
 import { Problems } from "./problems";
 import { LargestBuckets } from "./space";
-import { failures, isWorking, stateOf, useStatus } from "./status";
+import { useStatus } from "./status";
 
 /** The size of each bucket costs a request, so the overview leaves more to the page Space. */
 const BUCKETS_MAX = 200;
@@ -24,28 +25,25 @@ export function Overview({ user }: { user: Account }) {
   const { status, asOf, problem } = useStatus();
   const hour = useHistory("hour");
   const day = useHistory("day");
-  if (!status)
-    return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
+  if (!status) return <>{problem ? <Problem of={problem} /> : <p class="quiet">Loading</p>}</>;
 
-  const { om, datanodes, problems, repair, coding, tolerance, disks } = status;
-  const { raw_bytes: capacity, raw_free_bytes: free } = disks;
-  const explained = coding?.stored.reduce((sum, stored) => sum + stored.raw_bytes, 0);
-  const foreign = capacity - free - (explained ?? Infinity);
+  const { om, problems, repair, coding, tolerance, disks } = status;
+  const nodes = status.nodes?.filter(({ state }) => state !== "removed") ?? [];
+  const down = nodes.filter(({ liveness }) => liveness !== "live").length;
   const code = codeOf(coding?.code);
   const worst = problems[0]?.severity;
   return (
     <div class="page">
       <h1>
         {problem ? (
-          <span class="bad">No answer from the server.</span>
+          <span class="bad">The server is not responding.</span>
         ) : (
           <>
             <span class={worst === "critical" ? "bad" : worst ? "warning" : "good"}>
               {worst === "critical" ? <CircleAlert /> : worst ? <TriangleAlert /> : <CircleCheck />}
               {verdict(status)}
             </span>{" "}
-            {silentGroups(status.om_groups)} {failures(disks)}{" "}
-            {tolerance && `${tolerance.sentence}; ${size(tolerance.usable_free_bytes)} usable.`}
+            {silentGroups(status.om_groups)} {tolerance && `${tolerance.sentence}.`}
           </>
         )}
       </h1>
@@ -54,106 +52,57 @@ export function Overview({ user }: { user: Account }) {
       </p>
       <Problem of={problem} />
       <Problems of={status} />
+      {repair?.rebuild && <Rebuild {...repair.rebuild} />}
+      {tolerance && om && <Capacity of={tolerance} om={om} day={day.value} />}
       <div class="figures">
-        {om && (
-          <Figure name="Used" href="#/space" value={<Size bytes={om.bytes} />}>
-            {om.deletion_bytes > 0 ? (
-              <>
-                and <Size bytes={om.deletion_bytes} /> deleted, not yet free
-              </>
-            ) : (
-              "by objects"
-            )}
-            {om.snapshot_bytes > 0 && (
-              <div>
-                and <Size bytes={om.snapshot_bytes} /> only in snapshots
-              </div>
-            )}
-          </Figure>
-        )}
-        {tolerance && (
-          <Figure
-            name="Usable"
-            href="#/cluster?section=disks"
-            value={<Size bytes={tolerance.usable_free_bytes} />}
-          >
-            free for objects, of <Size bytes={tolerance.usable_bytes} />
-          </Figure>
-        )}
-        <Figure name="Free" href="#/cluster?section=disks" value={<Size bytes={free} />}>
-          of <Size bytes={capacity} /> raw space
-          <progress max={capacity || 1} value={capacity - free} aria-label="Used space" />
-        </Figure>
         {om && <Figure name="Objects" href="#/objects" value={om.keys.toLocaleString("en")} />}
         {om && <Figure name="Buckets" href="#/objects" value={om.buckets.toLocaleString("en")} />}
-        <Figure name="Disks" href="#/cluster?section=disks" value={disks.count}>
-          {disks.failed > 0 ? (
-            <span class="bad">{disks.failed} failed</span>
-          ) : (
-            `on ${count(datanodes.length, "datanode")}`
-          )}
-        </Figure>
+        {nodes.length > 0 && (
+          <Figure name="Nodes" href="#/nodes" value={nodes.length}>
+            {down > 0 ? <span class="bad">{down} down</span> : "online"}
+          </Figure>
+        )}
+        {disks.count > 0 && (
+          <Figure name="Disks" href="#/nodes" value={disks.count}>
+            {disks.failed > 0 && <span class="bad">{disks.failed} failed</span>}
+          </Figure>
+        )}
         {code && (
-          <Figure name="Erasure code" href="#/cluster?section=coding" value={code.name}>
+          <Figure name="Erasure code" href="#/advanced?section=coding" value={code.name}>
             {code.data} data and {code.shards - code.data} parity shards
           </Figure>
         )}
       </div>
-      {status.summary && <p>{status.summary}</p>}
       {coding && <Conversion of={coding} />}
-      <p class="quiet">
-        <Trend day={day.value} />{" "}
-        {foreign > capacity / 10 && (
-          <>
-            Other files on these disks take <Size bytes={foreign} />.
-          </>
-        )}
-      </p>
       {user.is_operator && om?.keys === 0 && <FirstSteps url={user.s3_url} />}
       {om && om.buckets <= BUCKETS_MAX && <LargestBuckets />}
       {hour.value && <LastHour hour={hour.value} />}
-      <h2>{count(datanodes.length, "datanode")}</h2>
-      <table>
-        <thead>
-          <tr>
-            <th>Name</th>
-            <th>State</th>
-            <th class="number extra">Containers</th>
-            <th class="number">Disks</th>
-            <th class="number">Free</th>
-          </tr>
-        </thead>
-        <tbody>
-          {datanodes.map((datanode) => (
-            <tr key={datanode.datanode.id}>
-              <td>
-                <Name of={datanode.node || datanode.datanode.id} />
-              </td>
-              <td class={isWorking(datanode) ? "good" : "bad"}>{stateOf(datanode)}</td>
-              <td class="number extra">{datanode.containers}</td>
-              <td class="number">
-                {datanode.disks.length}
-                {datanode.disks.some((disk) => disk.is_failed) && (
-                  <span class="bad">
-                    {" "}
-                    (failed: {datanode.disks.filter((disk) => disk.is_failed).length})
-                  </span>
-                )}
-              </td>
-              <td class="number">
-                <Size
-                  bytes={datanode.disks.reduce(
-                    (sum, disk) => sum + (disk.is_failed ? 0 : disk.available_bytes),
-                    0,
-                  )}
-                />
-              </td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
-      {!!repair?.copies.length && <p>{count(repair.copies.length, "container")} being copied.</p>}
     </div>
+  );
+}
+
+/** The space that is left for objects, after replication or erasure coding. */
+function Capacity({ of: tolerance, om, day }: { of: Tolerance; om: OmOverview; day?: Activity }) {
+  const { usable_bytes: total, usable_free_bytes: free } = tolerance;
+  const parts = [
+    `Objects use ${size(om.bytes)}`,
+    om.snapshot_bytes > 0 && `snapshots ${size(om.snapshot_bytes)}`,
+    om.deletion_bytes > 0 && `${size(om.deletion_bytes)} of deleted data is not freed yet`,
+  ];
+  return (
+    <section class="capacity" aria-label="Capacity">
+      <span>
+        <strong>
+          <Size bytes={free} />
+        </strong>{" "}
+        free of <Size bytes={total} />
+      </span>
+      <progress max={total || 1} value={total - free} aria-label="Used capacity" />
+      <span class="quiet">
+        {parts.filter(Boolean).join(", ")}. <Trend day={day} />{" "}
+        <a href="#/space">Show what uses the space</a>
+      </span>
+    </section>
   );
 }
 
@@ -178,17 +127,15 @@ function Figure({ name, href, value, children }: FigureProps) {
 /** One sentence for the state of the store. */
 function verdict({ problems, om, repair, damage }: ClusterStatus): string {
   if (problems.length === 0) return "Healthy.";
-  if (problems[0]!.severity === "warning") return "Works, but needs care.";
-  if (om && repair?.missing === 0 && !damage) return "Needs care now.";
+  if (problems[0]!.severity === "warning") return "Degraded.";
+  if (om && repair?.missing === 0 && !damage) return "Critical.";
   const isReadable =
     om &&
     repair?.missing === 0 &&
     damage?.unreadable_keys.length === 0 &&
     !damage.unreachable?.keys.length &&
     !damage.rows.count;
-  return isReadable
-    ? "Not everything can be written. All data can be read."
-    : "Some data cannot be read.";
+  return isReadable ? "Some writes fail. All data can be read." : "Some data cannot be read.";
 }
 
 /**
@@ -205,8 +152,8 @@ function Trend({ day }: { day?: Activity }) {
   if (left > 365) return null;
   return (
     <span class={left < 14 ? "warning" : ""}>
-      Full in {left < 1 ? "less than a day" : `about ${count(Math.round(left), "day")}`} if it goes
-      on as today.
+      Full in {left < 1 ? "less than a day" : `about ${count(Math.round(left), "day")}`} at the
+      current rate.
     </span>
   );
 }
@@ -246,11 +193,11 @@ function FirstSteps({ url }: { url: string }) {
       <h2>First steps</h2>
       <ol class="steps">
         <li>
-          Make a bucket
+          Create a bucket
           <Copy text="ferrozone mb s3://demo" />
         </li>
         <li>
-          Store a file, or drop it on <a href="#/objects">a bucket’s page</a>
+          Upload a file, or drop it on <a href="#/objects">a bucket’s page</a>
           <Copy text="ferrozone cp README.md s3://demo/" />
         </li>
         <li>

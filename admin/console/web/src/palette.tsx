@@ -39,18 +39,18 @@ const OPERATOR_SETTINGS = ["quota", "copies"];
 /** Parts of pages. Each is offered to those who have its page. */
 const PARTS: [string, Route, string?][] = [
   ["Create bucket", { page: "objects" }, "new"],
-  ["What takes the space", { page: "space" }, "treemap, usage, size"],
+  ["Space usage", { page: "space" }, "treemap, usage, size"],
   ["Health", { page: "overview" }, "status, problems"],
   ["New key for an app", { page: "keys", setting: "new" }, "create access key, service account"],
   ["New user", { page: "users", setting: "new" }, "create"],
   ["New group", { page: "groups", setting: "new" }, "create"],
   ["New policy", { page: "policies", setting: "new" }, "create"],
-  ["Datanodes", { page: "cluster", section: "datanodes" }, "decommission, maintenance"],
-  ["Disks", { page: "cluster", section: "disks" }, "drives, scrub"],
-  ["Erasure coding", { page: "cluster", section: "coding" }, "parity, shards, raw space"],
-  ["Containers", { page: "cluster", section: "containers" }, "repair"],
-  ["Metadata", { page: "cluster", section: "metadata" }, "raft, om, scm"],
-  ["Workers", { page: "cluster", section: "workers" }, "pause"],
+  ["Datanodes", { page: "advanced", section: "datanodes" }, "drain, maintenance, scrub"],
+  ["Disks", { page: "nodes" }, "drives, machines, rebuild"],
+  ["Erasure coding", { page: "advanced", section: "coding" }, "parity, shards, raw space"],
+  ["Containers", { page: "advanced", section: "containers" }, "repair"],
+  ["Metadata", { page: "advanced", section: "metadata" }, "raft, om, scm"],
+  ["Workers", { page: "advanced", section: "workers" }, "pause"],
   ["Latest requests", { page: "activity" }, "errors, latency, trace"],
 ];
 

@@ -51,7 +51,7 @@ async function read({ url, headers, size, rows: rowEnd }: ParquetRequest): Promi
     const answer = await fetch(url, {
       headers: { ...headers, range: `bytes=${start}-${end - 1}` },
     });
-    if (answer.status !== 206) throw new Error(`the server answered with status ${answer.status}.`);
+    if (answer.status !== 206) throw new Error(`the server returned status ${answer.status}.`);
     return answer.arrayBuffer();
   };
   const file = { byteLength: size, slice };

@@ -207,7 +207,7 @@ function Folder({ place, at }: { place: Route; at: Date }) {
     try {
       for await (const page of histories(bucket, prefix, at, leaving.signal)) {
         if (!(await keepsVersions(bucket)))
-          throw new Error("A restore needs versioning, or it could replace objects for good.");
+          throw new Error("A restore needs versioning, or it could replace objects permanently.");
         await each(page, restoreOne, leaving.signal, () => {});
       }
       await load();
@@ -234,7 +234,9 @@ function Folder({ place, at }: { place: Route; at: Date }) {
         >
           Restore this folder
         </button>
-        <span class="quiet">Versions that were deleted for good or have expired are missing.</span>
+        <span class="quiet">
+          Versions that were deleted permanently or have expired are missing.
+        </span>
       </p>
       {note && (
         <p class="note" role="status">
@@ -291,8 +293,8 @@ function Folder({ place, at }: { place: Route; at: Date }) {
           onNo={() => setAsking(false)}
         >
           <p>
-            The present versions stay as older ones, so you can undo this. Objects with the same
-            content keep their present metadata and tags.
+            The current versions are kept as older ones, so you can undo this. Objects with the same
+            content keep their current metadata and tags.
           </p>
           {total.added > 0 && (
             <label class="row">

@@ -58,7 +58,7 @@ const TEMPLATES: Template[] = [
     }),
   },
   {
-    name: "Nobody without TLS",
+    name: "Deny requests without TLS",
     statement: (bucket) => ({
       Effect: "Deny",
       Principal: "*",
@@ -68,7 +68,7 @@ const TEMPLATES: Template[] = [
     }),
   },
   {
-    name: "Nobody from outside a network",
+    name: "Deny requests from outside a network",
     asks: "Network, such as 10.0.0.0/8",
     statement: (bucket, network) => ({
       Effect: "Deny",
@@ -147,8 +147,8 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
   const told = policy && notes.length === 0 ? policySentences(bucket, policy, names) : [];
   const add = () => {
     const { asks, statement } = TEMPLATES[template]!;
-    if (asks && !answer.trim()) return setRefusal(`Say first: ${asks}.`);
-    if (note) return setRefusal("Mend the JSON first, so that a statement can be added.");
+    if (asks && !answer.trim()) return setRefusal(`Enter this first: ${asks}.`);
+    if (note) return setRefusal("Fix the JSON first, so that a statement can be added.");
     const added = statement(bucket, answer.trim());
     setRefusal(undefined);
     setText(
@@ -244,8 +244,7 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
           {isEmpty && <p class="quiet">No policy. Add a rule above, or write one as for AWS.</p>}
           {told.some(({ isPublic }) => isPublic) && isBlocked && (
             <p class="warning">
-              This bucket blocks public access, so a policy that lets everybody in is refused or
-              does not count.{" "}
+              This bucket blocks public access, so a public policy is rejected or ignored.{" "}
               <button type="button" class="plain" onClick={open}>
                 Allow a public policy
               </button>

@@ -3,21 +3,21 @@
 import { CircleAlert, TriangleAlert } from "lucide-preact";
 import type { ClusterStatus, ProblemCode } from "./admin-api";
 import { Command, Name } from "./components";
-import { visible } from "./format";
+import { count, visible } from "./format";
 import { address } from "./route";
 
 /**
- * For each kind of problem: the section of the page Cluster that shows what it affects, and the
- * part of the manual with its remedy.
+ * For each kind of problem: where to see what it affects (the page Nodes, or a section of the page
+ * Advanced), and the part of the manual with its remedy.
  */
 const TOPICS: Record<ProblemCode, [string, string]> = {
-  service_silent: ["metadata", "cluster#when-no-node-leads"],
+  service_silent: ["nodes", "cluster#when-no-node-leads"],
   check_failed: ["metadata", "operations#when-something-is-wrong"],
   no_leader: ["metadata", "cluster#when-no-node-leads"],
   voter_silent: ["metadata", "cluster#replace-a-machine"],
   voter_behind: ["metadata", "watching#why-is-it-slow"],
   learner_silent: ["metadata", "cluster#replace-a-machine"],
-  voter_full: ["disks", "disks#growing"],
+  voter_full: ["nodes", "disks#growing"],
   two_voters: ["metadata", "cluster#start-three-machines"],
   voters_share_node: ["metadata", "cluster#start-three-machines"],
   state_unprotected: ["metadata", "operations#a-damaged-state-file"],
@@ -29,22 +29,22 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   om_group_unlisted: ["metadata", "om-groups#backups-and-recovery"],
   clock_jumped: ["metadata", "operations#a-clock-that-jumped"],
   clock_behind: ["metadata", "operations#a-clock-that-jumped"],
-  datanode_silent: ["datanodes", "operations#restart-a-node"],
-  datanode_stale: ["datanodes", "operations#restart-a-node"],
-  node_down: ["datanodes", "cluster#remove-a-machine"],
-  node_duplicate: ["datanodes", "cluster#service-a-machine"],
-  datanode_dead: ["datanodes", "cluster#replace-a-machine"],
-  datanode_unknown: ["datanodes", "operations#restart-a-node"],
-  too_few_datanodes: ["datanodes", "operations#restart-a-node"],
-  disk_failed: ["disks", "operations#replace-a-disk"],
-  disk_failing: ["disks", "operations#slow-and-failing-disks-and-links"],
-  disk_slow: ["disks", "operations#slow-and-failing-disks-and-links"],
-  link_down: ["datanodes", "operations#slow-and-failing-disks-and-links"],
-  disk_unused: ["disks", "disks#replacing-a-disk"],
-  shared_device: ["disks", "disks#when-the-disks-are-not-mounted"],
-  disk_nearly_full: ["disks", "disks#growing"],
-  store_full: ["disks", "disks#growing"],
-  scrub_overdue: ["disks", "operations#scrub"],
+  datanode_silent: ["nodes", "operations#restart-a-node"],
+  datanode_stale: ["nodes", "operations#restart-a-node"],
+  node_down: ["nodes", "cluster#replace-a-machine"],
+  node_duplicate: ["nodes", "cluster#service-a-machine"],
+  datanode_dead: ["nodes", "cluster#replace-a-machine"],
+  datanode_unknown: ["nodes", "operations#restart-a-node"],
+  too_few_datanodes: ["nodes", "operations#restart-a-node"],
+  disk_failed: ["nodes", "operations#replace-a-disk"],
+  disk_failing: ["nodes", "operations#slow-and-failing-disks-and-links"],
+  disk_slow: ["nodes", "operations#slow-and-failing-disks-and-links"],
+  link_down: ["nodes", "operations#slow-and-failing-disks-and-links"],
+  disk_unused: ["nodes", "disks#replacing-a-disk"],
+  shared_device: ["nodes", "disks#when-the-disks-are-not-mounted"],
+  disk_nearly_full: ["nodes", "disks#growing"],
+  store_full: ["nodes", "disks#growing"],
+  scrub_overdue: ["nodes", "operations#scrub"],
   containers_missing: ["containers", "operations#damage"],
   containers_damaged: ["containers", "operations#damage"],
   containers_beyond_repair: ["containers", "operations#damage"],
@@ -87,7 +87,7 @@ const COMMAND = /(ferrozone [a-z][^;]*?)(?=;|[,.] | \(|\.?$)/;
 export function Advice({ text }: { text: string }) {
   return (
     <span class="quiet">
-      What to do:{" "}
+      Action:{" "}
       {visible(text)
         .split(COMMAND)
         .map((part, index) => (index % 2 ? <Command text={part} /> : part))}
@@ -95,12 +95,15 @@ export function Advice({ text }: { text: string }) {
   );
 }
 
-export function Problems({ of: { problems } }: { of: ClusterStatus }) {
+type ProblemsProps = { of: ClusterStatus; isOnNodes?: boolean };
+
+export function Problems({ of: { problems }, isOnNodes }: ProblemsProps) {
   if (problems.length === 0) return null;
   return (
     <ul class="problems">
-      {problems.map(({ code, severity, what, action }) => {
+      {problems.map(({ code, severity, what, impact, response, action, consequences }) => {
         const [section, manual] = TOPICS[code] ?? TOPICS.unknown;
+        const place = section === "nodes" ? { page: "nodes" } : { page: "advanced", section };
         const isCritical = severity === "critical";
         return (
           <li key={what}>
@@ -111,12 +114,30 @@ export function Problems({ of: { problems } }: { of: ClusterStatus }) {
               </strong>
               : <Name of={what} />
               <br />
+              {(impact || response) && (
+                <>
+                  {visible(`${impact} ${response}`.trim())}
+                  <br />
+                </>
+              )}
               <Advice text={action} />
+              {!!consequences?.length && (
+                <details class="quiet">
+                  <summary>{count(consequences.length, "consequence")}</summary>
+                  {consequences.map((it) => (
+                    <div>
+                      <Name of={it.what} />
+                    </div>
+                  ))}
+                </details>
+              )}
             </div>
             <span class="row">
-              <a class="button plain" href={address({ page: "cluster", section })}>
-                Show {section}
-              </a>
+              {!(isOnNodes && section === "nodes") && (
+                <a class="button plain" href={address(place)}>
+                  Show {section}
+                </a>
+              )}
               {LACK_OF_SPACE.includes(code) && (
                 <a class="button plain" href="#/space">
                   Show space

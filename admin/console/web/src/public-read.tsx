@@ -23,7 +23,7 @@ async function makePublic(bucket: string, rules: Rules, folder: string) {
   // Public statements that the block holds back must not begin to count with the new one.
   if (rules.isPolicyPublic && rules.block.RestrictPublicBuckets)
     throw new Error(
-      "The policy has public statements that are blocked now and would count too. Nothing was changed. Edit the policy below.",
+      "The policy has public statements that are blocked now and would take effect too. Nothing was changed. Edit the policy below.",
     );
 
   const policy: Policy = JSON.parse(rules.policy || "{}");
@@ -90,14 +90,14 @@ export function PublicSwitch({ bucket, rules, loaded }: Props) {
         >
           {isPublic ? (
             <p>
-              This removes the policy’s statements that let everybody in, and blocks public access.
-              Public links and the website stop working.
+              This removes the policy’s public statements, and blocks public access. Public links
+              and the website stop working.
             </p>
           ) : (
             <>
               <p>
-                Anyone who knows an object’s name can download it without an access key. Nobody
-                gains the right to list, upload or delete.
+                Anyone who knows an object’s name can download it without an access key. This does
+                not allow listing, uploading or deleting.
               </p>
               <label>
                 Only this folder

@@ -17,7 +17,7 @@ export type Route = {
   to?: string;
   /** The account whose keys, users, groups or policies are shown. The default is the first one. */
   account?: string;
-  /** The user, group or policy that is open. */
+  /** The user, group, policy, node or disk that is open. */
   name?: string;
   /** The setting whose form is open. */
   setting?: string;

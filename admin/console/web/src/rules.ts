@@ -113,7 +113,7 @@ const VERBS: [RegExp, string][] = [
   [/^DeleteObject$/, "delete objects"],
   [/^ListBucket$/, "see names of objects"],
   [/^GetObjectVersion$/, "read old versions"],
-  [/^DeleteObjectVersion$/, "delete old versions for good"],
+  [/^DeleteObjectVersion$/, "permanently delete old versions"],
   [/^ListBucketVersions$/, "see names of old versions"],
   [/^BypassGovernanceRetention$/, "end locks early"],
   [/^DeleteBucket$/, "delete the bucket"],
@@ -175,7 +175,7 @@ function where(bucket: string, resources: string[]): string {
       ? `named ${visible(key)}`
       : prefix.endsWith("/")
         ? `under ${visible(prefix)}`
-        : `whose names begin with ${visible(prefix)}`;
+        : `whose names start with ${visible(prefix)}`;
   });
   return ` ${joined(places)}`;
 }
@@ -192,7 +192,7 @@ function condition([operator, keys]: [string, Record<string, StringOrList>]): st
         return `from anywhere but ${values}`;
       case "stringequals s3:prefix":
       case "stringlike s3:prefix":
-        return `for names that begin with ${values.replaceAll("*", "") || "anything"}`;
+        return `for names that start with ${values.replaceAll("*", "") || "anything"}`;
       default:
         return `if ${key} fulfils ${operator} ${values}`;
     }
@@ -274,7 +274,7 @@ export function policySentences(
 export const GROUPS: Record<string, string> = {
   "http://acs.amazonaws.com/groups/global/AllUsers": "Anyone",
   "http://acs.amazonaws.com/groups/global/AuthenticatedUsers": "Every signed-in user",
-  "http://acs.amazonaws.com/groups/s3/LogDelivery": "The service for access logs",
+  "http://acs.amazonaws.com/groups/s3/LogDelivery": "The logging service",
 };
 
 /** What each permission allows on a bucket. */
@@ -308,7 +308,7 @@ export function sentences(bucket: string, rules: Rules): AccessSummary[] {
     isPublic: sentence.isPublic && rules.isPolicyPublic,
     ignored:
       !sentence.isDenial && rules.isPolicyPublic && rules.block.RestrictPublicBuckets
-        ? "Does not count: the policy lets everybody in, and this bucket blocks that"
+        ? "Ignored: the policy is public, and this bucket blocks public policies"
         : undefined,
   }));
   const isAclPublic = rules.grants.some(isForEverybody);
@@ -321,7 +321,7 @@ export function sentences(bucket: string, rules: Rules): AccessSummary[] {
       source: "Grant",
       ignored:
         isAclPublic && rules.block.IgnorePublicAcls
-          ? "Does not count: the grants let everybody in, and this bucket blocks that"
+          ? "Ignored: the ACL is public, and this bucket blocks public ACLs"
           : undefined,
     }));
   return [...ofPolicy, ...ofGrants];
@@ -341,6 +341,6 @@ export function verdict(all: AccessSummary[], owner: string): string {
   if (told.length === 0)
     return `Only ${visible(owner)} may use it, and those of its IAM users whose policies allow it.`;
   return told.length > 2
-    ? `${told[0]!.text} ${told.length - 1} more rules let others in.`
+    ? `${told[0]!.text} ${told.length - 1} more rules grant access to others.`
     : told.map(({ text }) => text).join(" ");
 }

@@ -69,7 +69,7 @@ export function StartScrub() {
 function statesOf(damage?: Damage | null): [KeyRef, string, string][] {
   const lists: [KeyRef[] | undefined, string, string][] = [
     [damage?.unreadable_keys, "bad", "lost: no replica has all of its data intact"],
-    [damage?.unreachable?.keys, "bad", "unreachable: a replica that is away may be intact"],
+    [damage?.unreachable?.keys, "bad", "unreachable: an offline replica may be intact"],
     [damage?.at_risk?.keys, "warning", "at risk: a replica is damaged or missing"],
   ];
   return lists.flatMap(([keys = [], kind, words]) =>

@@ -245,7 +245,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       )}
       {asking?.verb === "Delete" && (
         <Confirm
-          title={`Delete ${total}, for good`}
+          title={`Delete ${total} permanently`}
           verb={`Delete ${count(asking.objects.length, "object")}`}
           onYes={() => act("Delete", asking.objects)}
           onNo={() => setAsking(undefined)}

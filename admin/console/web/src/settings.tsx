@@ -34,9 +34,9 @@ type Props = { place: Route; bucket: string };
 
 const VERSIONING = {
   Enabled:
-    "Kept. What is overwritten or deleted can come back, and takes space until it is deleted for good.",
+    "Kept. What is overwritten or deleted can be restored, and takes space until it is deleted permanently.",
   Suspended:
-    "The versions there are stay, but no new ones are kept. What is overwritten or deleted now is gone.",
+    "Existing versions remain, but no new ones are kept. What is overwritten or deleted now is gone.",
   "": "Not kept. What is overwritten or deleted is gone, unless a snapshot holds it.",
 };
 
@@ -81,8 +81,8 @@ export function Versions({ place, bucket }: Props) {
           onNo={() => setAsking(false)}
         >
           <p>
-            What is overwritten or deleted from then on cannot come back. The versions there are
-            stay.
+            What is overwritten or deleted from then on cannot be restored. Existing versions
+            remain.
           </p>
         </Confirm>
       )}
@@ -93,7 +93,7 @@ export function Versions({ place, bucket }: Props) {
 const MODES = {
   "": "are not locked, but each can be",
   GOVERNANCE: "are locked; the owner can end it early",
-  COMPLIANCE: "are locked; nobody can end it early",
+  COMPLIANCE: "are locked; no user can end it early",
 };
 
 export function Lock({ place, bucket }: Props) {
@@ -111,7 +111,7 @@ export function Lock({ place, bucket }: Props) {
     : !rule
       ? "New objects are not locked, but each can be."
       : `New objects cannot be deleted or overwritten for ${period}. ${
-          mode === "GOVERNANCE" ? "The owner can end this early." : "Nobody can end this early."
+          mode === "GOVERNANCE" ? "The owner can end this early." : "No user can end this early."
         }`;
   const save = async (fields: FormData) => {
     const mode = text(fields, "mode");
@@ -193,7 +193,7 @@ export function Limit({ place, usage, loaded }: UsageProps) {
       now={
         bounds.length
           ? `At most ${bounds.join(" and ")}. Old versions and snapshots count for the size. ` +
-            "Beyond that, uploads are refused."
+            "Beyond that, uploads are rejected."
           : "None."
       }
       verb={bounds.length ? "Change" : "Set a quota"}
@@ -259,7 +259,7 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
       <Form place={place} loaded={loaded} part={({ replication }) => replication} onSave={save}>
         <Field
           name="New objects"
-          about={`Objects that are there stay as they are.${hasThree ? "" : " Three replicas need three datanodes."}`}
+          about={`Existing objects are unchanged.${hasThree ? "" : " Three replicas need three datanodes."}`}
         >
           <Choice
             name="copies"
@@ -276,9 +276,9 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
 }
 
 const CIPHERS = {
-  "": "as they come, unless their client encrypts them",
+  "": "unencrypted, unless the client requests encryption",
   AES256: "encrypted, with the store's own key",
-  "aws:kms": "encrypted, with a key that has a name",
+  "aws:kms": "encrypted, with a named key",
 };
 
 export function Encryption({ place, bucket }: Props) {
@@ -309,11 +309,11 @@ export function Encryption({ place, bucket }: Props) {
   const now = cipher ? (
     <>
       New objects are encrypted{key && " with the key "}
-      {key && <Name of={key} />}. Without the server’s file <code>cluster.json</code> nobody can
-      read them: keep a copy.
+      {key && <Name of={key} />}. Without the server’s file <code>cluster.json</code> they cannot be
+      read: keep a backup.
     </>
   ) : (
-    "New objects are stored as they come, unless their client asks for more."
+    "Encryption is off, unless a client requests it."
   );
   return (
     <Setting
@@ -327,7 +327,7 @@ export function Encryption({ place, bucket }: Props) {
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setChosen(undefined)}>
         <Field
           name="New objects are stored"
-          about={`Objects that are there stay as they are. Whoever may read an object reads it as before.${
+          about={`Existing objects are unchanged. Whoever may read an object reads it as before.${
             blocked === "SSE-C" ? " Turning encryption off also unblocks uploads with SSE-C." : ""
           }`}
         >
@@ -344,7 +344,7 @@ export function Encryption({ place, bucket }: Props) {
         {(chosen ?? cipher) === "aws:kms" && (
           <Field
             name="Name of the key"
-            about="An operator makes keys: ferrozone admin encryption-key create NAME"
+            about="An operator creates keys with: ferrozone admin encryption-key create NAME"
           >
             <input name="key" defaultValue={key} spellcheck={false} />
           </Field>
@@ -403,12 +403,12 @@ export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: nu
       />
       {isAsking && (
         <Confirm
-          title={`Delete ${what}, for good`}
+          title={`Delete ${what} permanently`}
           verb={`Delete ${count(number, "upload")}`}
           onYes={abort}
           onNo={() => setAsking(false)}
         >
-          <p>Programs that are sending one of them now will fail.</p>
+          <p>Uploads that are in progress will fail.</p>
         </Confirm>
       )}
     </>
@@ -425,7 +425,7 @@ export function Tags({ place, bucket }: Props) {
   const { value, problem } = loaded;
   const now = value?.length
     ? value.map(([key, value]) => `${visible(key)} = ${visible(value)}`).join(", ")
-    : "None. Tags say to people and programs what a bucket is for.";
+    : "None. Tags label a bucket for people and programs.";
   return (
     <Setting
       place={place}
@@ -509,7 +509,7 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
         {shown === "pages" && (
           <>
             <Field
-              name="Page of a folder"
+              name="Index document"
               about="The object that is shown for the folder that it is in."
             >
               <input
@@ -518,7 +518,7 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
                 defaultValue={texts(document, "Suffix") || "index.html"}
               />
             </Field>
-            <Field name="Page for errors" about="Shown if a page does not exist. May be empty.">
+            <Field name="Error document" about="Shown if a page does not exist. May be empty.">
               <input
                 name="error"
                 defaultValue={texts(document?.querySelector("ErrorDocument"), "Key")}
@@ -545,7 +545,7 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
             <Field name="Protocol">
               <Choice
                 name="protocol"
-                options={{ "": "as the visitor came", https: "https", http: "http" }}
+                options={{ "": "same as the request", https: "https", http: "http" }}
                 chosen={texts(elsewhere, "Protocol")}
               />
             </Field>
@@ -641,7 +641,7 @@ export function OtherSites({ place, bucket }: Props) {
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setDraft(undefined)}>
         <p class="quiet">
           Browsers keep scripts of one site from another’s data. These rules make exceptions. They
-          let nobody in who may not use the bucket anyway.
+          grant no additional access to the bucket.
         </p>
         {rules.map((rule, index) => (
           <fieldset key={rule.at}>

@@ -33,9 +33,10 @@ async function returnFromIssuer(answer: URLSearchParams) {
   dispatchEvent(new Event("hashchange"));
 
   const refusal = (message: string) => new Failure(403, "sign_in_refused", message);
-  if (!flow) throw refusal("This sign-in was not begun in this tab. Sign in again.");
+  if (!flow) throw refusal("This sign-in was not started in this tab. Sign in again.");
   const code = answer.get("code");
-  if (!code) throw refusal(`The issuer refused the sign-in with the error ${answer.get("error")}.`);
+  if (!code)
+    throw refusal(`The issuer rejected the sign-in with the error ${answer.get("error")}.`);
   await finishSingleSignOn(flow, answer.get("state") ?? "", code);
 }
 

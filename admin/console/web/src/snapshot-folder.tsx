@@ -303,14 +303,14 @@ export function SnapshotFolder({ place, snapshot, onRestored, children }: Props)
           )}
           {place.page === "past" && (
             <p>
-              This goes back to the snapshot's time, {exact(new Date(snapshot.created))}, not to the
-              time you chose.
+              This rolls back to the snapshot's time, {exact(new Date(snapshot.created))}, not to
+              the time you chose.
             </p>
           )}
           <p>
-            This brings back {count(lost(question.scope), "object")}.{" "}
+            This restores {count(lost(question.scope), "object")}.{" "}
             {needsUndo(question)
-              ? "A snapshot of the present is taken first, so you can undo it. " +
+              ? "A snapshot of the current state is taken first, so you can undo it. " +
                 "That snapshot holds space until it is deleted."
               : "Nothing is replaced, so no snapshot is taken."}
           </p>

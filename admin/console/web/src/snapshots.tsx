@@ -143,13 +143,13 @@ function List({ place, of: { snapshots, schedule, held_bytes }, onChange }: Prop
       )}
       {doomed && (
         <Confirm
-          title={`Delete the snapshot ${doomed.name}, for good`}
+          title={`Delete the snapshot ${doomed.name} permanently`}
           verb="Delete snapshot"
           onYes={() => change("delete", doomed.name).catch(setProblem)}
           onNo={() => setDoomed(undefined)}
         >
           <p>
-            What only this snapshot holds cannot come back. The present objects stay.
+            What only this snapshot holds cannot be restored. The current objects are unaffected.
             {doomed.links.length > 0 && ` Its links are removed too: ${joined(doomed.links)}.`}
           </p>
         </Confirm>
@@ -252,7 +252,7 @@ export function SnapshotSchedule({ place, bucket }: { place: Route; bucket: stri
         <p class="quiet">
           {isOn
             ? "Deleted objects take space until their snapshots expire. If you shorten the " +
-              "schedule, its older snapshots are deleted for good."
+              "schedule, its older snapshots are deleted permanently."
             : "The snapshots that exist stay until you delete them."}
         </p>
       </Form>

@@ -93,7 +93,7 @@ export function LargestBuckets() {
     <>
       <h2 class="row">
         Largest buckets <span class="grow" />
-        <a href="#/space">What takes the space?</a>
+        <a href="#/space">Space usage</a>
       </h2>
       <Shares of={shares} whole={whole} />
     </>

@@ -11,7 +11,7 @@ const REFRESH_MS = 3000;
 const LIVENESS: Record<string, string> = {
   silent: "no answer",
   stale: "no answer",
-  unknown: "not heard of yet",
+  unknown: "not seen yet",
 };
 
 export function liveness(state: string): string {

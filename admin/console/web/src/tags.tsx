@@ -29,7 +29,7 @@ export function TagFields({ tags }: { tags: readonly Tag[] }) {
           </div>
         )}
       </Lines>
-      <p class="quiet">Empty lines are left out.</p>
+      <p class="quiet">Empty lines are ignored.</p>
     </>
   );
 }

@@ -18,7 +18,7 @@ export function state(status: SubscriptionStatus) {
   return was_reached ? "Up to date" : "Not tried yet";
 }
 
-/** The section of the page Cluster. */
+/** The section of the page Advanced. */
 export function Targets({ of: targets }: { of: TargetInfo[] }) {
   return (
     <>

@@ -88,7 +88,7 @@ function ReplaceQuestion() {
   const what = existing.length === 1 ? visible(existing[0]!.key) : count(existing.length, "object");
   return (
     <Confirm
-      title={`Replace ${what} for good`}
+      title={`Replace ${what} permanently`}
       verb={`Replace ${count(existing.length, "object")}`}
       onYes={() => existing.forEach(replace)}
       onNo={() => existing.filter(({ state }) => state === "exists").forEach(cancel)}
@@ -97,7 +97,7 @@ function ReplaceQuestion() {
         {existing.length === 1
           ? "An object with this name exists"
           : "Objects with these names exist"}
-        . Unless the bucket has versioning, the old content cannot come back.
+        . Unless the bucket has versioning, the old content cannot be restored.
       </p>
       {existing.length > 1 && (
         <ul class="long" tabIndex={0}>

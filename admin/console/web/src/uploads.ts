@@ -282,7 +282,7 @@ function put(
         return resolve(request.getResponseHeader("etag") ?? "");
       if (request.status === 0)
         return reject(
-          new Failure(0, "unreachable", "The connection broke. The object was not stored."),
+          new Failure(0, "unreachable", "The connection was lost. The object was not stored."),
         );
       reject(
         failure(

@@ -87,7 +87,7 @@ function Row(props: {
         <Name of={worker.node} />
       </td>
       <td class={needsAttention ? "warning" : ""}>
-        {worker.state === "unknown" ? "not known: the node is silent" : worker.state}
+        {worker.state === "unknown" ? "unknown: the node is not responding" : worker.state}
         {worker.last_error && `, last turn failed: ${worker.last_error}`}
       </td>
       <td class="number extra">

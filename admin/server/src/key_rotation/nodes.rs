@@ -107,7 +107,7 @@ impl Selection {
         let left_out = resolve(&known, without)?;
         let included = &known - &left_out;
         if !included.iter().any(|node| node.address.as_ref() == Some(own)) {
-            let message = "a node cannot leave itself out: run this on another one";
+            let message = "a node cannot exclude itself: run this on another one";
             return Err(ApiError::BadRequest(message.to_owned()));
         }
         check_shared_addresses(context, &known, &included).await?;
@@ -164,7 +164,7 @@ async fn check_shared_addresses(
 
     match shared.iter().zip(surveys).find(|(node, survey)| node.name != survey.node) {
         Some((node, survey)) => {
-            Err(stopped(&format!("{node}: {} answers at that address", survey.node)))
+            Err(stopped(&format!("{node}: {} is running at that address", survey.node)))
         }
         None => Ok(()),
     }

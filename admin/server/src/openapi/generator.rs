@@ -34,7 +34,7 @@ fn document() -> Value {
         "security": [{ "signature": [], "challenge": [] }],
         "components": {
             "responses": { "Refusal": {
-                "description": "The call was refused or failed.",
+                "description": "The request was rejected or failed.",
                 "content": json_content(schemas.subschema_for::<Refusal>().as_value()),
             } },
             "schemas": schemas.take_definitions(true),

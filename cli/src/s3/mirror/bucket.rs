@@ -141,7 +141,7 @@ impl MirrorRun<'_> {
             report.note_once(format!("all of s3://{} gets versioning", to.bucket))?;
         }
         if has_lock == Some(true) && present.is_some() && !target.has_object_lock().await? {
-            let note = format!("all of s3://{} gets the object lock, for good", to.bucket);
+            let note = format!("Object Lock is permanently enabled for all of s3://{}", to.bucket);
             report.note_once(note)?;
         }
         if !args.dry_run {
@@ -333,8 +333,8 @@ impl BucketMirror<'_> {
         ensure!(
             self.expiring_keys.get() == 0,
             "{} not copied, because the target has lifecycle rules that the source lacks. They \
-             would count from the times in the source, and could delete the copies at once. Remove \
-             these rules, or give --ignore times",
+             would count from the times in the source, and could delete the copies immediately. \
+             Remove these rules, or add --ignore times",
             count(self.expiring_keys.get(), "object")
         );
 
@@ -515,7 +515,7 @@ impl BucketMirror<'_> {
         let expires = self.expiring_prefixes.iter().any(|prefix| to.key.starts_with(prefix));
         if expires && !missing.is_empty() {
             self.expiring_keys.set(self.expiring_keys.get() + 1);
-            bail!("a lifecycle rule of the target could delete the copy at once");
+            bail!("a lifecycle rule of the target could delete the copy immediately");
         }
 
         for version in missing {
@@ -618,9 +618,9 @@ impl BucketMirror<'_> {
         let is_locked =
             |stored: &&TargetVersion| VersionLock::of_headers(&stored.headers).is_locked();
         let why = match () {
-            () if is_foreign => ", because somebody else has written to the object",
+            () if is_foreign => ", because another client has written to the object",
             () if surplus.iter().any(|stored| is_clients_marker(stored, all)) => {
-                ", because a delete marker may be from somebody else"
+                ", because a delete marker may be from another client"
             }
             () if surplus.iter().any(is_locked) => ", because of an object lock",
             () => "",

@@ -76,7 +76,7 @@ impl BucketMirror<'_> {
         source: &KeyHistory,
         copy: &TargetVersion,
     ) -> anyhow::Result<()> {
-        let id = copy.header(SOURCE_ID).context("the copy does not say where it is from")?;
+        let id = copy.header(SOURCE_ID).context("the copy does not record its origin")?;
         // While versioning is suspended, each write replaces the version `null`.
         let is_replaced = id == "null" && source.versions.iter().any(|other| id_of(other) == id);
         if is_replaced && self.lists_versions.0 {

@@ -36,6 +36,7 @@ use self::properties::Property;
 use self::report::MirrorReport;
 use self::source::SourceArgs;
 use super::steps::{self, is_fatal};
+use super::transfer::TransferOptions;
 use crate::address::S3Address;
 use crate::connection::{ConnectionArgs, is_same_port};
 use crate::output::usage;
@@ -70,15 +71,15 @@ pub(crate) struct MirrorArgs {
     /// s3:// for all your own buckets, s3://BUCKET or s3://BUCKET/FOLDER
     #[arg(required_unless_present = "iam")]
     source: Option<MirrorScope>,
-    /// s3:// or s3://BUCKET or s3://BUCKET/FOLDER [default: as the source]. Missing buckets are
-    /// made.
+    /// s3://, s3://BUCKET or s3://BUCKET/FOLDER [default: the same as the source]. Missing buckets
+    /// are created.
     #[arg(conflicts_with = "iam")]
     target: Option<MirrorScope>,
     /// Import users, groups, policies and access keys from the file of
     /// `mc admin cluster iam export`.
     #[arg(long, value_name = "ZIP")]
     iam: Option<PathBuf>,
-    /// Change nothing, and only say what would be done.
+    /// Show what would be done, without changing anything.
     #[arg(long)]
     dry_run: bool,
     /// Also remove what the source no longer has: copies that this command made, settings of
@@ -139,7 +140,7 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     let api = export.as_ref().map(|_| args.server.admin_client()).transpose()?;
 
     let cleanup = &Cleanup::default();
-    let outcome = steps::run(&args.server, true, async |transfers| {
+    let outcome = steps::run(&args.server, TransferOptions::resumable(), async |transfers| {
         let report = &MirrorReport::new(args.dry_run, args.server.json, transfers.bar.clone());
         if let Some(api) = &api {
             api.call(admin_api::GetAccount { account: None }).await?;
@@ -200,7 +201,7 @@ fn require_two_servers(source: &S3Client, target: &S3Client) -> anyhow::Result<(
     if is_same_port(&source, &target) || is_same_port(&target, &source) {
         return Err(usage(format!(
             "the source {source} and the target {target} are the same server, and one location \
-             contains the other: name the target by --endpoint or --data-dir, or unset \
+             contains the other: specify the target with --endpoint or --data-dir, or unset \
              AWS_ENDPOINT_URL"
         )));
     }
@@ -222,6 +223,6 @@ async fn locations(
             let location = |name: &str| (S3Address::new(name, ""), S3Address::new(name, ""));
             Ok(buckets.iter().map(|bucket| location(&bucket.name)).collect())
         }
-        _ => Err(usage("s3:// names all buckets, so it can only be copied to s3://")),
+        _ => Err(usage("s3:// means all buckets, so it can only be copied to s3://")),
     }
 }

@@ -17,7 +17,7 @@ use mirror::copy::{
 use mirror::lock::VersionLock;
 use mirror::origin::{ORIGIN, TargetVersion};
 
-const NOT_A_COPY: &str = "somebody else has written the target's object, so it stays as it is";
+const NOT_A_COPY: &str = "another client has written the target's object, so it is left unchanged";
 
 /// What the user may leave behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use wire::names::BucketName;
 
 use super::bucket::BucketMirror;
-use crate::bucket::stored_bucket;
+use crate::api::stored_bucket;
 use crate::show::size;
 
 impl BucketMirror<'_> {

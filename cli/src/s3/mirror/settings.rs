@@ -281,7 +281,7 @@ impl BucketMirror<'_> {
             if adapted.is_some() && written.as_ref().is_err_and(is_unknown_principal) {
                 written = self.write_setting(name, adapted).await;
                 if written.is_ok() {
-                    let what = "names the users and roles of its own account";
+                    let what = "refers to the users and roles of its own account";
                     self.report.note_once(format!("the policy of {} {what}", self.to))?;
                 }
             }

@@ -36,7 +36,7 @@ impl SourceArgs {
             Some(name) => Profile::named(name)?,
             None => of_environment().context(
                 "the keys for the source are missing: set SOURCE_ACCESS_KEY_ID and \
-                 SOURCE_SECRET_ACCESS_KEY, or name a profile with keys by --source-profile",
+                 SOURCE_SECRET_ACCESS_KEY, or specify a profile with --source-profile",
             )?,
         };
         Ok(Profile { ca: self.source_ca.clone().or(profile.ca), ..profile })
@@ -51,7 +51,7 @@ impl SourceArgs {
         let url = match self.source_endpoint.clone().or(endpoint) {
             Some(url) => url,
             None if self.source_profile.is_some() => amazon(),
-            None => bail!("name the server to copy from by --source-endpoint URL"),
+            None => bail!("specify the source server with --source-endpoint URL"),
         };
 
         let mut credentials = Credentials::new(&access_key, secret_key.0);
@@ -70,6 +70,7 @@ impl SourceArgs {
 
 fn of_environment() -> Option<Profile> {
     Some(Profile {
+        nodes: Vec::new(),
         fingerprint: None,
         endpoint: None,
         admin: None,

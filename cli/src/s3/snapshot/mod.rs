@@ -41,9 +41,9 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotVerb {
-    /// Keep the present state of a bucket under a name. It copies no data.
+    /// Create a snapshot of a bucket. No data is copied.
     Create(SnapshotNameArgs),
-    /// List the snapshots of a bucket, with its schedule and the space that only they hold.
+    /// List a bucket's snapshots, their schedule and the space that they use.
     List {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
@@ -53,21 +53,21 @@ enum SnapshotVerb {
     Diff {
         #[command(flatten)]
         keys: SnapshotKeysArgs,
-        /// The snapshot to compare it with [default: the present].
+        /// The snapshot to compare with [default: the current state].
         other: Option<String>,
     },
-    /// Make a bucket, folder or object what it was in a snapshot. It can be undone.
+    /// Roll back a bucket, folder or object to a snapshot. This can be undone.
     Rollback {
         #[command(flatten)]
         keys: SnapshotKeysArgs,
-        /// Only say what would be done.
+        /// Show what would be done, without changing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask.
+        /// Skip the confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Make a new, private bucket from a snapshot. It copies no data, and outlives its source.
+    /// Create an independent, private bucket from a snapshot. No data is copied.
     Clone {
         #[command(flatten)]
         snapshot: SnapshotNameArgs,
@@ -75,7 +75,7 @@ enum SnapshotVerb {
         #[arg(value_parser = parse_bucket)]
         target: BucketName,
     },
-    /// Show a snapshot to all S3 clients as a read-only bucket. "ferrozone rb" removes the link.
+    /// Expose a snapshot as a read-only bucket. "ferrozone rb" removes the link.
     Link {
         #[command(flatten)]
         snapshot: SnapshotNameArgs,
@@ -83,23 +83,23 @@ enum SnapshotVerb {
         #[arg(value_parser = parse_bucket)]
         link: BucketName,
     },
-    /// Delete a snapshot and its links for good, and free what only it holds.
+    /// Permanently delete a snapshot and its links.
     Delete(SnapshotNameArgs),
-    /// Take snapshots regularly. Without flags, show the schedule.
+    /// Show or set a bucket's snapshot schedule.
     Schedule {
         /// s3://BUCKET
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
-        /// The interval, such as 1h or 1d. A bucket that has not changed takes no snapshot.
+        /// The interval, such as 1h or 1d. No snapshot is taken if the bucket has not changed.
         #[arg(long, value_name = "INTERVAL", requires = "keep")]
         every: Option<Span>,
-        /// For how many intervals a change can be undone.
+        /// Retention, as a number of intervals.
         #[arg(long, value_name = "COUNT", requires = "every")]
         keep: Option<u32>,
-        /// Remove the schedule. Its snapshots stay until they are deleted.
+        /// Remove the schedule. Existing snapshots are kept.
         #[arg(long, conflicts_with_all = ["every", "keep"])]
         off: bool,
-        /// Set it even if snapshots expire because of it.
+        /// Apply the schedule even if it expires existing snapshots.
         #[arg(long, requires = "every")]
         yes: bool,
     },
@@ -116,12 +116,11 @@ struct SnapshotNameArgs {
 
 #[derive(Debug, Args)]
 struct SnapshotKeysArgs {
-    /// s3://BUCKET or s3://BUCKET/KEY. If it ends with a slash or names no object, it means the
-    /// folder.
+    /// s3://BUCKET, s3://BUCKET/FOLDER or s3://BUCKET/KEY.
     place: S3Address,
     /// The name of the snapshot.
     name: String,
-    /// Every object that begins with the address.
+    /// Treat the address as a key prefix.
     #[arg(long)]
     prefix: bool,
 }
@@ -205,7 +204,8 @@ pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<ExitCode> {
 
 async fn list(client: SnapshotClient<'_>) -> anyhow::Result<SnapshotListing> {
     let listing = client.list().await?;
-    listing.with_context(|| format!("the server offers no snapshots of s3://{}", client.bucket))
+    listing
+        .with_context(|| format!("the server does not support snapshots of s3://{}", client.bucket))
 }
 
 /// Refuses a schedule that may keep the present snapshots for a shorter time, such as `1m` for a
@@ -214,8 +214,8 @@ fn refuse_shorter(listing: &SnapshotListing, new: SnapshotSchedule) -> Result<()
     let period = |it: SnapshotSchedule| u64::from(it.every_seconds) * u64::from(it.keep);
     if listing.is_denied {
         return Err(Refusal::conflict(
-            "nothing was changed. Without the permission snapshot:List, it is unknown whether this \
-             schedule would delete older snapshots. To confirm it, give --yes"
+            "nothing was changed. Without the permission snapshot:List, it is unknown whether \
+             this schedule would delete older snapshots. To confirm it, add --yes"
                 .to_owned(),
         ));
     }
@@ -223,8 +223,8 @@ fn refuse_shorter(listing: &SnapshotListing, new: SnapshotSchedule) -> Result<()
         && listing.snapshots.iter().any(|it| it.kind == "scheduled")
     {
         return Err(Refusal::conflict(format!(
-            "nothing was changed. This schedule keeps the past for only {}, so older scheduled \
-             snapshots would be deleted for good. To confirm it, give --yes",
+            "nothing was changed. This schedule keeps snapshots for only {}, so older scheduled \
+             snapshots would be deleted permanently. To confirm it, add --yes",
             span(1000 * period(new))
         )));
     }
@@ -319,8 +319,8 @@ pub(super) async fn require_removable(client: SnapshotClient<'_>) -> anyhow::Res
 
     if listing.is_denied {
         return refusal(format!(
-            "s3://{bucket} may have snapshots that prevent its removal, and checking that needs the \
-             permission snapshot:List"
+            "s3://{bucket} may have snapshots that prevent its removal, and checking that needs \
+             the permission snapshot:List"
         ));
     }
 
@@ -341,7 +341,8 @@ pub(super) async fn require_removable(client: SnapshotClient<'_>) -> anyhow::Res
         && error.status == 403
     {
         return refusal(format!(
-            "s3://{bucket} has scheduled snapshots, so its removal needs the right snapshot:Delete"
+            "s3://{bucket} has scheduled snapshots, so its removal needs the permission \
+             snapshot:Delete"
         ));
     }
     Ok(())

@@ -5,7 +5,7 @@ use anyhow::Context;
 use s3_client::{Element, S3Client};
 use serde_json::Value;
 
-use crate::bucket::items;
+use crate::provision::setting::json_items;
 use crate::s3::selector::KeySelector;
 
 /// Returns a sentence for each obstacle, and for each setting that cannot be read.
@@ -37,11 +37,11 @@ async fn document(s3: &S3Client, bucket: &str, name: &str) -> anyhow::Result<Opt
 /// Returns a sentence for each statement of the bucket policy that denies something.
 pub(super) async fn denials(s3: &S3Client, bucket: &str) -> anyhow::Result<Vec<String>> {
     let Some(text) = document(s3, bucket, "policy").await? else { return Ok(Vec::new()) };
-    let statements = items(serde_json::from_str::<Value>(&text)?["Statement"].clone());
+    let statements = json_items(serde_json::from_str::<Value>(&text)?["Statement"].clone());
     let denials = statements.iter().filter(|it| it["Effect"] == "Deny").map(|statement| {
         format!(
-            "this statement of the bucket policy denies, and can hinder the command: {statement}. \
-             See \"ferrozone bucket policy s3://{bucket}\""
+            "this Deny statement of the bucket policy may block the command: {statement}. See \
+             \"ferrozone bucket policy s3://{bucket}\""
         )
     });
     Ok(denials.collect())

@@ -44,10 +44,10 @@ pub(in crate::s3) async fn run(
         if is_confirmed {
             report.say(&format!("{plan}\n"))?;
         } else if !is_agreed(&format!("{plan}\nType yes to roll back: "))? {
-            let message = format!("nothing was changed. {plan} To confirm it, give --yes");
+            let message = format!("nothing was changed. {plan} To confirm it, add --yes");
             return Err(Refusal::conflict(message).into());
         }
-        let undo = client.take("rollback", name).await.context("begin the rollback")?.name;
+        let undo = client.take("rollback", name).await.context("start the rollback")?.name;
         report.say(&format!("took snapshot {undo}\n"))?;
         report.undo = Some(undo);
     }

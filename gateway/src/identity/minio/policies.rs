@@ -219,7 +219,7 @@ impl RootCall<'_> {
         match self.find(EntityKind::Policy, &stored_name(name)?).await? {
             Some(policy) => self.change(policy.kind, &policy.name, vec![Edit::Purge]).await?,
             None if is_ready_made(name) => {
-                return Err(invalid(format!("The ready-made policy {name} cannot be deleted.")));
+                return Err(invalid(format!("The built-in policy {name} cannot be deleted.")));
             }
             None => {}
         }

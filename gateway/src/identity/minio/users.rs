@@ -155,7 +155,7 @@ impl RootCall<'_> {
         keys.retain(|key| !is_active || key.access_key == user.name);
         if is_active && keys.is_empty() {
             return Err(invalid(
-                "The user has no key with its name. Use `mc admin user add` or `ferrozone admin key`.",
+                "The user has no key with its name. Use `mc admin user add` or `ferrozone key`.",
             ));
         }
         let edits = keys

@@ -57,7 +57,7 @@ fn log(exchange: &Exchange, error: &S3Error) {
     if is_failure && !is_repeated_slow_down(&exchange.gateway, error) {
         tracing::warn!(request_id, operation, code, %message, "request failed");
     } else {
-        tracing::debug!(request_id, operation, code, %message, "request refused");
+        tracing::debug!(request_id, operation, code, %message, "request rejected");
     }
 }
 

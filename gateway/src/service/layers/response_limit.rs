@@ -44,7 +44,8 @@ fn charge(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
             let payer = exchange.state().payer.clone();
             let payer = payer.unwrap_or_else(|| Payer::anonymous(exchange.connection.address));
             let charged = exchange.gateway.document_memory.try_charge(&payer, bytes);
-            charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?
+            charged
+                .ok_or_else(|| S3Error::slow_down("too many responses have not been read yet"))?
         }
     };
     *response.body_mut() = charged.into();

@@ -58,7 +58,7 @@ pub(super) fn check(statement: &Statement) -> Result<(), PolicyError> {
         let mut conditions = statement.conditions.iter();
         if !conditions.any(|it| it.key.is_named(&key) && it.limits_text(names_customer)) {
             return Err(PolicyError::new(format!(
-                "Anybody can get a token of {issuer}. Each statement that trusts it needs a \
+                "Anyone can get a token from {issuer}. Each statement that trusts it needs a \
                  condition StringEquals or StringLike on {key}, which names your organization in \
                  full before any wildcard."
             )));

@@ -102,8 +102,8 @@ pub(crate) enum RpcAuthError {
     },
     /// The caller's program is too old for this cluster.
     #[error(
-        "the cluster was upgraded to feature level {own}, and the caller's program supports only \
-         {theirs}: start it with the program that the other nodes run"
+        "the cluster was upgraded to feature level {own}, and the caller supports only {theirs}: \
+         start it with the version that the other nodes run"
     )]
     OlderProgram {
         /// The highest level that the caller supports.
@@ -131,7 +131,7 @@ pub(crate) enum RpcAuthError {
     #[error("the call was made before")]
     Replayed,
     /// There is no room to remember its nonce.
-    #[error("too many calls at once")]
+    #[error("too many concurrent requests")]
     Overloaded,
     /// The body does not match the digest in the signature.
     #[error("the body is not the one the call's proof covers")]
@@ -428,7 +428,7 @@ impl Verifier {
                 .compare_exchange(warned_ms, now_ms, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok();
         if is_due {
-            tracing::warn!(%error, path, "a call was refused");
+            tracing::warn!(%error, path, "rejected an internal request");
         }
     }
 }

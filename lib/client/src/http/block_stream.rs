@@ -146,7 +146,7 @@ impl DatanodeStub {
     }
 
     fn timed_out(&self) -> Failure {
-        Failure::new(Status::Unknown, format!("no answer from {} in time", self.peer))
+        Failure::new(Status::Unknown, format!("no response from {} in time", self.peer))
     }
 }
 

@@ -99,7 +99,7 @@ impl RpcExchange {
             encoded
         } else {
             let message = format!(
-                "an answer of {} bytes is over the limit of {RPC_BYTES_MAX}",
+                "a response of {} bytes exceeds the limit of {RPC_BYTES_MAX}",
                 encoded.len()
             );
             encode_outcome::<()>(Err(Failure::new(Status::Internal, message).into()))

@@ -13,6 +13,18 @@ use std::collections::BTreeMap;
 
 use wire::om::Principal;
 
+/// The name of whoever signed a request, for display: that of the IAM user or role, or `root`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SignerName(pub String);
+
+impl SignerName {
+    /// Returns the name of a user or role, or without one that of the account's root.
+    pub fn new(principal: Option<&Principal>) -> Self {
+        let name = principal.map(|it| it.name.as_str()).filter(|name| !name.is_empty());
+        Self(name.unwrap_or("root").to_owned())
+    }
+}
+
 /// A user, a role or the root of an account, whichever of its keys it uses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Holder {

@@ -49,7 +49,7 @@ use std::time::Duration;
 pub use auth::Verifier;
 pub use block_stream::{DatanodeLookup, DatanodeStub, datanode_router, datanodes_router};
 pub use exchange::RpcExchange;
-pub use holder::Holder;
+pub use holder::{Holder, SignerName};
 pub use packet_stream::read_packets;
 pub use pending::{PendingConnections, PendingSlot, network_of};
 pub use rpc::{

@@ -283,7 +283,7 @@ async fn exchange(
             .await?;
         response.collect(RPC_BYTES_MAX).await
     };
-    let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
+    let late = |_| Failure::new(Status::Unknown, format!("no response from {peer} in time"));
     timeout(RPC_DEADLINE, exchange).await.map_err(late)?
 }
 
@@ -311,7 +311,7 @@ where
         Ok(RpcResponse::Rejected(rejection)) => Err(CallError::Rejected(rejection)),
         Ok(RpcResponse::Failed(failure)) => Err(CallError::Failed(failure)),
         Err(error) => {
-            let message = format!("cannot decode the answer of {peer}: {error}");
+            let message = format!("cannot decode the response from {peer}: {error}");
             Err(Failure::new(Status::Unknown, message).into())
         }
     }

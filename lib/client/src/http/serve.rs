@@ -186,7 +186,7 @@ async fn accept_loop(
     // Each connection holds one slot. When all slots are free, no connection is left.
     let all = u32::try_from(slots_max).expect("the limit is small");
     if timeout(SHUTDOWN_DEADLINE, slots.acquire_many(all)).await.is_err() {
-        tracing::warn!("requests under way at shutdown did not end in time");
+        tracing::warn!("requests in progress at shutdown did not finish in time");
     }
     Ok(())
 }

@@ -121,7 +121,7 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// The file of the authority holds no usable certificate.
-    #[error("the authority in {} cannot be used: {reason}", .path.display())]
+    #[error("the CA certificate in {} cannot be used: {reason}", .path.display())]
     NoAuthority {
         /// The file.
         path: PathBuf,
@@ -288,7 +288,7 @@ impl Tls {
 impl ClientTls for Tls {
     fn config(&self) -> io::Result<Arc<ClientConfig>> {
         let config = self.current.read().client.clone();
-        config.ok_or_else(|| io::Error::other("no authority is configured to check peers by"))
+        config.ok_or_else(|| io::Error::other("no CA is configured to verify peers"))
     }
 }
 

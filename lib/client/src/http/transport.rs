@@ -305,8 +305,8 @@ impl Transport {
         if now_ms.abs_diff(*warned_ms) >= WARN_INTERVAL_MS {
             *warned_ms = now_ms;
             tracing::error!(
-                "clock off: the clock of {peer} is {} s {} this node's; calls are refused beyond \
-                 {} s: set both by NTP",
+                "clock off: the clock of {peer} is {} s {} this node's; requests are rejected \
+                 beyond {} s: synchronize both with NTP",
                 off_ms.unsigned_abs() / 1000,
                 ahead_or_behind(off_ms),
                 CLOCK_SKEW_MS / 1000
@@ -333,7 +333,10 @@ impl VerifiedResponse {
     /// Reads the whole body. The call was made, so if this fails its outcome is `Unknown`.
     pub(crate) async fn collect(self, bytes_max: usize) -> Result<Bytes, Failure> {
         let broken = |error| {
-            Failure::new(Status::Unknown, format!("the answer of {} broke off: {error}", self.peer))
+            Failure::new(
+                Status::Unknown,
+                format!("the response from {} was truncated: {error}", self.peer),
+            )
         };
         let bytes = Limited::new(self.body, bytes_max).collect().await.map_err(broken)?.to_bytes();
         if self.digest != Some(body_digest(&bytes)) {
@@ -387,8 +390,8 @@ impl Body for SegmentedBody {
 
 fn unsigned_response(peer: &HostPort) -> Failure {
     let message = format!(
-        "the answer of {peer} carries no proof of the cluster key: is another program listening \
-         there?"
+        "the response from {peer} carries no proof of the cluster key: is another program \
+         listening there?"
     );
     Failure::new(Status::Unknown, message)
 }
@@ -432,12 +435,12 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
         // The handshake failed, so the peer has not seen the call.
         status = Status::Denied;
         text = format!(
-            "{text}; are both certificates from the cluster's authority, for these names, and in \
+            "{text}; are both certificates from the cluster's CA, for these names, and in \
              date? A node that has missed a rotation of the cluster key needs a new join token"
         );
     }
 
-    Failure::new(status, format!("no answer from {peer}: {text}"))
+    Failure::new(status, format!("no response from {peer}: {text}"))
 }
 
 /// Returns the failure for a status other than 200. The peer refused the call before it took

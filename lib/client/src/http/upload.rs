@@ -109,7 +109,7 @@ impl Transport {
         }
 
         let peer = target.peer;
-        let late = || Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
+        let late = || Failure::new(Status::Unknown, format!("no response from {peer} in time"));
         let (pieces, received) = mpsc::channel(PIECES_MAX);
         let digest = body_digest(&head);
         pieces.try_send(Ok(encode_head(&head))).expect("the channel is empty");
@@ -321,7 +321,7 @@ async fn push(pieces: &mpsc::Sender<BodyPiece>, piece: Bytes) -> Result<(), Fail
         Ok(Ok(())) => Ok(()),
         // The exchange has ended and dropped the receiver. Its outcome says why.
         Ok(Err(_)) => std::future::pending().await,
-        Err(_) => Err(Failure::new(Status::Unknown, "the peer takes no more bytes")),
+        Err(_) => Err(Failure::new(Status::Unknown, "the peer stopped accepting data")),
     }
 }
 

@@ -125,7 +125,7 @@ impl GroupLink {
                 link.down_since.send_replace(is_down.then(Instant::now));
                 match is_down {
                     true => tracing::warn!(group = %link.id, "an OM group stopped answering"),
-                    false => tracing::info!(group = %link.id, "an OM group answered again"),
+                    false => tracing::info!(group = %link.id, "an OM group is responding again"),
                 }
             }
 
@@ -197,7 +197,7 @@ impl OmService for GroupLink {
             let is_loan = matches!(request, OmRequest::TakeLoan(_));
             // A writer would repeat the call, and keep its blocks in memory meanwhile.
             let status = if is_loan { Status::Refused } else { Status::Retry };
-            return Err(self.failure(status, "no leader answers"));
+            return Err(self.failure(status, "no leader is responding"));
         }
         if !self.has_peers.load(Ordering::Acquire) {
             let _ = timeout(PROBE_TIMEOUT, self.find_peers()).await;
@@ -215,7 +215,7 @@ impl OmService for GroupLink {
                 }
             },
             () = self.given_up(waiting, place) => {
-                Err(self.failure(Status::Unknown, "no leader answers"))
+                Err(self.failure(Status::Unknown, "no leader is responding"))
             }
         }
     }

@@ -839,7 +839,7 @@ async fn captured_call() -> Vec<u8> {
     let bytes = read_request_bytes(&mut stream).await;
     drop(stream);
     // The call was sent but not answered, so the caller cannot know its outcome.
-    let Err(CallError::Failed(failure)) = calling.await.unwrap() else { panic!("no answer") };
+    let Err(CallError::Failed(failure)) = calling.await.unwrap() else { panic!("no response") };
     assert_eq!(failure.status, Status::Unknown);
     bytes
 }

@@ -158,7 +158,7 @@ async fn strangers_are_turned_away_on_both_sides() {
     ] {
         let failure = call(&peer, Some(caller)).await.unwrap_err();
         assert_eq!(failure.status, Status::Denied, "{what}: {failure}");
-        assert!(failure.message.contains("authority"), "{failure}");
+        assert!(failure.message.contains("cluster's CA"), "{failure}");
     }
 
     // A caller without TLS gets no answer, and its call has no effect.

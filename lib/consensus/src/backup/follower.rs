@@ -229,7 +229,7 @@ impl BackupFollower {
                 if dir.snapshot.is_some() || job.take().is_some() {
                     tracing::warn!(
                         dir = dir.disk.name(),
-                        "space is short: gave up the automatic backup until there is room again"
+                        "low on space: deleted the automatic backup until space is available again"
                     );
                     *job = None;
                     dir.clear()?;

@@ -54,8 +54,7 @@ pub(super) struct PendingInstall {
 impl<R: Send + 'static> Driver<R> {
     pub(super) fn install(&mut self, install: InstallRequest) {
         let InstallRequest { message, received, reply } = install;
-        let refuse =
-            |why: &str| Failure::new(Status::Retry, format!("a snapshot is refused: {why}"));
+        let refuse = |why: &str| Failure::new(Status::Retry, format!("rejected a snapshot: {why}"));
         if self.installing.is_some() || self.stop_deadline.is_some() {
             let _ = reply.send(Err(refuse("this replica is stopping, or busy with another one")));
             return;

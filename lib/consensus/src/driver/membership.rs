@@ -79,7 +79,7 @@ impl<R: Send + 'static> Driver<R> {
             || self.membership.is_joint()
             || self.node.raft.has_pending_conf()
         {
-            return refuse("another change of membership is under way: wait for it".to_owned());
+            return refuse("another membership change is in progress: wait for it".to_owned());
         }
 
         let membership = &self.membership;
@@ -93,8 +93,8 @@ impl<R: Send + 'static> Driver<R> {
                 // every later change.
                 if !self.is_active(*raft_id) {
                     return refuse(format!(
-                        "replica {raft_id} does not answer: as a voter it would stand in the way \
-                         of every write; start it, or remove it"
+                        "replica {raft_id} is not responding, and as a voter it would block every \
+                         write; start it, or remove it"
                     ));
                 }
 
@@ -131,8 +131,8 @@ impl<R: Send + 'static> Driver<R> {
         if active <= rest.len() / 2 && !force {
             let count = rest.len();
             return refuse(format!(
-                "without replica {raft_id} only {active} of {count} voters answer: nothing could \
-                 be written; repair another one first, or force it"
+                "without replica {raft_id} only {active} of {count} voters respond, so nothing \
+                 could be written; repair another one first, or force it"
             ));
         }
         Ok(())
@@ -166,7 +166,7 @@ impl<R: Send + 'static> Driver<R> {
 
         self.node.propose_conf_change(context, change).map_err(|error| {
             ChangeError::Refused(format!(
-                "the group takes no change at the moment ({error}): try again"
+                "the group cannot accept a change now ({error}): try again"
             ))
         })
     }
@@ -190,7 +190,7 @@ impl<R: Send + 'static> Driver<R> {
                 && entry.get_entry_type() == EntryType::EntryConfChangeV2;
             if !pending_change.is_committed {
                 // Raft logs an empty entry in place of a change that it refuses.
-                let why = "another change of membership is under way: wait for it".to_owned();
+                let why = "another membership change is in progress: wait for it".to_owned();
                 self.reply_to_change(Err(ChangeError::Refused(why)));
                 return;
             }
@@ -250,7 +250,7 @@ impl<R: Send + 'static> Driver<R> {
             Some(ChangeError::Refused(format!("replica {to} is no voter")))
         } else if self.leader_transfer.is_some() {
             Some(ChangeError::Refused(
-                "another transfer of leadership is under way: wait for it".to_owned(),
+                "another leadership transfer is in progress: wait for it".to_owned(),
             ))
         } else {
             None

@@ -57,7 +57,7 @@ impl<R: Send + 'static> Driver<R> {
             group = %self.shared.name,
             term,
             to,
-            "no quorum answers: another replica is asked to lead"
+            "no quorum responds: asking another replica to lead"
         );
         self.partitioned_term = term;
         self.send(vec![message]);

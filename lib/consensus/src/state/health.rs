@@ -148,8 +148,8 @@ impl StateHealth {
     fn log_damaged_rows(&self, damage: &dyn Display) {
         tracing::error!(
             group = %self.group,
-            "the state file in {} is damaged: {damage}. What needs a damaged row fails, all other \
-             answers are right. {}",
+            "the state file in {} is damaged: {damage}. Requests that need a damaged row fail, \
+             and all others are unaffected. {}",
             self.disk.name(),
             ADVICE_FOR_ROWS
         );
@@ -165,8 +165,8 @@ impl StateHealth {
         let dir = self.disk.name();
         tracing::error!(
             group = %self.group,
-            "the state file in {dir} is damaged: {damage}. No wrong answer was given, and the \
-             process ends. {}",
+            "the state file in {dir} is damaged: {damage}. No wrong data was returned, and the \
+             process exits. {}",
             ADVICE
         );
         self.note();
@@ -189,8 +189,8 @@ impl StateHealth {
         let dir = self.disk.name();
         tracing::error!(
             group = %self.group,
-            "the state file in {dir} has failed: {what}. No wrong answer was given, and this \
-             replica ends. Look after the disk if it happens again. {}",
+            "the state file in {dir} has failed: {what}. No wrong data was returned, and this \
+             replica stops. Check the disk if it happens again. {}",
             ADVICE
         );
         platform::abort::abort_and_unwind(&format!("{}: {what}", self.group));

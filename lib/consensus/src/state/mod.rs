@@ -769,7 +769,7 @@ mod tests {
                 let checkpoint = std::panic::AssertUnwindSafe(|| state.checkpoint());
                 let ended = platform::machine::Machine::simulated(1, None)
                     .enter(|| std::panic::catch_unwind(checkpoint));
-                assert!(ended.is_err(), "the process ends");
+                assert!(ended.is_err(), "the process exits");
                 std::mem::forget(state);
 
                 // The machine and its page cache live on until the power fails.

@@ -548,7 +548,7 @@ async fn a_learner_that_is_away_does_not_become_a_voter() {
     let promoted =
         net.during(leader.change_membership(MembershipChange::Promote { raft_id: 2 })).await;
     assert!(
-        matches!(&promoted, Err(ChangeError::Refused(why)) if why.contains("does not answer")),
+        matches!(&promoted, Err(ChangeError::Refused(why)) if why.contains("is not responding")),
         "{promoted:?}"
     );
 

@@ -316,7 +316,7 @@ async fn a_replay_that_meets_a_damaged_row_skips_nothing() {
         damage_row(&running, STATE, 7);
         group.wait_leader().await.unwrap();
     };
-    assert!(run_before_replay(&disk, uncached(&disk), replay).await.is_none(), "the process ends");
+    assert!(run_before_replay(&disk, uncached(&disk), replay).await.is_none(), "the process exits");
 
     let look = async |group: Group<Registers>| (read(&group, "r7").await, group.info().protection);
     let (found, protection) = run(&disk, config(&disk), look).await.unwrap().unwrap();
@@ -331,7 +331,7 @@ async fn a_command_that_meets_a_damaged_row_is_applied_after_the_rebuild() {
         damage_row(&running, STATE, 7);
         propose(&group, "del r7").await
     };
-    assert!(run(&disk, uncached(&disk), delete).await.is_none(), "the process ends");
+    assert!(run(&disk, uncached(&disk), delete).await.is_none(), "the process exits");
 
     let look = async |group: Group<Registers>| (read(&group, "r7").await, group.info().protection);
     let (found, protection) = run(&disk, config(&disk), look).await.unwrap().unwrap();
@@ -388,7 +388,7 @@ async fn a_failed_read_ends_a_voter_that_has_no_backup() {
         assert!(group.read().await.unwrap().get(REGISTER, b"r7").is_err());
         tokio::time::sleep(Duration::from_secs(2)).await;
     };
-    assert!(run(&disk, uncached(&disk), read_a_bad_sector).await.is_none(), "the process ends");
+    assert!(run(&disk, uncached(&disk), read_a_bad_sector).await.is_none(), "the process exits");
 
     // The fault may have been one of the cable.
     disk.set_capacity(DISK_BYTES);

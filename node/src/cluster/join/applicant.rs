@@ -77,9 +77,9 @@ impl WaitingPort {
     fn check_not_called(&self) -> anyhow::Result<()> {
         let Some(caller) = self.tls.calling_node() else { return Ok(()) };
         bail!(
-            "this node's disks are empty, but a node of an existing cluster{} is calling it at {}. \
-             Nothing was changed. Mount its disks, or let it join again with `ferrozone cluster token` \
-             from another node. To found a new store anyway, add --new-cluster",
+            "this node's disks are empty, but a node of an existing cluster{} is calling it at \
+             {}. Nothing was changed. Mount its disks, or rejoin it with `ferrozone cluster \
+             token` from another node. To create a new store anyway, add --new-cluster",
             caller.map(|ip| format!(" ({})", ip.to_canonical())).unwrap_or_default(),
             self.address
         )
@@ -102,7 +102,7 @@ pub(super) async fn check_own_address(
 ) -> anyhow::Result<()> {
     let port = WaitingPort::open(config, address.clone(), None).await?;
     let mut outcome = call_back(address, port.nonce).await.with_context(|| {
-        format!("--advertise {address} does not lead to this machine, and nothing was changed")
+        format!("--advertise {address} does not point to this machine, and nothing was changed")
     });
     if outcome.is_ok() && must_be_unknown {
         sleep(FOUNDING_DELAY).await;
@@ -178,7 +178,7 @@ pub(super) async fn renew_by_peers(
             Ok(Decision::Deferred(why) | Decision::Refused(why)) => why,
             Err(error) => format!("{error:#}"),
         };
-        tracing::info!(%peer, why, "a peer has another certificate authority, and gave no keys");
+        tracing::info!(%peer, why, "a peer has a different CA, and sent no keys");
     }
     applicant.close().await;
     Ok(renewed)
@@ -247,7 +247,7 @@ impl Applicant<'_> {
                 let why = match self.ask(node).await {
                     Ok(Decision::Granted(grant)) => return Ok(Some(*grant)),
                     Ok(Decision::Refused(why)) => {
-                        bail!("{node} has refused this node, and nothing was changed: {why}")
+                        bail!("{node} rejected this node, and nothing was changed: {why}")
                     }
                     Ok(Decision::Empty) if is_first => continue,
                     Ok(Decision::Empty) => "it waits too".to_owned(),
@@ -306,14 +306,14 @@ impl Applicant<'_> {
         send(&mut stream, Request::Join(application.into())).await?;
 
         let reply: Reply =
-            timeout(JOIN_TIMEOUT, receive(&mut stream)).await.ok().context("no answer")??;
+            timeout(JOIN_TIMEOUT, receive(&mut stream)).await.ok().context("no response")??;
         match reply {
             Some((proof, decision)) if prover.verify(SPONSOR, &proof) => Ok(decision),
             _ if self.claim.is_some() => {
                 Ok(Decision::Refused("the join token is wrong".to_owned()))
             }
             // Anybody can have said that, so it ends nothing.
-            _ => bail!("it has another secret than this node"),
+            _ => bail!("its secret differs from this node's"),
         }
     }
 }

@@ -53,8 +53,8 @@ const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. 
                              can join. To keep its objects, copy them first: ferrozone mirror";
 
 /// Why a disk that was released for adoption cannot found a store.
-const ONLY_RELEASED: &str = "a disk was prepared by `ferrozone disk adopt`, and nothing was changed. \
-                             Start it together with the disks of a node of its cluster, or with --join";
+const ONLY_RELEASED: &str = "a disk was prepared by `ferrozone disk adopt`, and nothing was \
+    changed. Start it together with the disks of a node of its cluster, or with --join";
 
 /// What the command line says about the node's cluster.
 #[derive(Debug, Clone, Default)]
@@ -97,7 +97,10 @@ impl JoinOptions {
              {SECRET_LENGTH_MIN} characters that all nodes share. Make one with `openssl rand -hex \
              32`"
         );
-        ensure!(JoinToken::decode(&text).is_none(), "a token names its nodes: leave out --peers");
+        ensure!(
+            JoinToken::decode(&text).is_none(),
+            "a token already lists its nodes: omit --peers"
+        );
         Ok(Some(wire::cluster_key::body_digest(text.as_bytes())))
     }
 }
@@ -111,14 +114,17 @@ pub fn parse_address(text: &str) -> Result<HostPort, String> {
     let host = text.parse::<Ipv6Addr>().map_or(text.to_owned(), |ip| format!("[{ip}]"));
     let address =
         HostPort::new(&host).or_else(|_| HostPort::new(&format!("{host}:{INTERNAL_PORT}")));
-    let address = address.map_err(|_| format!("{text:?} is no host; write HOST or HOST:PORT"))?;
+    let address =
+        address.map_err(|_| format!("{text:?} is not a host; expected HOST or HOST:PORT"))?;
 
     // The ports beside it are taken too, and ports under 1024 need privileges.
     if !(1026..u16::MAX).contains(&address.port()) {
         return Err(format!("{text:?}: the port must be 1026 or more, and below 65535"));
     }
     if address.host().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) {
-        return Err(format!("other nodes cannot connect to {text}: name this machine"));
+        return Err(format!(
+            "other nodes cannot connect to {text}: specify this machine's name or address"
+        ));
     }
     Ok(address)
 }
@@ -184,9 +190,9 @@ async fn decide(
             let cause = config.cluster.key_file.as_deref().map(ClusterIdentity::load);
             let cause = cause.and_then(Result::err).map(|it| format!(" ({it:#})"));
             bail!(
-                "this node keeps its keys outside its disks, and they were not found{}. Nothing was \
-                 changed. Set cluster.key_file to the file that has them, and check that it is \
-                 mounted. If it is lost, copy the key file of another node",
+                "this node keeps its keys outside its disks, and they were not found{}. Nothing \
+                 was changed. Set cluster.key_file to the file that has them, and check that it \
+                 is mounted. If it is lost, copy the key file of another node",
                 cause.unwrap_or_default()
             );
         }
@@ -210,7 +216,7 @@ async fn decide(
     found.damaged.take().map_or(Ok(()), Err)?;
     if let Some(error) = found.unreadable.take().filter(|_| found.used_dir.is_none()) {
         return Err(
-            error.context("a node founds or joins a cluster only if all its disks can be read")
+            error.context("a node creates or joins a cluster only if all its disks can be read")
         );
     }
     let is_first = options.peers.first().is_some_and(|it| Some(it) == options.advertise.as_ref());
@@ -236,9 +242,9 @@ async fn decide(
         let has_marker = PeersMarker::file(config, &address).is_some_and(|file| fs::exists(&file));
         ensure!(
             !(is_unconfirmed && has_marker && found.cluster.is_none()),
-            "this machine was a node of a cluster, and its disks are empty. Mount them, or let it join \
-             again with `ferrozone cluster token` from another node. To found a new store instead, add \
-             --new-cluster"
+            "this machine was a node of a cluster, and its disks are empty. Mount them, or rejoin \
+             it with `ferrozone cluster token` from another node. To create a new store instead, \
+             add --new-cluster"
         );
         let is_plain = found.cluster.as_ref().is_none_or(|keys| keys.authority.is_none());
         applicant::check_own_address(config, &address, is_unconfirmed && is_plain).await?;

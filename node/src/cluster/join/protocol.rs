@@ -150,7 +150,7 @@ async fn receive_at_most<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: u32,
 ) -> anyhow::Result<T> {
-    let length = stream.read_u32().await.context("it has not answered")?;
+    let length = stream.read_u32().await.context("it has not responded")?;
     ensure!(length <= bytes_max, "it is not the internal port of a node");
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await?;
@@ -178,7 +178,7 @@ pub(super) async fn connect(
         let tls = pin.into_tls(None, None);
         Ok((http_client::handshake(&*tls, address.host(), socket).await?, own))
     };
-    timeout(CONNECT_TIMEOUT, open).await.ok().context("no answer")?
+    timeout(CONNECT_TIMEOUT, open).await.ok().context("no response")?
 }
 
 /// Fails unless the applicant with this nonce answers at an address.
@@ -187,7 +187,7 @@ pub(super) async fn call_back(address: &HostPort, nonce: u64) -> anyhow::Result<
     send(&mut stream, Request::Identify).await?;
     let found =
         timeout(CONNECT_TIMEOUT, receive_at_most::<u64>(&mut stream, REQUEST_BYTES_MAX)).await;
-    ensure!(found.ok().context("no answer")?? == nonce, "another node answers there");
+    ensure!(found.ok().context("no response")?? == nonce, "another node is running there");
     Ok(())
 }
 

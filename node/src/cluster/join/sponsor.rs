@@ -70,7 +70,7 @@ impl Sponsor {
         let token_id = claim.map(|claim| claim.id);
         match &decision {
             Decision::Granted(_) => tracing::info!(name, %address, token_id, "a node was admitted"),
-            Decision::Refused(why) => tracing::warn!(%address, token_id, why, "a node was refused"),
+            Decision::Refused(why) => tracing::warn!(%address, token_id, why, "rejected a node"),
             Decision::Empty | Decision::Deferred(_) => {}
         }
         decision
@@ -84,7 +84,7 @@ impl Sponsor {
         let Application { claim, id, name, address, nonce, program, roles, .. } = application;
         let (now_ms, refuse) = (wire::clock::now_ms(), |why: String| Ok(Decision::Refused(why)));
         if let Some(claim) = claim {
-            let advice = "make another with `ferrozone cluster token`";
+            let advice = "create another with `ferrozone cluster token`";
             if claim.expires_ms <= now_ms {
                 return refuse(format!("the join token has expired: {advice}"));
             }
@@ -121,7 +121,7 @@ impl Sponsor {
         if let Err(error) = call_back(address, *nonce).await {
             return Ok(Decision::Deferred(format!(
                 "it cannot reach this node at {address} ({error:#}). Open that port in the \
-                 firewall, or give another address by --advertise"
+                 firewall, or specify another address with --advertise"
             )));
         }
 
@@ -150,7 +150,7 @@ impl Sponsor {
                 call_scm(&*self.scm, UnregisterNode { id: *id }).await?;
             }
             let why = "the cluster key is being rotated. If that has stopped, run `ferrozone \
-                       cluster rotate-key` again, and make another token";
+                cluster rotate-key` again, and create another token";
             return Ok(Decision::Deferred(why.to_owned()));
         }
         Ok(Decision::Granted(Box::new(Grant { cluster, root, authority: own.authority, voters })))
@@ -179,7 +179,7 @@ fn identity_conflict(records: &[NodeInfo], application: &Application) -> Option<
     };
     let other = records.iter().find(holds_name).filter(|_| own.is_none())?.address.as_ref()?;
     Some(format!(
-        "the node at {other} is called {name} too: set another node.name, or wait until that one \
-         counts as dead"
+        "the node at {other} is also named {name}: set another node.name, or wait until that one \
+         is considered dead"
     ))
 }

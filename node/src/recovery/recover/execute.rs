@@ -88,8 +88,8 @@ impl Recovery {
                 (needed_on(disk), on_disk(move || Ok(io.space()?.available)).await?);
             if free < needed {
                 bail!(
-                    "the recovery needs {} on {}, which has {} free. Nothing was changed. Make room \
-                     there, for example by moving replaced-* directories to another disk",
+                    "the recovery needs {} on {}, which has {} free. Nothing was changed. Free \
+                     space there, for example by moving replaced-* directories to another disk",
                     ByteSize(needed),
                     disk.display(),
                     ByteSize(free)
@@ -152,7 +152,7 @@ impl Recovery {
         let (now_ms, stamps, om) = (clock::now_ms(), self.stamps(), &self.groups[0]);
         let era = Era { id: wire::random::u64(), floor: self.floor(now_ms) };
         if era.floor > FLOOR_MAX {
-            bail!("the clock is centuries ahead, and nothing was changed. Set it right first");
+            bail!("the clock is centuries ahead, and nothing was changed. Correct it first");
         }
         let lock_ms = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).lock_ms).max();
         let lock_ms = lock_ms.filter(|ms| *ms > 0).or(om.time_ms()).unwrap_or(now_ms);
@@ -184,7 +184,8 @@ impl Recovery {
                 targets.push(dir);
                 if !is_complete {
                     is_open &= findings.group == Group::Scm;
-                    text += "A damaged row has cost the last changes, so less is recovered than was reported.\n";
+                    text += "A row is damaged and the last changes are lost, so less is recovered \
+                         than was reported.\n";
                 }
             }
             self.set_rest_aside(&targets, era.floor, &mut aside, &mut text);
@@ -355,7 +356,7 @@ impl Recovery {
             findings.evidence.iter().map(|(_, position)| *position).collect();
         let is_complete = plan.build(&replica, era, &known, restoration).with_context(|| {
             format!(
-                "recover {} from {}. Run the command again, or name a backup with --only",
+                "recover {} from {}. Run the command again, or specify a backup with --only",
                 group.name(),
                 plan.source()
             )

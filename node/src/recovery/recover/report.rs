@@ -78,7 +78,7 @@ impl Recovery {
         let _ = writeln!(text, "\n{} can be recovered up to {time}.", self.subject());
         text += &self.loss_text(om);
         if has_lost_containers {
-            text += "The list of containers is incomplete too. The datanodes make up for that.\n";
+            text += "The list of containers is incomplete too. It is rebuilt from the disks.\n";
         }
         if self.groups.iter().flat_map(|it| &it.plan).any(|plan| !plan.is_intact()) {
             text +=
@@ -177,8 +177,9 @@ impl Recovery {
         let lines: String =
             lines.map(|(name, ms)| format!("  {name}, up to {}\n", time_text(ms))).collect();
         format!(
-            "the metadata of {} went on in different ways, which cannot be merged. Nothing was \
-             changed.\n{lines}Choose the disk or the backup with the metadata to keep: {} --only PATH",
+            "the metadata of {} has diverged, and cannot be merged. Nothing was \
+             changed.\n{lines}Choose the disk or the backup with the metadata to keep: {} --only \
+             PATH",
             contents(group),
             self.base_command()
         )
@@ -211,17 +212,16 @@ impl Recovery {
         let added = self.groups[0].group.added();
         let mut steps = vec![match self.remote.is_some() {
             true if added.is_some() => format!(
-                "Start this node. The group's other nodes join it by themselves:\n     {}",
+                "Start this node. The group's other nodes rejoin automatically:\n     {}",
                 self.start_command()
             ),
             true => format!(
-                "Start this node. The other meta nodes join it by themselves:\n     {}",
+                "Start this node. The other metadata nodes rejoin automatically:\n     {}",
                 self.start_command()
             ),
-            false => format!(
-                "Start the server, with the flags that it always has:\n     {}",
-                self.start_command()
-            ),
+            false => {
+                format!("Start the server with its usual options:\n     {}", self.start_command())
+            }
         }];
         for disk in &self.local.absent {
             steps.push(format!(
@@ -247,10 +247,10 @@ impl Recovery {
             "See which objects cannot be read:\n     ferrozone admin damage {admin}"
         ));
         steps.push(format!(
-            "If no disk or backup with newer metadata will turn up, confirm. That deletes the data \
-             of lost writes, and cannot be undone:\n     {recover} --confirm"
+            "If no disk or backup with newer metadata can be found, confirm. That deletes the \
+             data of lost writes, and cannot be undone:\n     {recover} --confirm"
         ));
-        steps.push(format!("Wait until all is well:\n     ferrozone status {admin}"));
+        steps.push(format!("Wait until the store is healthy:\n     ferrozone status {admin}"));
         steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")).collect()
     }
 }

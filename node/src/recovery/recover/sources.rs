@@ -149,7 +149,7 @@ pub(super) fn choose_group(
 
     if let Some(Group::Om(other)) = held.iter().find(|_| !held.contains(&group)) {
         bail!(
-            "this node holds OM group {other}, and cannot take another one. Nothing was changed. \
+            "this node holds OM group {other}, and cannot host another one. Nothing was changed. \
              Run the command on a node of that group, or on one without an OM group"
         );
     }
@@ -327,12 +327,12 @@ fn add_source(
             // It is the separate backup of another group.
             Err(consensus::RestoreError::Group { .. }) => Ok(()),
             added => added.map_err(|error| {
-                anyhow!(error).context("it is damaged, cut short or not of this store")
+                anyhow!(error).context("it is damaged, truncated or from another store")
             }),
         };
     }
     if !fs::is_dir(path) {
-        bail!("it is no file, no directory, and no disk of a node that answers");
+        bail!("it is not a file, a directory, or a disk of a running node");
     }
 
     // What was set aside of a mount point lies inside it.
@@ -451,19 +451,19 @@ impl Remote {
         let leader = self.leader(group).map(|address| &self.surveys[address].node);
         match (group.added(), leader) {
             (None, Some(node)) if self.leader(Group::Scm).is_some() => bail!(
-                "the store serves, and {node} leads it, so nothing was changed. Start this node: a \
-                 replica that is lost or damaged is replaced. To go back to a backup, stop all \
-                 meta nodes first"
+                "the store is running, and {node} leads it, so nothing was changed. Start this \
+                 node: a replica that is lost or damaged is replaced. To roll back to a backup, \
+                 stop all metadata nodes first"
             ),
             (Some(id), _) if self.om_groups.is_empty() => bail!(
-                "OM group {id} can be recovered only while group 0 serves, and nothing was \
+                "OM group {id} can be recovered only while group 0 is running, and nothing was \
                  changed. Start this node again. Then start the nodes of group 0, or run \
                  `ferrozone recover` on one of them"
             ),
             (Some(id), Some(node)) => bail!(
-                "OM group {id} serves, and {node} leads it, so nothing was changed. Start this \
-                 node: a replica that is lost or damaged is replaced. To go back to a backup, stop \
-                 all nodes of the group first"
+                "OM group {id} is running, and {node} leads it, so nothing was changed. Start \
+                 this node: a replica that is lost or damaged is replaced. To roll back to a \
+                 backup, stop all nodes of the group first"
             ),
             _ => Ok(()),
         }

@@ -87,7 +87,7 @@ impl VoterKeeper {
             return Ok(Some(false));
         }
 
-        tracing::info!(group = group.name(), raft_id = record.first_raft_id, "began a new group");
+        tracing::info!(group = group.name(), raft_id = record.first_raft_id, "created a new group");
         *self.voters.permit.lock() = Some((record.first_raft_id, record.first_level));
         manager.replicas.start(&self.voters, &disk, record.first_raft_id, None)?;
         Ok(Some(true))

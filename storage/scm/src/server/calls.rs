@@ -247,8 +247,8 @@ impl Scm {
         }
         if let Some(off_ms) = self.clock_off_ms(request.now_ms) {
             let message = format!(
-                "the clock of datanode {id} is {} s from that of the container manager: set both \
-                 by NTP, then it registers by itself",
+                "the clock of datanode {id} is {} s from that of the container manager: \
+                 synchronize both with NTP, and it registers automatically",
                 off_ms / 1000
             );
             return Err(Failure::new(Status::Invalid, message));

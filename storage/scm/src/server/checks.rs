@@ -129,7 +129,7 @@ impl Scm {
         page: &UnlistedBlocks,
     ) -> Result<(), Failure> {
         if page.blocks.len() > UNLISTED_BLOCKS_MAX {
-            let message = format!("at most {UNLISTED_BLOCKS_MAX} unlisted blocks at once");
+            let message = format!("at most {UNLISTED_BLOCKS_MAX} unlisted blocks per request");
             return Err(Failure::new(Status::Invalid, message));
         }
 

@@ -267,7 +267,7 @@ fn log_state_change(command: &Command) {
             );
         }
         Command::BeginCoding(coding) => {
-            tracing::info!(container = coding.container.0, code = %coding.code, "began to code a container");
+            tracing::info!(container = coding.container.0, code = %coding.code, "started to erasure-code a container");
         }
         Command::EndCoding(coding) => {
             tracing::info!(container = coding.container.0, "coded a container")
@@ -278,7 +278,7 @@ fn log_state_change(command: &Command) {
         }
         Command::RebuildShard(rebuild) => {
             let (shard, target) = (rebuild.index, rebuild.target);
-            tracing::info!(container = rebuild.container.0, shard, %target, "began to rebuild a shard");
+            tracing::info!(container = rebuild.container.0, shard, %target, "started to rebuild a shard");
         }
         Command::KeepReplica(keep) => {
             tracing::info!(

@@ -159,8 +159,10 @@ impl Scm {
             let reports = leader.worker_reports.lock();
             for reported in reports.nodes(now_ns) {
                 if let Some(node) = all.get_mut(&reported.id) {
-                    (node.silent_ms, node.duplicate_at) =
-                        (reported.silent_ms, reported.duplicate_at);
+                    node.silent_ms = reported.silent_ms;
+                    node.duplicate_at = reported.duplicate_at;
+                    node.started_ms = reported.started_ms;
+                    node.urls = reported.urls;
                 } else if reported.silent_ms < Some(REPORT_STALE_MS) {
                     all.insert(reported.id, reported);
                 }
@@ -231,6 +233,8 @@ pub(super) fn unrecorded(id: Option<NodeId>, name: String, address: Option<HostP
         silent_ms: None,
         datanodes: Vec::new(),
         duplicate_at: None,
+        started_ms: None,
+        urls: None,
     }
 }
 

@@ -95,7 +95,7 @@ fn check(config: &ScmConfig) -> Result<(), ScmError> {
         return Err(ScmError::Config("a datanode is stale before it is dead"));
     }
     if config.repair_copies_max == 0 {
-        return Err(ScmError::Config("without any copy at once nothing would ever be repaired"));
+        return Err(ScmError::Config("at least one concurrent copy is needed for repair"));
     }
     Ok(())
 }

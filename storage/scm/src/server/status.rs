@@ -123,7 +123,7 @@ impl Scm {
         if request.containers.len() > PAGE_MAX as usize {
             return Err(Failure::new(
                 Status::Invalid,
-                format!("at most {PAGE_MAX} containers at once"),
+                format!("at most {PAGE_MAX} containers per request"),
             ));
         }
 
@@ -206,6 +206,10 @@ impl Scm {
             awaiting,
             awaiting_types,
             remedy,
+            rebuild_after_ms: self
+                .config()
+                .dead_silence_ms
+                .saturating_add(self.config().repair_delay_ms),
             without_room,
             failure_domain,
         })

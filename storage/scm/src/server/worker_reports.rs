@@ -172,6 +172,8 @@ impl WorkerReports {
             silent_ms: Some(age_ms(report.received_ns, now_ns)),
             joined_ms: report.identity.as_ref().map_or(0, |it| it.joined_ms),
             duplicate_at: self.duplicate_at(report, now_ns),
+            started_ms: report.hardware.started_ms,
+            urls: report.hardware.urls.clone(),
             ..unrecorded(report.identity.as_ref().map(|it| it.id), name.clone(), address.clone())
         })
     }

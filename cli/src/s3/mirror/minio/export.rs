@@ -155,7 +155,7 @@ impl<R: Read + Seek> ExportEntries<R> {
         entry.take(BYTES_MAX + 1).read_to_end(&mut bytes).context(name.clone())?;
         ensure!(bytes.len() as u64 <= BYTES_MAX, "{name} is larger than {BYTES_MAX} bytes");
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-            anyhow!("{name} is not understood at line {}, column {}", error.line(), error.column())
+            anyhow!("{name} is malformed at line {}, column {}", error.line(), error.column())
         })
     }
 }

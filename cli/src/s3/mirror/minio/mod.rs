@@ -31,7 +31,7 @@ pub(super) use self::export::{IamExport, sorted};
 use self::users::{ImportedKey, PATH, ROOT_KEY_MARK, identity};
 use super::MirrorArgs;
 use super::report::MirrorReport;
-use crate::admin::iam::AccountEntities;
+use crate::iam::AccountEntities;
 use crate::provision::entity::difference;
 
 /// An import, and what the target had before it.

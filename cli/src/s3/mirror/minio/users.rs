@@ -288,7 +288,7 @@ impl<'a> ImportPlanner<'a> {
             ));
         } else if !allowed.is_empty() {
             let reason = format!(
-                "there is nothing like {} here. Attach admin-monitoring or admin-full, or give \
+                "there is no equivalent of {}. Attach admin-monitoring or admin-full, or add \
                  --ignore admin-actions",
                 Vec::from_iter(allowed).join(", ")
             );
@@ -346,7 +346,7 @@ impl<'a> ImportPlanner<'a> {
         }
         if root != Some(name) || self.export.service_accounts.contains_key(name) {
             bail!(
-                "its parent {name} is no user of the export. If that is MinIO's root user, give \
+                "its parent {name} is not a user in the export. If that is MinIO's root user, use \
                  its keys for the source"
             );
         }

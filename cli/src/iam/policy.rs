@@ -1,4 +1,4 @@
-//! `ferrozone admin policy`: manages managed policies, and attaches them to users, groups and
+//! `ferrozone policy`: manages managed policies, and attaches them to users, groups and
 //! roles.
 
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use wire::om::{Edit, EntityChange, EntityKind, PolicyDocument, PolicyRef, built_
 
 use super::entity::section;
 use super::{AccountEntities, InAccount};
-use crate::admin::CliContext;
+use crate::api::CliContext;
 use crate::show::{printable, table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// List the account's policies and the ready-made ones.
+    /// List the account's policies and the built-in ones.
     List,
-    /// Show a policy's document, and who has it.
+    /// Show a policy's document and what it is attached to.
     Show { name: String },
     /// Create a policy.
     Create {
@@ -27,7 +27,7 @@ pub(crate) enum PolicyCommand {
         /// File with its document in AWS's policy language, or - for standard input.
         file: PathBuf,
     },
-    /// Give a policy a new document. It counts from the next request on.
+    /// Replace a policy's document. It takes effect immediately.
     Update {
         name: String,
         /// File with the document, or - for standard input.
@@ -90,7 +90,10 @@ pub(crate) async fn run(
         PolicyCommand::Update { name, .. } | PolicyCommand::Delete { name }
             if built_in_policy(&name).is_some() =>
         {
-            return Err(Refusal::conflict(format!("{name} is ready-made and cannot change")).into());
+            return Err(Refusal::conflict(format!(
+                "{name} is a built-in policy and cannot be changed"
+            ))
+            .into());
         }
         PolicyCommand::Update { name, file } => {
             let edits = vec![Edit::SetDocument(read(&file)?)];
@@ -126,7 +129,7 @@ async fn list(context: &CliContext, entities: &AccountEntities<'_>) -> anyhow::R
     let built_in = context.api.call(ListBuiltInPolicies {}).await?;
 
     let own_rows = own.iter().map(|policy| [&policy.name, "own", &policy.description]);
-    let others = built_in.iter().map(|policy| [&policy.name, "ready-made", &policy.description]);
+    let others = built_in.iter().map(|policy| [&policy.name, "built in", &policy.description]);
     let rows = own_rows.chain(others).map(|row| row.map(str::to_owned).to_vec());
     let text = table(&["policy", "kind", "description"], rows);
     context.print(&json!({"own": own, "built_in": built_in}), &text)

@@ -1,4 +1,4 @@
-//! `ferrozone admin account`: creates, limits, suspends and deletes accounts.
+//! `ferrozone account`: creates, limits, suspends and deletes accounts.
 
 use admin_api::{
     Client, CreateAccount, DeleteAccount, GetAccount, ListAccounts, Reason, SetAccount,
@@ -9,22 +9,22 @@ use wire::om::{Account, AccountQuota, Edit, EntityCounts};
 
 use super::key::SettingsArgs;
 use super::{AccountEntities, DELETION_ORDER};
-use crate::admin::CliContext;
-use crate::admin::container::{PageArgs, more};
+use crate::api::CliContext;
+use crate::api::{PageArgs, more};
 use crate::connection::Server;
 use crate::output::usage;
 use crate::show::{fields, or_dash, size, table, used};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
-    /// List accounts with their use and their quotas.
+    /// List accounts with their usage and quotas.
     List(PageArgs),
     /// Show an account.
     Show {
-        /// Its name or id [default: the first account].
+        /// The account's name or id [default: the root user's account].
         account: Option<String>,
     },
-    /// Create an account and an access key for its root. Prints client settings.
+    /// Create an account and print client settings for its root user.
     Create {
         name: String,
         #[command(flatten)]
@@ -32,30 +32,29 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// Set an account's quota. If it is below the current use, only writes that need more are
-    /// refused.
+    /// Set or remove an account's quota. Existing data that exceeds it is kept.
     Quota {
-        /// Its name or id.
+        /// The account's name or id.
         account: String,
         #[command(flatten)]
         quota: QuotaArgs,
-        /// Remove the quotas that are not given.
+        /// Remove the limits that this command does not set.
         #[arg(long)]
         clear: bool,
     },
-    /// Refuse all access keys and sessions of an account. Its data and what it has shared stay.
+    /// Deny all access keys and sessions of an account. Its data and shared access are kept.
     Suspend {
-        /// Its name or id.
+        /// The account's name or id.
         account: String,
     },
-    /// End a suspension.
+    /// Resume a suspended account.
     Resume {
-        /// Its name or id.
+        /// The account's name or id.
         account: String,
     },
     /// Delete an account that has no buckets.
     Delete {
-        /// Its name or id.
+        /// The account's name or id.
         account: String,
         /// Also delete its users, their access keys, and its groups, roles, policies and providers.
         #[arg(long)]
@@ -114,7 +113,7 @@ pub(crate) async fn run(
         AccountCommand::Quota { account, quota, clear } => {
             let is_given = clear || quota.bytes.is_some() || quota.buckets.is_some();
             if !is_given {
-                return Err(usage("name a quota: --bytes 10GiB, --buckets 5, or --clear"));
+                return Err(usage("specify a quota: --bytes 10GiB, --buckets 5, or --clear"));
             }
             let current = api.call(GetAccount { account: Some(account.clone()) }).await?.quota;
             let quota = quota.apply_to(if clear { AccountQuota::default() } else { current });

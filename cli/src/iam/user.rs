@@ -1,4 +1,4 @@
-//! `ferrozone admin user` and `ferrozone admin group`: manage IAM users, their groups, and what
+//! `ferrozone user` and `ferrozone group`: manage IAM users, their groups, and what
 //! both may do in buckets.
 
 use admin_api::{
@@ -10,36 +10,36 @@ use wire::clock;
 use wire::names::BucketName;
 use wire::om::{Edit, Entity, EntityChange, EntityKind, PolicyRef};
 
-use super::bucket::s3_volume;
 use super::entity::{GrantArgs, group_permissions, own_permissions, policy_names, section};
 use super::{AccountEntities, InAccount, key};
 use crate::address::parse_bucket;
-use crate::admin::CliContext;
-use crate::admin::container::{PageArgs, more};
+use crate::address::s3_volume;
+use crate::api::CliContext;
+use crate::api::{PageArgs, more};
 use crate::show::{fields, printable, table, time};
 
 /// The commands that users and groups have in common.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// List them with their policies.
+    /// List names and attached policies.
     List(PageArgs),
-    /// Show one with its permissions, and its access keys or members.
+    /// Show permissions, and access keys or members.
     Show { name: String },
-    /// Create one. It may do nothing until a policy allows it.
+    /// Create a new one. It has no permissions until you grant some.
     Create {
         name: String,
         /// Policies to attach, such as readonly, readwrite or writeonly.
         #[arg(long = "policy", value_name = "NAMES", value_delimiter = ',')]
         policies: Vec<String>,
     },
-    /// Allow something in a bucket. This replaces a grant for the same bucket and prefix.
+    /// Grant permissions on a bucket, replacing an earlier grant for the same prefix.
     #[command(mut_arg("allow", |allow| allow.required(true)))]
     Grant {
         name: String,
         #[command(flatten)]
         grant: GrantArgs,
     },
-    /// Take back a grant.
+    /// Revoke a grant.
     Revoke {
         name: String,
         /// The bucket of the grant.
@@ -49,7 +49,7 @@ pub(crate) enum UserCommand {
         #[arg(long)]
         prefix: Option<String>,
     },
-    /// Delete one that has no access keys, policies, groups or members. Buckets and objects stay.
+    /// Delete one without access keys, policies or memberships. Its data is kept.
     Delete {
         name: String,
         /// Also delete its access keys and inline policies, and end its memberships.
@@ -173,8 +173,8 @@ async fn check_owner(entities: &AccountEntities<'_>, grant: &BucketGrant) -> any
         && found.owner != account.canonical_id
     {
         let message = format!(
-            "the bucket {bucket} belongs to another account. A grant holds only in the own \
-             account, so use a policy for a bucket that is shared with it"
+            "the bucket {bucket} belongs to another account. Grants apply only within an account, \
+             so use a policy for a shared bucket"
         );
         return Err(Refusal::conflict(message).into());
     }

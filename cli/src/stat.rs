@@ -52,7 +52,7 @@ pub(crate) struct StatArgs {
 }
 
 /// Shows an object or a bucket.
-pub(crate) async fn stat(args: StatArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: StatArgs) -> anyhow::Result<ExitCode> {
     let StatArgs { place, version_id, server } = args;
     match (place.key.is_empty(), version_id) {
         (true, Some(_)) => return Err(usage("only an object has a --version-id")),

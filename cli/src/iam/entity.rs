@@ -12,14 +12,14 @@ use crate::show::printable;
 /// What an app may do in a bucket.
 #[derive(Debug, Args)]
 pub(crate) struct GrantArgs {
-    /// What is allowed: list, read (which includes list), write, delete.
+    /// Permissions to grant: list, read (includes list), write, delete, replicate.
     #[arg(long, value_name = "RIGHTS", value_delimiter = ',', value_parser = parse_right)]
     #[arg(requires = "bucket")]
     allow: Vec<BucketRight>,
-    /// The bucket in which it is allowed.
+    /// The bucket that the permissions apply to.
     #[arg(long, value_name = "s3://BUCKET", value_parser = parse_bucket, requires = "allow")]
     bucket: Option<BucketName>,
-    /// Only for keys that begin with this, such as nightly/.
+    /// Apply only to keys with this prefix, such as nightly/.
     #[arg(long, requires = "bucket")]
     prefix: Option<String>,
 }
@@ -32,7 +32,8 @@ impl GrantArgs {
 }
 
 fn parse_right(text: &str) -> Result<BucketRight, &'static str> {
-    serde_json::from_value(text.into()).map_err(|_| "write list, read, write or delete")
+    serde_json::from_value(text.into())
+        .map_err(|_| "expected list, read, write, delete or replicate")
 }
 
 /// Returns a line for each policy of an entity itself.

@@ -1,25 +1,87 @@
-//! `ferrozone admin key | user | group | policy | account | bucket`: manages who may do what.
+//! `ferrozone key`, `user`, `group`, `policy`, `account` and `access`: identities and permissions.
 //!
 //! Invariant: a secret is printed once, by the command that created it, and is never an argument.
 //!
-//! Not here: roles and OpenID Connect providers (the IAM API, `provision`), why a request was
-//! refused (`access`).
+//! Not here: roles and OpenID Connect providers (the IAM API, `provision`).
 
-pub(super) mod account;
-pub(crate) mod bucket;
+mod access;
+mod account;
 mod entity;
 pub(crate) mod key;
-pub(super) mod policy;
-pub(super) mod user;
+mod policy;
+mod user;
+
+use std::process::ExitCode;
 
 use admin_api::{ChangeEntities, Client, GetEntity, ListEntities, Refusal};
-use clap::Args;
+use clap::{Args, Subcommand};
 use wire::om::{Edit, Entity, EntityChange, EntityKind};
+
+use crate::api::CliContext;
+use crate::connection::{ConnectionArgs, Server};
+
+/// The top-level commands for identities and permissions.
+#[derive(Debug, Subcommand)]
+pub(crate) enum IamCommand {
+    /// Create and manage access keys for applications.
+    Key(Connected<InAccount<key::KeyCommand>>),
+    /// Manage users and their permissions.
+    User(Connected<InAccount<user::UserCommand>>),
+    /// Manage groups of users and their permissions.
+    Group(Connected<InAccount<user::GroupCommand>>),
+    /// Manage IAM policies and attach them to users, groups and roles.
+    Policy(Connected<InAccount<policy::PolicyCommand>>),
+    /// Manage accounts (tenants) and their quotas.
+    Account(Connected<Verb<account::AccountCommand>>),
+    /// Explain a denied request, or check a user's permissions.
+    Access(Connected<Verb<access::AccessCommand>>),
+}
+
+/// The arguments of a command, with the connection options.
+#[derive(Debug, Args)]
+pub(crate) struct Connected<A: Args> {
+    #[command(flatten)]
+    args: A,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl<A: Args> Connected<A> {
+    fn connect(&self) -> anyhow::Result<(CliContext, Server)> {
+        let server = self.connection.server()?;
+        Ok((CliContext { api: server.admin_client()?, is_json: self.connection.json }, server))
+    }
+}
+
+/// The arguments of a command that has only subcommands.
+#[derive(Debug, Args)]
+pub(crate) struct Verb<C: Subcommand> {
+    #[command(subcommand)]
+    command: C,
+}
+
+pub(crate) async fn run(command: IamCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        IamCommand::Key(it) => {
+            let (context, server) = it.connect()?;
+            key::run(&context, &server, it.args).await?;
+        }
+        IamCommand::Account(it) => {
+            let (context, server) = it.connect()?;
+            account::run(&context, &server, it.args.command).await?;
+        }
+        IamCommand::User(it) => user::run_user(&it.connect()?.0, it.args).await?,
+        IamCommand::Group(it) => user::run_group(&it.connect()?.0, it.args).await?,
+        IamCommand::Policy(it) => policy::run(&it.connect()?.0, it.args).await?,
+        IamCommand::Access(it) => access::run(&it.connect()?.0, it.args.command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
 
 /// The arguments of a group of commands that work within one account.
 #[derive(Debug, Args)]
-pub(crate) struct InAccount<C: clap::Subcommand> {
-    /// Name or id of the account [default: the first one, whose root is the root user].
+pub(crate) struct InAccount<C: Subcommand> {
+    /// Name or id of the account [default: the root user's account].
     #[arg(long, global = true)]
     account: Option<String>,
     #[command(subcommand)]

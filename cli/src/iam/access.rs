@@ -1,4 +1,4 @@
-//! `ferrozone admin access`: says why a request was refused, and whether a user may do something.
+//! `ferrozone access`: says why a request was refused, and whether a user may do something.
 //!
 //! Not here: the rules and the reasons (`auth`, `gateway`).
 
@@ -10,8 +10,8 @@ use wire::clock::{self, UnixMs};
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, RefusedRequest};
 use wire::names::{BucketName, KeyName};
 
-use super::CliContext;
 use crate::address::S3Address;
+use crate::api::CliContext;
 use crate::show::{ago, fields, printable};
 
 /// The name that stands for requests without a signature.
@@ -19,34 +19,35 @@ const ANONYMOUS: &str = "anonymous";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
-    /// Show why a request was answered with 403. Gateways remember only the latest, until they
-    /// restart.
+    /// Explain why a request was denied with 403.
+    ///
+    /// Gateways keep only recent denials, and only until they restart.
     Explain {
-        /// The request id that the client got, in x-amz-request-id and in the error.
+        /// The request id from the error response or its x-amz-request-id header.
         request_id: String,
     },
-    /// Show whether a user may do something now, and which rule decides.
+    /// Check whether a user is allowed an action, and show the deciding rule.
     Check {
         /// Display name or canonical id of the user, or `anonymous` for requests without a
         /// signature.
         #[arg(long)]
         user: String,
-        /// The action by its name in policies, such as s3:GetObject.
+        /// The IAM action, such as s3:GetObject.
         #[arg(long)]
         action: String,
         /// s3://bucket, s3://bucket/key, or s3://bucket/prefix for a listing.
         #[arg(long, value_name = "URL", value_parser = parse_resource)]
         resource: Option<Resource>,
-        /// A version of the object. By default the current one.
+        /// A version of the object [default: the current one].
         #[arg(long, value_name = "ID")]
         version_id: Option<String>,
-        /// The address that the request comes from.
+        /// The source IP address of the request.
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
         /// A header of the request. Can be repeated.
         #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
         headers: Vec<(String, String)>,
-        /// The request comes without TLS.
+        /// Evaluate the request as if it did not use TLS.
         #[arg(long)]
         without_tls: bool,
     },

@@ -1,20 +1,13 @@
-// The nodes and what they do, and the few things an operator does with them. The admin API refuses
-// what would lose data.
+// The page Advanced: datanodes, containers, Raft groups and background jobs. The admin API rejects
+// changes that would lose data.
 
 import { useEffect, useState } from "preact/hooks";
-import type {
-  DatanodeInfo,
-  DiskReport,
-  Drive,
-  RebuildProgress,
-  GroupInfo,
-  OmGroupStatus,
-  RepairInfo,
-} from "./admin-api";
+import type { DatanodeInfo, GroupInfo, OmGroupStatus, RepairInfo } from "./admin-api";
 import { admin } from "./api";
 import { Coding } from "./coding";
-import { count, duration, size } from "./format";
+import { count, size } from "./format";
 import { Command, Confirm, Name, Problem, Size, Time } from "./components";
+import { Rebuild } from "./nodes";
 import { OmGroups, silentGroups } from "./om-groups";
 import { Problems } from "./problems";
 import { DamagedKeys, namesKeys, Repaired, StartScrub, Verified } from "./scrub";
@@ -24,44 +17,38 @@ import { Workers } from "./workers";
 
 /** What each state means for people. */
 const STATES: Record<string, string> = {
-  decommissioning: "being emptied",
-  decommissioned: "can be switched off",
-  entering_maintenance: "preparing to be away",
-  maintenance: "may be away",
+  decommissioning: "draining",
+  decommissioned: "drained",
+  entering_maintenance: "entering maintenance",
+  maintenance: "in maintenance",
 };
 
 function operationalState({ operational, node }: DatanodeInfo, groups?: OmGroupStatus[]) {
   const held = groups?.find(({ members }) => members.includes(node.split(":")[0]!));
   return held && operational === "decommissioned"
-    ? `emptied, but OM group ${held.id} still uses its node`
+    ? `drained, but OM group ${held.id} still uses its node`
     : (STATES[operational] ?? operational);
 }
 
-/** Says how much a disk has written and read in the last few seconds. */
-function load({ write_rate: written = 0, read_rate: read = 0 }: DiskReport) {
-  return written || read ? `writes ${size(written)}/s, reads ${size(read)}/s` : "idle";
-}
-
-export function Cluster({ section, mayChange }: { section?: string; mayChange: boolean }) {
+export function Advanced({ section, mayChange }: { section?: string; mayChange: boolean }) {
   const { status, asOf, problem, refresh } = useStatus();
   const [refusal, setRefusal] = useState<unknown>();
   const [doomed, setDoomed] = useState<DatanodeInfo>();
   useEffect(() => {
     if (section) document.getElementById(section)?.scrollIntoView();
   }, [section, !status]);
-  if (!status)
-    return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
+  if (!status) return <>{problem ? <Problem of={problem} /> : <p class="quiet">Loading</p>}</>;
 
   const { datanodes, repair, scm, om_groups: groups } = status;
   const silent = datanodes.filter(({ liveness }) => liveness !== "live").length;
   const silence =
     silent > 0 &&
-    `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`;
+    `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "is" : "are"} not responding.`;
   // Without SCM, nothing is known of the datanodes.
   const headline = [
     failures(status.disks),
     silence,
-    !scm && "SCM does not answer.",
+    !scm && "SCM is not responding.",
     silentGroups(groups),
   ]
     .filter(Boolean)
@@ -79,7 +66,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
   };
   return (
     <div class="page">
-      <h1 class={headline ? "warning" : ""}>{headline || "All datanodes answer."}</h1>
+      <h1 class={headline ? "warning" : ""}>{headline || "All datanodes are online."}</h1>
       <p class="quiet">
         As of <Time at={asOf} />. In a terminal: <Command text="ferrozone disk list" />
       </p>
@@ -103,10 +90,12 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
               <th class="number extra">Containers</th>
               <th
                 class="number extra"
-                title="Containers that must be copied elsewhere before it can go"
+                title="Containers that must be copied before it can be removed"
               >
                 To copy first
               </th>
+              <th>Last scrub</th>
+              <th class="extra">Repaired</th>
               <th class="number">Free</th>
               <th class="actions" />
             </tr>
@@ -126,9 +115,24 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
                   <span class={isWorking(datanode) ? "good" : "bad"}>{stateOf(datanode)}</span>
                   {datanode.operational !== "in_service" &&
                     `, ${operationalState(datanode, groups)}`}
+                  {datanode.disks.map(
+                    ({ unreclaimed_bytes: bytes }) =>
+                      typeof bytes === "number" &&
+                      `, no hole punching: deleted data occupies ${size(bytes)}`,
+                  )}
                 </td>
                 <td class="number extra">{datanode.containers}</td>
                 <td class="number extra">{datanode.containers_needing_it}</td>
+                <td>
+                  {datanode.disks.map((disk) => (
+                    <Verified disk={disk} datanode={datanode} />
+                  ))}
+                </td>
+                <td class="extra">
+                  {datanode.disks.map((disk) => (
+                    <Repaired disk={disk} />
+                  ))}
+                </td>
                 <td class="number">
                   <Size
                     bytes={datanode.disks.reduce(
@@ -144,23 +148,23 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
                       <>
                         <button
                           class="plain"
-                          title="Let it be away for a while, and copy nothing meanwhile"
+                          title="Allow it to be offline without rebuilding its data"
                           onClick={() => act(datanode, "maintenance")}
                         >
                           Maintenance
                         </button>
                         <button
                           class="plain"
-                          title="Copy what it has elsewhere, so that it can go"
+                          title="Move its data to other disks so that it can be removed"
                           onClick={() => act(datanode, "decommission")}
                         >
-                          Decommission
+                          Drain
                         </button>
                       </>
                     )}
                   {mayChange && datanode.operational !== "in_service" && (
                     <button class="plain" onClick={() => act(datanode, "recommission")}>
-                      Recommission
+                      Return to service
                     </button>
                   )}
                   {mayChange &&
@@ -175,63 +179,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
           </tbody>
         </table>
       </div>
-      <h2 id="disks">Disks</h2>
       {status.summary && <p>{status.summary}</p>}
-      <div class="wide" tabIndex={0} role="region" aria-label="Disks">
-        <table>
-          <thead>
-            <tr>
-              <th>Datanode</th>
-              <th>Disk</th>
-              <th>State</th>
-              <th class="extra">Load</th>
-              <th>Verified</th>
-              <th class="extra">Repaired</th>
-              <th class="number">Free</th>
-              <th class="number">Size</th>
-            </tr>
-          </thead>
-          <tbody>
-            {datanodes.flatMap((datanode) =>
-              datanode.disks.map((disk) => (
-                <tr key={`${datanode.datanode.id} ${disk.path}`}>
-                  <td>
-                    <Name of={datanode.node || datanode.datanode.id} />
-                  </td>
-                  <td class="key">
-                    <Name of={disk.path} />
-                    <DriveName of={status.drives?.[datanode.node]} />
-                  </td>
-                  <td class={disk.is_failed ? "bad" : ""}>
-                    {disk.is_failed
-                      ? status.disk_set
-                        ? "failed: replace it"
-                        : "failed: replace it, then restart the datanode"
-                      : datanode.liveness === "live"
-                        ? "works"
-                        : "not known"}
-                    {typeof disk.unreclaimed_bytes === "number" &&
-                      `, cannot punch holes: deleted data takes ${size(disk.unreclaimed_bytes)}`}
-                  </td>
-                  <td class="extra">
-                    {datanode.liveness === "live" && !disk.is_failed && load(disk)}
-                  </td>
-                  <td>
-                    <Verified disk={disk} datanode={datanode} />
-                  </td>
-                  <td class="extra">
-                    <Repaired disk={disk} />
-                  </td>
-                  <td class="number">{!disk.is_failed && <Size bytes={disk.available_bytes} />}</td>
-                  <td class="number">
-                    <Size bytes={disk.capacity_bytes} />
-                  </td>
-                </tr>
-              )),
-            )}
-          </tbody>
-        </table>
-      </div>
       {mayChange && <StartScrub />}
       {status.coding && <Coding of={status.coding} />}
       {!!status.targets?.length && <Targets of={status.targets} />}
@@ -263,7 +211,7 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
       <table>
         <thead>
           <tr>
-            <th>Keeps</th>
+            <th>Service</th>
             <th>Node</th>
             <th>Role</th>
             <th>State</th>
@@ -283,32 +231,10 @@ export function Cluster({ section, mayChange }: { section?: string; mayChange: b
           onYes={() => act(doomed, "forget")}
           onNo={() => setDoomed(undefined)}
         >
-          <p>The cluster forgets it and its replicas. This is refused if data is nowhere else.</p>
+          <p>This is rejected if it holds the only copy of any data.</p>
         </Confirm>
       )}
     </div>
-  );
-}
-
-function DriveName({ of: drive }: { of?: Drive }) {
-  if (!drive?.device) return null;
-  const { device, model, serial, mount_point } = drive;
-  const parts = [device, model, serial && `serial number ${serial}`, `mounted at ${mount_point}`];
-  return (
-    <div class="quiet">
-      <Name of={parts.filter(Boolean).join(", ")} />
-    </div>
-  );
-}
-
-function Rebuild({ done, total, left_ms }: RebuildProgress) {
-  return (
-    <p class="row">
-      Rebuild
-      <progress aria-label="Rebuild" max={total} value={done} />
-      {done} of {count(total, "container")}
-      {typeof left_ms === "number" && `, about ${duration(left_ms)} left`}
-    </p>
   );
 }
 
@@ -327,19 +253,19 @@ function Repair(repair: RepairInfo & { isDamaged: boolean }) {
 function members({ group, members }: GroupInfo) {
   return members.map(({ member, role, is_leader, is_active, is_behind }) => (
     <tr key={`${group} ${member.raft_id}`}>
-      <td>{`${group === "scm" ? "places" : "names"} (${group})`}</td>
+      <td>{`${group === "scm" ? "Placement" : "Object metadata"} (${group})`}</td>
       <td>
         <Name of={member.node || "this server"} />
       </td>
-      <td>{is_leader ? "leads" : role === "voter" ? "follows" : "learns"}</td>
+      <td>{is_leader ? "Leader" : role === "voter" ? "Follower" : "Learner"}</td>
       <td class={is_active === false ? "bad" : is_behind ? "warning" : is_active ? "good" : ""}>
         {is_active === false
-          ? "does not answer"
+          ? "Not responding"
           : is_behind
-            ? "does not keep up"
+            ? "Lagging"
             : is_active
-              ? "answers"
-              : "not known"}
+              ? "Online"
+              : "Unknown"}
       </td>
     </tr>
   ));

@@ -1,4 +1,4 @@
-//! `ferrozone admin key`: creates, imports, lists, disables and deletes access keys.
+//! `ferrozone key`: creates, imports, lists, disables and deletes access keys.
 //!
 //! A new key's settings go to standard output and all sentences to standard error, so that the
 //! settings can be saved in a file or evaluated by a shell.
@@ -18,8 +18,8 @@ use wire::om::{AccessKeyInfo, Entity, Secret};
 
 use super::entity::{GrantArgs, group_permissions, own_permissions, policy_line, section};
 use super::{AccountEntities, InAccount};
-use crate::admin::CliContext;
-use crate::admin::container::{PageArgs, more};
+use crate::api::CliContext;
+use crate::api::{PageArgs, more};
 use crate::connection::Server;
 use crate::env::{Format, settings};
 use crate::show::{ago, printable, table, time, until};
@@ -31,51 +31,53 @@ const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  ferrozone admin key create --user ci --allow read,write --bucket builds --prefix nightly/ \
+  ferrozone key create --user ci --allow read,write --bucket builds --prefix nightly/ \
 --expires 90d
-  ferrozone admin key create --user reports --policy readonly > reports.env
-  ferrozone admin key create --user monitor --policy admin-monitoring
-  ferrozone admin key create --root --account sales";
+  ferrozone key create --user reports --policy readonly > reports.env
+  ferrozone key create --user monitor --policy admin-monitoring
+  ferrozone key create --root --account sales";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Create an access key, and if needed its user, policy and bucket. Prints client settings.
+    /// Create an access key and print client settings.
+    ///
+    /// The user, its policy and the bucket are created if necessary.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateArgs),
-    /// List access keys with their last use. The keys of the configuration are not listed.
+    /// List access keys and their last use, except the root user's configured key.
     List {
-        /// Only the access keys of this user.
+        /// List only this user's access keys.
         #[arg(long)]
         user: Option<String>,
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Give a user an access key from another store. An existing key is never replaced.
+    /// Import an access key from another store. An existing key is never replaced.
     Import {
         /// The access key id.
         access_key: String,
-        /// Its user, which is created if it does not exist.
+        /// The user who owns the key, which is created if necessary.
         #[arg(long)]
         user: String,
         /// File with the secret, or - for standard input [default: the secret is in the
         /// environment variable FERROZONE_SECRET_KEY].
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
-        /// Time after which it expires, such as 12h or 90d [default: never].
+        /// Lifetime of the key, such as 12h or 90d [default: unlimited].
         #[arg(long, value_name = "SPAN")]
         expires: Option<Span>,
     },
-    /// Refuse an access key and its sessions until it is enabled again.
+    /// Disable an access key and its sessions.
     Disable {
         /// The access key id.
         access_key: String,
     },
-    /// Accept a disabled access key again.
+    /// Enable a disabled access key.
     Enable {
         /// The access key id.
         access_key: String,
     },
-    /// Delete an access key, which also ends its sessions. Its user stays.
+    /// Delete an access key and end its sessions. The user is kept.
     Delete {
         /// The access key id.
         access_key: String,
@@ -84,10 +86,11 @@ pub(crate) enum KeyCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Its user, which is created if it does not exist. All keys of a user may do the same.
+    /// The user to create the key for, which is created if necessary. All keys of a user have the
+    /// same permissions.
     #[arg(long, required_unless_present = "root")]
     user: Option<String>,
-    /// Create a key of the account's root, which may do everything.
+    /// Create a key for the account's root user, which has all permissions.
     #[arg(long, conflicts_with_all = ["user", "allow", "bucket", "policies"])]
     root: bool,
     #[command(flatten)]
@@ -95,7 +98,7 @@ pub(crate) struct CreateArgs {
     /// Policies to attach to the user, such as readonly, readwrite or writeonly.
     #[arg(long = "policy", value_name = "NAMES", value_delimiter = ',')]
     policies: Vec<String>,
-    /// Time after which it expires, such as 12h or 90d [default: never].
+    /// Lifetime of the key, such as 12h or 90d [default: unlimited].
     #[arg(long, value_name = "SPAN")]
     expires: Option<Span>,
     #[command(flatten)]
@@ -105,10 +108,10 @@ pub(crate) struct CreateArgs {
 /// How the client settings of a new key are printed.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
-    /// Program to print the settings for.
+    /// Output format of the client settings.
     #[arg(long, value_enum, default_value = "sh")]
     format: Format,
-    /// URL at which the app reaches S3, if it is not the one that the server listens at.
+    /// The S3 endpoint to print, if applications use another address than the server listens on.
     #[arg(long, value_name = "URL")]
     public_url: Option<String>,
 }
@@ -128,9 +131,9 @@ impl SettingsArgs {
             context.print(key, &text)?;
 
             if !context.is_json {
-                eprintln!("Keep the secret now. It is never shown again.");
+                eprintln!("Save the secret now. It is never shown again.");
                 if endpoints.s3.is_empty() {
-                    eprintln!("The URL of S3 is not known here. Add that of a gateway.");
+                    eprintln!("The S3 endpoint is unknown here. Add the URL of a gateway.");
                 }
             }
             Ok(())
@@ -173,7 +176,7 @@ pub(crate) async fn run(
                 service_account,
             };
             api.call(import).await?;
-            (id, "imported. It may do what the policies of its user allow")
+            (id, "imported. It has the permissions of its user")
         }
         KeyCommand::Disable { access_key: id } => {
             api.call(SetAccessKey { account, access_key: id.clone(), is_active: false }).await?;
@@ -220,7 +223,7 @@ async fn create(
         eprintln!("The key expires at {}.", time(expires_ms));
     }
     let Some(user) = &key.user else {
-        eprintln!("It is a root key, and may do everything in the account {}.", key.account);
+        eprintln!("It is a root key, with full access to the account {}.", key.account);
         return Ok(());
     };
 
@@ -258,13 +261,15 @@ fn permissions_text(
     let is_changed = !text.is_empty();
     text += &match (is_changed, others.is_empty()) {
         (true, true) => format!("Its user {name} has no other permissions.\n"),
-        (false, true) => format!(
-            "Its user {name} has no permissions yet: see `ferrozone admin user grant --help`.\n"
-        ),
-        (_, false) => section(&format!("It may also do what its user {name} already may"), &others),
+        (false, true) => {
+            format!("Its user {name} has no permissions yet: see `ferrozone user grant --help`.\n")
+        }
+        (_, false) => {
+            section(&format!("It also has the existing permissions of its user {name}"), &others)
+        }
     };
     if is_changed && user.access_keys.len() > 1 {
-        text += &format!("The other keys of {name} may now do the same.\n");
+        text += &format!("The other keys of {name} now have the same permissions.\n");
     }
     text
 }

@@ -1,0 +1,124 @@
+//! Runs a command that writes into a store's directories as the user who owns the store.
+//!
+//! Under `sudo`, such a command would create files that only root can read. It would succeed, and the
+//! service, which runs as another user, would then ignore them or fail to start. So root's process
+//! replaces itself by the same command as that user.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, anyhow, ensure};
+use node::Endpoints;
+
+use crate::connection::registry::first_with_endpoints;
+
+/// The user and group of a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Owner {
+    uid: u32,
+    gid: u32,
+}
+
+pub(crate) fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+impl From<Metadata> for Owner {
+    fn from(file: Metadata) -> Self {
+        Self { uid: file.uid(), gid: file.gid() }
+    }
+}
+
+impl Owner {
+    /// Returns the owner of a directory.
+    pub(crate) fn of(directory: &Path) -> Option<Self> {
+        directory.metadata().ok().map(Self::from)
+    }
+
+    /// Returns the user who last ran a server on any of these directories.
+    pub(crate) fn of_store(directories: &[PathBuf]) -> Option<Self> {
+        // That user could otherwise choose the answer with a link.
+        let file = Endpoints::file(&first_with_endpoints(directories)?);
+        file.symlink_metadata().ok().map(Self::from)
+    }
+
+    /// Like [`Self::of_store`], but also for empty or damaged directories that a user was given.
+    pub(crate) fn of_directories(directories: &[PathBuf]) -> Option<Self> {
+        let mut owners = directories.iter().filter_map(|directory| Self::of(directory));
+        Self::of_store(directories).or_else(|| owners.find(|owner| !owner.is_root()))
+    }
+
+    pub(crate) const fn is_root(self) -> bool {
+        self.uid == 0
+    }
+
+    /// Makes this user the owner of a directory, but not of its contents.
+    ///
+    /// Fails if a user other than root can change where the path leads. With a symbolic link, the
+    /// service could otherwise obtain any directory of the machine.
+    pub(crate) fn take(self, directory: &Path) -> anyhow::Result<()> {
+        if Self::of(directory).is_some_and(|owner| owner.uid == self.uid) {
+            return Ok(());
+        }
+        let is_controlled_by_root = |path: &Path| {
+            let Ok(found) = path.symlink_metadata() else { return false };
+            let is_shared = found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0;
+            found.uid() == 0 && found.is_dir() && !is_shared
+        };
+        let (path, Self { uid, gid }) = (std::path::absolute(directory)?, self);
+        ensure!(
+            path.ancestors().all(is_controlled_by_root),
+            "{0} does not belong to the server's user, and nothing was changed. Its path has a \
+             symbolic link or can be changed by other users, so check that it is the new disk, run \
+             `chown {uid}:{gid} {0}`, and repeat this command",
+            path.display()
+        );
+        std::os::unix::fs::chown(&path, Some(uid), Some(gid))
+            .with_context(|| format!("change the owner of {}", path.display()))
+    }
+
+    /// Restarts the command as this user, if the process is root's and the user is another one. In that
+    /// case it returns only on failure.
+    pub(crate) fn switch(self) -> anyhow::Result<()> {
+        if !is_root() || self.is_root() {
+            return Ok(());
+        }
+        let (name, home) = self.account().unwrap_or_else(|| (format!("#{}", self.uid), "/".into()));
+        crate::output::note(&format!("running as user {name}, who owns the store"));
+
+        // The last path works even if that user cannot search the binary's directory.
+        let program = platform::system::program_paths().pop().context("find this binary")?;
+        let mut arguments = std::env::args_os();
+        let mut command = Command::new(program);
+        command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+        command.env("HOME", home).env_remove("XDG_STATE_HOME").env_remove("XDG_CONFIG_HOME");
+
+        let error = command.uid(self.uid).gid(self.gid).exec();
+        Err(anyhow!(error).context(format!("run as user {name}; nothing was changed")))
+    }
+
+    /// Returns the user's name and home directory, in which the server keeps notes about its disks.
+    fn account(self) -> Option<(String, PathBuf)> {
+        let accounts = std::fs::read_to_string("/etc/passwd").ok()?;
+        accounts.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
+            [name, _, uid, _, _, home, ..] if uid.parse() == Ok(self.uid) => {
+                Some((name.to_owned(), home.into()))
+            }
+            _ => None,
+        })
+    }
+}
+
+/// Restarts the command as the user that `find` returns for these directories, if root runs it.
+pub(crate) fn switch_to_owner<'a>(
+    directories: impl IntoIterator<Item = &'a PathBuf>,
+    find: fn(&[PathBuf]) -> Option<Owner>,
+) -> anyhow::Result<()> {
+    if !is_root() {
+        return Ok(());
+    }
+    find(&Vec::from_iter(directories.into_iter().cloned())).map_or(Ok(()), Owner::switch)
+}

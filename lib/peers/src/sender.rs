@@ -18,7 +18,7 @@ use http::Method;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use wire::chunk::ChunkRun;
 use wire::group::Member;
@@ -39,6 +39,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest pause. A member that comes back must hear from its leader before it calls an
 /// election.
 const BACKOFF_MAX: Duration = Duration::from_millis(300);
+/// Shorter outages are not logged. A new member is added to its group before its replica starts.
+const OUTAGE_LOGGED_AFTER: Duration = Duration::from_secs(3);
 /// The time that a member has to install a snapshot after its last byte. The group gives up much
 /// sooner, unless the member reports progress.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -185,7 +187,7 @@ impl PeerSender {
             self.queued_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
             batch
         };
-        let mut is_refused = false;
+        let mut outage = None;
 
         while let Some(first) = batches.recv().await.map(dequeued) {
             sent.increment(1);
@@ -193,14 +195,14 @@ impl PeerSender {
             let more = more.inspect(|_| sent.increment(1));
             let on_acknowledged = |refusal: Option<Failure>| {
                 pauses = backoff();
-                self.log_change(&mut is_refused, refusal.as_ref());
+                self.log_change(&mut outage, refusal.as_ref());
             };
             let target = (&self.to.address, self.path.as_str());
             let ended = self.transport.send_packets(target, first, more, on_acknowledged).await;
             let Err(failure) = ended else { continue };
 
             // What is queued is stale by the time the member is back.
-            self.log_change(&mut is_refused, Some(&failure));
+            self.log_change(&mut outage, Some(&failure));
             while let Ok(batch) = batches.try_recv() {
                 dequeued(batch);
                 metrics::batches_dropped(&self.group, "away", 1);
@@ -209,16 +211,31 @@ impl PeerSender {
         }
     }
 
-    /// Logs that the member has begun or ceased to take messages. One of its streams is enough.
-    fn log_change(&self, is_refused: &mut bool, failure: Option<&Failure>) {
+    /// Logs the start and the end of a member's outage. One of its streams is enough.
+    fn log_change(&self, outage: &mut Option<Outage>, failure: Option<&Failure>) {
+        if self.lane == Lane::Entries {
+            return;
+        }
         let (group, member) = (&self.group, &self.to.address);
-        let was_refused = std::mem::replace(is_refused, failure.is_some());
-        match failure {
-            _ if self.lane == Lane::Entries || was_refused == *is_refused => {}
-            Some(failure) => tracing::warn!(group, %member, %failure, "a member takes no messages"),
-            None => tracing::info!(group, %member, "a member takes messages again"),
+        let Some(failure) = failure else {
+            if outage.take().is_some_and(|it| it.is_logged) {
+                tracing::info!(group, %member, "a member is accepting messages again");
+            }
+            return;
+        };
+
+        let outage = outage.get_or_insert(Outage { since: Instant::now(), is_logged: false });
+        if !outage.is_logged && outage.since.elapsed() >= OUTAGE_LOGGED_AFTER {
+            outage.is_logged = true;
+            tracing::warn!(group, %member, %failure, "a member is not accepting messages");
         }
     }
+}
+
+/// A period in which a member has accepted no message.
+struct Outage {
+    since: Instant,
+    is_logged: bool,
 }
 
 /// Returns the pauses after failures in a row.

@@ -188,6 +188,7 @@ pub(crate) const STAGES: &[Stage] = &[
     release("monitoring", Work::Files(&["deploy/test_monitoring.py"])),
     release("proxies", Work::Files(&["deploy/test_tls.py"])),
     release("packages", Work::Files(&["deploy/test_packages.py", "deploy/test_docker.py"])),
+    release("systemd", Work::Files(&["deploy/test_systemd.py"])),
     release("chart", Work::Files(&["deploy/test_helm.py"])),
     release("workflows", Work::Check(checks::workflows)),
     release("release-files", Work::Files(&["deploy/test_release.py"])),

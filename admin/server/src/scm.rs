@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
-    GetDatanode, GetDatanodeDamage, GetDatanodeLoss, GetStatus, KeyList, ListContainers, Loss,
-    Page, Reason, RecommissionDatanode, Service, StartMaintenance, node_of,
+    GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page, Reason,
+    RecommissionDatanode, Service, StartMaintenance, node_of,
 };
 use wire::domain::SetFailureDomain;
-use wire::erasure::{GetCoding, SetCoding};
+use wire::erasure::SetCoding;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::om::OmGroupInfo;
 use wire::operator::{
-    self, CodingInfo, ContainerDetails, ContainerHealth, DamageScope, DatanodeChange, DatanodeInfo,
+    self, ContainerDetails, ContainerHealth, DamageScope, DatanodeChange, DatanodeInfo,
     GetContainers, GetRepair, GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo,
     OperationalInfo, PAGE_MAX, RepairInfo, ReplicaInfo, SetDatanode,
 };
@@ -22,7 +22,7 @@ use crate::api::{AdminContext, page_size};
 use crate::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::{group, status, tolerance};
+use crate::{group, tolerance};
 
 /// Maximum number of lost containers that are named.
 const LOSS_CONTAINERS_MAX: usize = 20;
@@ -36,7 +36,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(AdminContext::scm::<ListPipelines>),
         Route::new(AdminContext::scm::<SetFailureDomain>),
         Route::new(AdminContext::scm::<SetCoding>),
-        Route::new(get_coding),
         Route::new(get_repair),
         Route::new(get_datanode),
         Route::new(decommission),
@@ -49,20 +48,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(get_container),
         Route::new(close_container),
     ]
-}
-
-/// Returns the code and what is stored as the status has them, because SCM alone knows neither what
-/// the metadata survives nor the size of the objects.
-async fn get_coding(context: &AdminContext, request: GetCoding) -> ApiResult<CodingInfo> {
-    let mut status = status::get(context, GetStatus {}).await?;
-    if let Some(coding) = status.coding {
-        return Ok(coding);
-    }
-
-    // The status does not wait long for SCM, and does not keep its error.
-    status.coding = Some(context.scm(request).await?);
-    tolerance::conclude(&mut status);
-    Ok(status.coding.unwrap_or_default())
 }
 
 /// Returns the state of repair. On a server with two disks, two replicas count as enough.

@@ -55,7 +55,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_ADVICE: &str = "Try again. If it fails again, check the logs of the nodes";
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(get)]
+    vec![Route::new(get), Route::new(get_coding)]
 }
 
 impl AdminContext {
@@ -184,6 +184,20 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let probes = probe_suspects(context, &status).await;
     causes::group(&mut status, &probes, &paused);
     Ok(status)
+}
+
+/// Returns the erasure code and the stored data as the status has them, because SCM alone knows
+/// neither the metadata's fault tolerance nor the size of the objects.
+async fn get_coding(context: &AdminContext, request: GetCoding) -> ApiResult<CodingInfo> {
+    let mut status = get(context, GetStatus {}).await?;
+    if let Some(coding) = status.coding {
+        return Ok(coding);
+    }
+
+    // The status does not wait long for SCM, and does not keep its error.
+    status.coding = Some(context.scm(request).await?);
+    tolerance::conclude(&mut status);
+    Ok(status.coding.unwrap_or_default())
 }
 
 /// Builds a status from the responses, with the problems that the reports of processes and workers

@@ -118,7 +118,8 @@ fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
         // Tests stand at the end of a file.
         let inline = code.match_indices("#[cfg(test)]").map(|(at, _)| at).find(|at| {
             let rest = code[*at..].trim_start_matches("#[cfg(test)]").trim_start();
-            rest.strip_prefix("mod ")
+            rest.trim_start_matches("pub(crate) ")
+                .strip_prefix("mod ")
                 .is_some_and(|rest| rest.trim_start_matches(is_word).trim_start().starts_with('{'))
         });
         if let Some(at) = inline {

@@ -56,12 +56,14 @@ const S3_CONNECTIONS: usize = 16;
 const HEADING: &str = "Connection options";
 
 /// How the server is found, for the end of the help.
-pub(crate) const SERVER_ORDER: &str = "Commands connect to the first server that one of these \
-    specifies. The options can come before orafter the command:  1. --profile, --config, \
-    --data-dir, --endpoint, --admin  2. FERROZONE_PROFILE, FERROZONE_CONFIG, FERROZONE_DATA_DIR, \
-    AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL  3. AWS_PROFILE  4. the default profile (ferrozone \
-    login --default)Otherwise there must be exactly one: running on this machine, in \
-    ./ferrozone-data, or logged in to.";
+pub(crate) const SERVER_ORDER: &str = "\
+Commands connect to the first server that one of these specifies. The options can come before or
+after the command:
+  1. --profile, --config, --data-dir, --endpoint, --admin
+  2. FERROZONE_PROFILE, FERROZONE_CONFIG, FERROZONE_DATA_DIR, AWS_ENDPOINT_URL, FERROZONE_ADMIN_URL
+  3. AWS_PROFILE
+  4. the default profile (ferrozone login --default)
+Otherwise there must be exactly one: running on this machine, in ./ferrozone-data, or logged in to.";
 
 /// Arguments of every command that talks to a server.
 #[derive(Debug, Clone, Default, Args)]

@@ -20,12 +20,15 @@ use crate::connection::ConnectionArgs;
 use crate::output::{self, write_out};
 use crate::show::{printable, size};
 
-const EXAMPLES: &str = "Examples:  ferrozone watch s3://photos/uploads/  ferrozone watch \
-    s3://photos --cursor-file photos.cursor --json | ./make-thumbnails  ferrozone watch \
-    s3://photos --cursor-file photos.cursor --once     # for cronThe server keeps changes for a \
-    day, as long as the bucket is watched at least once a day. If changessince the cursor are \
-    gone, the command fails with ExpiredCursor. A cursor works only for the user andthe prefix \
-    that it was made for.";
+const EXAMPLES: &str = "\
+Examples:
+  ferrozone watch s3://photos/uploads/
+  ferrozone watch s3://photos --cursor-file photos.cursor --json | ./make-thumbnails
+  ferrozone watch s3://photos --cursor-file photos.cursor --once     # for cron
+
+The server keeps changes for a day, as long as the bucket is watched at least once a day. If changes
+since the cursor are gone, the command fails with ExpiredCursor. A cursor works only for the user and
+the prefix that it was made for.";
 
 /// The pause before a server that did not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

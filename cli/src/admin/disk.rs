@@ -45,6 +45,9 @@ pub(crate) struct DiskArgs {
 #[derive(Debug, Subcommand)]
 enum DiskCommand {
     /// List the data disks of all nodes.
+    ///
+    /// A container is a file of up to a few GiB with the data of many objects. TO COPY counts those
+    /// that must be copied elsewhere before the disk can be removed.
     List,
     /// Move all data off a disk so that it can be removed.
     Drain {
@@ -404,13 +407,13 @@ pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
             "disk",
             "id",
             "rack",
-            "health",
+            "heartbeat",
             "state",
-            "medium",
+            "health",
             ">free",
-            ">of",
+            ">total",
             ">containers",
-            ">needing it",
+            ">to copy",
         ],
         rows,
     )
@@ -456,9 +459,9 @@ mod tests {
         let text = list_text(&[datanode()]);
         assert_eq!(
             text,
-            "DISK  ID        RACK  HEALTH      STATE                 MEDIUM     FREE       OF  \
-             CONTAINERS  NEEDING IT\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
-             FAILED  1.0 TiB  4.0 TiB        1200           3\n"
+            "DISK  ID        RACK  HEARTBEAT   STATE                 HEALTH     FREE    TOTAL  \
+             CONTAINERS  TO COPY\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
+             FAILED  1.0 TiB  4.0 TiB        1200        3\n"
         );
     }
 

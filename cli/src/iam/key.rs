@@ -29,6 +29,9 @@ const SECRET_VARIABLE: &str = "FERROZONE_SECRET_KEY";
 /// Maximum number of bytes that are read from a file with a secret. No secret is that long.
 const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
+const CREATE_USAGE: &str =
+    "ferrozone key create --user <USER> [--bucket <BUCKET> --allow read,write,delete] [OPTIONS]";
+
 const CREATE_EXAMPLES: &str = "\
 Examples:
   ferrozone key create --user ci --allow read,write --bucket builds --prefix nightly/ \
@@ -42,7 +45,7 @@ pub(crate) enum KeyCommand {
     /// Create an access key and print client settings.
     ///
     /// The user, its policy and the bucket are created if necessary.
-    #[command(after_help = CREATE_EXAMPLES)]
+    #[command(after_help = CREATE_EXAMPLES, override_usage = CREATE_USAGE)]
     Create(CreateArgs),
     /// List access keys and their last use, except the root user's configured key.
     List {

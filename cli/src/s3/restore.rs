@@ -491,8 +491,9 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     }
     if !is_versioned && snapshots.is_empty() {
         return Err(Refusal::conflict(format!(
-            "versioning of bucket {bucket} is not enabled, and you can read no snapshot of it. \
-             Restoring an object could overwrite its data permanently; enable versioning first"
+            "nothing can be restored: versioning of bucket {bucket} is not enabled, and you can read \
+             no snapshot of it. To protect future deletions, or if versioning is suspended, run: \
+             ferrozone bucket versioning s3://{bucket} on"
         ))
         .into());
     }

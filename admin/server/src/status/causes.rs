@@ -298,7 +298,13 @@ impl Grouping<'_> {
                 if code != DiskSlow {
                     let disks = status.datanodes.iter().filter(|disk| name_of(disk) == name);
                     let disks = Vec::from_iter(disks);
-                    problem.response = outlook::rebuild(status, &disks, "disks", self.paused);
+                    if code == DiskFailed && is_replaced(&disks) {
+                        problem.what = format!("Disk {name} was replaced");
+                        problem.response = "The rebuild starts within a minute.".into();
+                        problem.action = "None. If this persists, check the server's log".into();
+                    } else {
+                        problem.response = outlook::rebuild(status, &disks, "disks", self.paused);
+                    }
                 }
                 let consequences =
                     self.take(|it| it.subject == name && !OF_ANY_DISK.contains(&it.code));
@@ -450,6 +456,16 @@ impl Grouping<'_> {
             self.push(problem, others.collect(), None);
         }
     }
+}
+
+/// Returns whether a new disk works in the place of a failed one. Both have the same name until SCM
+/// has removed the old record, which takes a few seconds.
+fn is_replaced(disks: &[&DatanodeInfo]) -> bool {
+    let works = |disk: &&DatanodeInfo| {
+        disk.liveness == LivenessInfo::Live
+            && disk.disks.iter().all(|it| !it.is_failed && !it.figures.is_failing)
+    };
+    disks.len() > 1 && disks.iter().any(works)
 }
 
 fn silent_members(group: &GroupInfo) -> impl Iterator<Item = &MemberInfo> {

@@ -161,7 +161,9 @@ def test_a_cut_link(site, cut):
     for source, target in (ends, ends[::-1]):
         network.tool("loss", source, target, 100)
     # In the first seconds, only the leaders notice that their replicas on node3 are silent.
-    observer, words = (first, "be reached") if ends[0] == 2 else (network["node2"], "connection")
-    heading = only_problem(observer, words).split("WARNING: ")[1].splitlines()[0]
+    observer = first if cut == "between followers" else network["node2"]
+    heading = (
+        only_problem(observer, "cannot reach each other").split("WARNING: ")[1].splitlines()[0]
+    )
     assert all(f"node{end}" in heading for end in ends), heading
     only_alert(inbox, "node3")

@@ -271,18 +271,31 @@ impl Grouping<'_> {
             callers.entry(node_of(&disk.node)).or_default().extend(disk.unreachable_from.clone());
         }
 
-        for (node, callers) in callers {
-            let reports = self.take(|it| it.code == LinkDown && node_of(&it.subject) == node);
+        for (&node, from) in &callers {
+            // A link that is cut in both directions is one problem.
+            let is_only_caller =
+                |of: &str, caller: &str| callers.get(of).is_some_and(|all| all.iter().eq([caller]));
+            let other_end = from.first().map(String::as_str);
+            let other_end =
+                other_end.filter(|end| is_only_caller(node, end) && is_only_caller(end, node));
+            let is_end = |name: &str| name == node || Some(name) == other_end;
+            let reports = self.take(|it| it.code == LinkDown && is_end(node_of(&it.subject)));
             let Some(first) = reports.first() else { continue };
-            let problem = Problem {
-                response: format!("New data avoids {node} until the link works again."),
-                ..warning(
-                    LinkDown,
-                    format!("{node} cannot be reached from {}", list(&callers)),
-                    &first.action,
-                )
+
+            let (what, response) = match other_end {
+                Some(end) => (
+                    format!("{node} and {end} cannot reach each other"),
+                    "New data avoids this link until it works again.".to_owned(),
+                ),
+                None => (
+                    format!("{node} cannot be reached from {}", list(from)),
+                    format!("New data avoids {node} until the link works again."),
+                ),
             };
-            self.push(problem.about(node), reports, Some(node));
+            let problem = Problem { response, ..warning(LinkDown, what, &first.action) };
+            // The end without the leaders is the one that the Raft groups miss.
+            let cut_off = other_end.filter(|end| self.has_silent_member(end)).unwrap_or(node);
+            self.push(problem.about(node), reports, Some(cut_off));
         }
     }
 

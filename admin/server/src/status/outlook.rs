@@ -71,7 +71,7 @@ pub(super) fn rebuild(
             let percent = 100 * done / total.max(1);
             format!("Rebuilding: {percent}% done{}", left.unwrap_or_default())
         }
-        _ if !has_spare_domain(status) => {
+        _ if !has_spare_domain(status, disks) => {
             format!("Too few other {others} are available to restore full redundancy")
         }
         _ if disks.iter().all(is_written_off) => {
@@ -86,8 +86,13 @@ pub(super) fn rebuild(
     format!("{}.", repair(paused, Some(info), &promise))
 }
 
-/// Returns whether the working disks can hold all replicas or shards of the data that is stored.
-fn has_spare_domain(status: &ClusterStatus) -> bool {
+/// Returns whether the disks other than `away` can hold all replicas or shards of the stored data.
+fn has_spare_domain(status: &ClusterStatus, away: &[&DatanodeInfo]) -> bool {
+    // The disks of a node that has just failed still count as live.
+    let mut status = status.clone();
+    status.datanodes.retain(|disk| away.iter().all(|it| it.datanode.id != disk.datanode.id));
+    let status = &status;
+
     let kind = status.scm.as_ref().map(|scm| scm.failure_domain).unwrap_or_default();
     let [domains, disks] = [kind, FailureDomain::Disk].map(|it| domain_sizes(status, it).len());
     let fits = |replication: Replication| {

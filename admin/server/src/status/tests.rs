@@ -413,6 +413,9 @@ fn a_node_that_responds_is_not_called_down() {
         disk.unreachable_from = vec!["b".to_owned()];
     }
     assert_eq!(scenario.only_problem().what, "c cannot be reached from b");
+
+    scenario.status.datanodes[2].unreachable_from = vec!["c".to_owned()];
+    assert_eq!(scenario.only_problem().what, "b and c cannot reach each other");
 }
 
 #[test]
@@ -432,6 +435,19 @@ fn a_dead_disk_explains_its_voters_but_not_those_of_another_node() {
     scenario.status.scm_group.as_mut().unwrap().members[2].is_active = Some(false);
     let codes = Vec::from_iter(scenario.diagnosed().problems.iter().map(|it| it.code));
     assert_eq!(codes, [ProblemCode::DiskUnused, ProblemCode::VoterSilent]);
+}
+
+#[test]
+fn a_replaced_disk_is_not_to_be_replaced_again() {
+    let mut scenario = Scenario::of("abc");
+    scenario.status.datanodes[2].disks[0].is_failed = true;
+    assert!(scenario.only_problem().action.contains("ferrozone disk replace"));
+
+    let name = scenario.status.datanodes[2].node.clone();
+    scenario.status.datanodes[3].node.clone_from(&name);
+    let problem = scenario.only_problem();
+    assert_eq!(problem.what, format!("Disk {name} was replaced"));
+    assert!(problem.action.starts_with("None."), "{problem:?}");
 }
 
 #[test]

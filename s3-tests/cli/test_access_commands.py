@@ -175,7 +175,7 @@ def test_grants_groups_and_policies_count_until_they_are_removed(server, root, t
     assert rights() == (False, True)
     assert f"Members:\n  {user}\n" in admin(server, "group", "show", group)
     assert f"Attached to:\n  group {group}\n" in admin(server, "policy", "show", policy)
-    assert re.search(rf"{policy} +own\n(.*\n)*readonly +ready", admin(server, "policy", "list"))
+    assert re.search(rf"{policy} +own\n(.*\n)*readonly +built in", admin(server, "policy", "list"))
 
     file.write_text(file.read_text().replace("PutObject", "GetObject"))
     admin(server, "policy", "update", policy, str(file))
@@ -200,7 +200,7 @@ def test_an_account_from_its_creation_to_its_deletion(server, root):
     assert outcome(owner.s3.create_bucket, Bucket=fresh_name()) != OK
     user, _ = create(server, *f"key create --account {name} --user u --policy readonly".split())
     second, said = create(server, "key", "create", "--root", "--account", owner.account)
-    assert "everything" in said and second.arn == owner.arn
+    assert "full access" in said and second.arn == owner.arn
 
     def quota(*words):
         return json.loads(admin(server, "account", "quota", name, "--json", *words))["quota"]
@@ -271,7 +271,8 @@ def test_a_monitoring_job_needs_no_cluster_key(server, tmp_path):
 
 @pytest.mark.parametrize("path", ["log", "configuration", "targets"])
 def test_tenants_are_denied_logs_configuration_and_targets(root, alt_root, path):
-    everything = allow(["*", "admin:*"])
-    for tenant in (alt_root, alt_root.new_user(everything), root.new_user(allow("s3:*"))):
-        assert tenant.admin("GET", path).status == 403
+    # The admin API accepts no signature of another account, whatever its policies allow.
+    for tenant in (alt_root, alt_root.new_user(allow(["*", "admin:*"]))):
+        assert tenant.admin("GET", path).status == 401
+    assert root.new_user(allow("s3:*")).admin("GET", path).status == 403
     assert root.admin("GET", path).status == 200

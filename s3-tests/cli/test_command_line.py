@@ -585,7 +585,7 @@ def test_the_cluster_is_watched(run, server, client_environment):
     with open(screen, "rb", buffering=0) as rest, contextlib.suppress(OSError):
         while more := rest.read(10_000):
             shown += more
-    assert b"datanodes" in shown and shown.endswith(b"\x1b[?1049l")
+    assert b"Health:" in shown and shown.endswith(b"\x1b[?1049l")
 
 
 def test_what_is_wrong_is_said(run, bucket, tmp_path):

@@ -71,7 +71,7 @@ def at_once(function, items):
 def commands(*words):
     """Returns the help of each command below `words` that calls a server."""
     done = subprocess.run([servers.binary(), *words, "-h"], capture_output=True, text=True)
-    below = "\n".join(re.findall(r"^(?:C|\S+ c)ommands:\n(.*?)\n\n", done.stdout, re.M | re.S))
+    below = "\n".join(re.findall(r"^(?:C|\S[^\n]* c)ommands:\n(.*?)\n\n", done.stdout, re.M | re.S))
     if not below:
         return {" ".join(words): done.stdout}
     names = set(re.findall(r"^  (\S+)", below, re.M)) - ({"help"} if words else OFFLINE)

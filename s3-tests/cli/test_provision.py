@@ -208,7 +208,7 @@ def test_policies_name_users_and_roles_of_the_same_file(store):
         Resource = "arn:aws:s3:::shared/*"
         Principal.AWS = "IAM:user/app"
     """.replace("IAM", "arn:aws:iam::${account}")
-    assert "role first names" in store.apply(text.replace("[users.app]", ""), code=3)
+    assert "role first refers to" in store.apply(text.replace("[users.app]", ""), code=3)
 
     # The file grants the same to a user that it creates again.
     root = store.root

@@ -63,9 +63,9 @@ def test_shards_are_drawn_and_lost_ones_are_marked(browser, make_disk_server):
     lose(server, [pathlib.Path(disk) for disk in lost])
     page.wait("the lost shards", lambda: lines_to_shards() == (4, 0, 2))
     page.sees("Readable, but none of datanodes")
-    for name in ("cluster", "overview"):
-        page.open(name)
-        page.wait("the headline", lambda: "2 of 6 disks failed." in page.find("h1").text)
-    assert page.find("h1").text.endswith(" usable.")
+    page.open("nodes")
+    page.wait("the headline", lambda: "4 of 6 disks online." in page.find("h1").text)
+    page.open("overview")
+    page.wait("the headline", lambda: page.find("h1").text.startswith("Degraded."))
     assert page.find(".problems a[href='docs/disks#replacing-a-disk']").text == "How to fix it"
     assert page.errors() == []

@@ -115,15 +115,15 @@ def test_an_alert_target_is_added_tested_and_deleted(page):
 
 def test_warnings_and_settings_are_shown_without_secrets(browser, make_server):
     token = "a-token-for-the-metrics"
-    server = make_server({"admin": {"metrics_token": token}, "scm": {"container_size": "16MiB"}})
+    server = make_server({"admin": {"metrics_token": token}, "om": {"lifecycle_day": "1h"}})
     server.start()
     page = Page(browser, json.loads((server.data / "endpoints.json").read_text())["console"])
     page.sign_in()
     page.open("logs")
-    page.sees("container_size is below 2GiB")
+    page.sees("om.lifecycle_day is shorter than 24h")
     page.open("configuration")
     page.sees('admin.metrics_token "***"')
-    assert "scm.container_size" in page.text() and token not in page.text()
+    assert "om.lifecycle_day" in page.text() and token not in page.text()
     check_layout(page, "configuration")
 
 

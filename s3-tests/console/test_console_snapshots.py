@@ -102,7 +102,7 @@ def test_snapshots_are_taken_compared_read_and_deleted(page, s3, changed, snapsh
     page.wait("the file", lambda: [file.read_bytes() for file in tmp_path.glob("a")] == [b"old"])
 
     page.open("overview")
-    page.sees("12 B only in snapshots")
+    page.sees("snapshots 12 B")
     look(page, "overview")
     page.open(f"snapshots?bucket={changed}")
     page.press("[aria-label='Delete monday']")

@@ -40,7 +40,7 @@ def count_settings():
 def count_commands(*words):
     """Counts the commands in the binary's help that have no subcommands."""
     text = output(servers.binary(), *words, "-h")
-    sections = "\n".join(re.findall(r"^(?:C|\S+ c)ommands:\n(.*?)\n\n", text, re.M | re.S))
+    sections = "\n".join(re.findall(r"^(?:C|\S[^\n]* c)ommands:\n(.*?)\n\n", text, re.M | re.S))
     names = set(re.findall(r"^  (\S+)", sections, re.M)) - {"help"}
     return sum(count_commands(*words, name) for name in names) or 1
 

@@ -78,7 +78,7 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
         "a key that is well is deleted as usual"
     )
 
-    assert "deleted" in admin(server, "delete-damaged", "s3://box/hurt")
+    assert "Deleted" in admin(server, "delete-damaged", "s3://box/hurt")
     assert keys_of(s3, "box") == ["well"]
     assert body_of(s3, "box", "well") == pattern(100_000, seed=0)
     s3.put_object(Bucket="box", Key="hurt", Body=b"again")

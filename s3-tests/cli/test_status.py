@@ -166,4 +166,4 @@ def test_a_cut_link(site, cut):
         only_problem(observer, "cannot reach each other").split("WARNING: ")[1].splitlines()[0]
     )
     assert all(f"node{end}" in heading for end in ends), heading
-    only_alert(inbox, "node3")
+    only_alert(inbox, "cannot reach each other")

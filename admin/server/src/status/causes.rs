@@ -26,6 +26,9 @@ use super::disks::name_of;
 use super::outlook;
 use crate::wording::{critical, duration, list, plural, warning};
 
+/// A node whose last heartbeat is younger than this is still sending them.
+const HEARTBEAT_RECENT_MS: u64 = 3000;
+
 /// Problems that follow from any unavailable disk, and do not say which one.
 const MISSING_REPLICAS: [ProblemCode; 7] = [
     ContainersMissing,
@@ -205,7 +208,10 @@ impl Grouping<'_> {
             let is_reported = |disk: &&DatanodeInfo| disk.liveness == LivenessInfo::Live;
             let has_stopped_reporting = !node.is_live() && !disks.iter().any(is_reported);
             // In its first seconds of silence, only a Raft leader misses a node.
-            let has_just_failed = is_unreachable && self.has_silent_member(&node.name);
+            // But if its heartbeats still arrive by another path, only a link is cut.
+            let is_link = node.silent_ms.is_some_and(|ms| ms < HEARTBEAT_RECENT_MS)
+                && disks.iter().any(|disk| !disk.unreachable_from.is_empty());
+            let has_just_failed = is_unreachable && !is_link && self.has_silent_member(&node.name);
             let is_known = node.address.is_none() || self.explained_nodes.contains(&node.name);
             if is_known || !(has_stopped_reporting || has_just_failed) {
                 continue;
@@ -308,19 +314,21 @@ impl Grouping<'_> {
             while let Some(at) = self.reports.iter().position(|it| it.code == code) {
                 let mut problem = self.reports.remove(at);
                 let name = problem.subject.clone();
-                if code != DiskSlow {
-                    let disks = status.datanodes.iter().filter(|disk| name_of(disk) == name);
-                    let disks = Vec::from_iter(disks);
-                    if code == DiskFailed && is_replaced(&disks) {
-                        problem.what = format!("Disk {name} was replaced");
-                        problem.response = "The rebuild starts within a minute.".into();
-                        problem.action = "None. If this persists, check the server's log".into();
-                    } else {
-                        problem.response = outlook::rebuild(status, &disks, "disks", self.paused);
-                    }
-                }
-                let consequences =
+                let mut consequences =
                     self.take(|it| it.subject == name && !OF_ANY_DISK.contains(&it.code));
+
+                let disks = status.datanodes.iter().filter(|disk| name_of(disk) == name);
+                let disks = Vec::from_iter(disks);
+                if code == DiskFailed && is_replaced(&disks) {
+                    consequences.push(problem.clone());
+                    problem.what = format!("Disk {name} was replaced");
+                    problem.response = "The rebuild starts when the old disk is removed from the \
+                                        records, which is automatic."
+                        .into();
+                    problem.action = "None. If this persists, check the server's log".into();
+                } else if code != DiskSlow {
+                    problem.response = outlook::rebuild(status, &disks, "disks", self.paused);
+                }
                 self.push(problem, consequences, Some(&name));
             }
         }

@@ -416,6 +416,11 @@ fn a_node_that_responds_is_not_called_down() {
 
     scenario.status.datanodes[2].unreachable_from = vec!["c".to_owned()];
     assert_eq!(scenario.only_problem().what, "b and c cannot reach each other");
+
+    // The leaders are on b, which cannot probe c either.
+    scenario.probes.insert("c:1".parse().unwrap(), false);
+    scenario.status.om_group.as_mut().unwrap().members[2].is_active = Some(false);
+    assert_eq!(scenario.only_problem().what, "b and c cannot reach each other");
 }
 
 #[test]

@@ -216,7 +216,7 @@ def test_an_account_from_its_creation_to_its_deletion(server, root):
 
     admin(server, "bucket", "block", bucket)
     listed = admin(server, "bucket", "list", "--account", name).splitlines()
-    assert [line.split() for line in listed[1:]] == [[bucket, name, "1", "4", "B", "blocked"]]
+    assert [line.split() for line in listed[1:]] == [[bucket, name, "1", "4", "B", "-", "blocked"]]
     assert owner.reads(bucket)[0] == 403
     admin(server, "bucket", "unblock", bucket)
     admin(server, "bucket", "take-over", bucket)

@@ -288,7 +288,7 @@ def test_a_bad_file_is_refused(run, write_export, tmp_path):
         (tmp_path / "damaged", "invalid Zip archive"),
         (write_export(group_mappings=None), "has no iam-assets/group_mappings.json"),
         (write_export(users={"ann": SECRET}), "users.json is malformed"),
-        (write_export(policies=b'{"p":' + b"[" * 100_000), "policies.json is not understood"),
+        (write_export(policies=b'{"p":' + b"[" * 100_000), "policies.json is malformed"),
         (write_export(policies=b" " * (33 << 20)), "policies.json is larger than"),
     ]:
         error = run("mirror", "--iam", str(path), code=1)

@@ -123,7 +123,7 @@ def test_warnings_and_settings_are_shown_without_secrets(browser, make_server):
     page.sees("om.lifecycle_day is shorter than 24h")
     page.open("configuration")
     page.sees('admin.metrics_token "***"')
-    assert "om.lifecycle_day" in page.text() and token not in page.text()
+    assert "s3.address" in page.text() and token not in page.text()
     check_layout(page, "configuration")
 
 

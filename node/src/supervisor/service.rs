@@ -119,7 +119,8 @@ impl Supervisor {
             leads.extend(identity.address_of(&caller.name));
             if !caller.yields_to(own) {
                 identity.addresses.lock().add_lead(caller.address);
-            } else if identity.note_duplicate(caller.address.clone()) {
+            } else if caller.id == own.id && identity.note_duplicate(caller.address.clone()) {
+                // A replaced predecessor yields too, but it has another id and is not a clone.
                 tracing::warn!(address = %caller.address, "another process claims to be this node");
             }
         }

@@ -40,6 +40,10 @@ const MISSING_REPLICAS: [ProblemCode; 7] = [
     TwoVoters,
 ];
 
+/// Problems that persist while repair has no space. A write that fills a disk leaves its replica
+/// incomplete, which SCM counts as damage.
+const WAITING_FOR_SPACE: [ProblemCode; 2] = [ContainersDamaged, ContainersUnderReplicated];
+
 /// Problems that mean that SCM gets no heartbeats from a disk.
 const SILENT_DISK: [ProblemCode; 4] =
     [DatanodeSilent, DatanodeStale, DatanodeDead, DatanodeUnknown];
@@ -79,8 +83,8 @@ pub(super) fn group(status: &mut ClusterStatus, probes: &Probes, paused: &BTreeS
     grouping.links();
     grouping.disks();
     grouping.attach_shared_consequences();
-    grouping.space();
     grouping.corruption();
+    grouping.space();
     grouping.targets();
 
     let Grouping { causes, reports, .. } = grouping;
@@ -430,11 +434,20 @@ impl Grouping<'_> {
         }));
 
         let is_critical = |it: &Problem| it.severity == Severity::Critical;
-        let impact = match is_critical(&problem) || consequences.iter().any(is_critical) {
+        let mut impact = match is_critical(&problem) || consequences.iter().any(is_critical) {
             true => "New objects are rejected. Reads and deletions are unaffected.",
             false => "New objects will be rejected when too few disks have free space.",
-        };
-        self.push(Problem { impact: impact.to_owned(), ..problem }, consequences, None);
+        }
+        .to_owned();
+
+        // Damage that affects an object is already a problem of its own.
+        let repairs =
+            self.take(|it| problem.code == StoreFull && WAITING_FOR_SPACE.contains(&it.code));
+        if !repairs.is_empty() {
+            impact += " Some data has reduced redundancy, and its repair needs free space.";
+        }
+        consequences.extend(repairs);
+        self.push(Problem { impact, ..problem }, consequences, None);
     }
 
     /// Puts the reports about corrupt containers below the one that names their objects.

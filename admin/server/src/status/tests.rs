@@ -491,6 +491,16 @@ fn full_disks_are_one_problem() {
     scenario.status.scm.as_mut().unwrap().without_room = vec![Replication::Three];
     let problem = scenario.only_problem();
     assert_eq!((problem.code, problem.consequences.len()), (ProblemCode::StoreFull, 2));
+
+    let repair = scenario.status.repair.as_mut().unwrap();
+    (repair.unhealthy, repair.under_replicated) = (1, 1);
+    let problem = scenario.only_problem();
+    assert!(problem.impact.ends_with("its repair needs free space."), "{problem:?}");
+
+    // Free space does not help a replica without an intact source.
+    scenario.status.repair.as_mut().unwrap().beyond_repair = 1;
+    let problems = scenario.diagnosed().problems;
+    assert!(problems.iter().any(|it| it.code == ProblemCode::ContainersBeyondRepair));
 }
 
 #[test]

@@ -99,6 +99,14 @@ pub(crate) fn parse_bucket(text: &str) -> anyhow::Result<BucketName> {
     Ok(BucketName::new(address.require_bucket()?)?)
 }
 
+/// Like [`parse_bucket`], but leaves it to the server to judge the name.
+pub(crate) fn parse_bucket_address(text: &str) -> Result<S3Address, String> {
+    match text.contains('/') {
+        true => text.parse(),
+        false => format!("{SCHEME}{text}").parse(),
+    }
+}
+
 /// Returns the name of the volume that holds the buckets of S3.
 pub(crate) fn s3_volume() -> BucketName {
     BucketName::new(S3_VOLUME).expect("it is a legal name")

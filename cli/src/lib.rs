@@ -190,7 +190,9 @@ pub fn main() -> ExitCode {
 fn parse(words: Vec<OsString>) -> Result<Arguments, clap::Error> {
     let words = connection::move_leading_options(words);
     Arguments::try_parse_from(&words).map_err(|error| {
-        help::arranged(Arguments::command()).try_get_matches_from(&words).err().unwrap_or(error)
+        let mut program = help::arranged(Arguments::command());
+        let error = program.try_get_matches_from_mut(&words).err().unwrap_or(error);
+        help::with_tip(error, &program, &words)
     })
 }
 

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use wire::clock::{self, UnixMs};
 use wire::node::{NodeInfo, NodeState, Role};
 use wire::operator::LivenessInfo;
+use wire::scm::{RawSpace, space_shares};
 
 use super::disk::{
     self, damage_text, is_leaving_service, liveness_text, obstacle_text, with_losses,
@@ -483,7 +484,8 @@ fn or_dash(value: Option<impl ToString>) -> String {
 
 fn list_text(nodes: &[NodeStatus]) -> String {
     let rows = nodes.iter().map(|NodeStatus { node, disks, .. }| {
-        let reports = || disks.iter().flat_map(|disk| &disk.disks);
+        let reports = disks.iter().flat_map(|disk| &disk.disks).collect();
+        let space: RawSpace = space_shares(reports).sum();
         vec![
             node.name.clone(),
             or_dash(node.id.as_ref().map(short)),
@@ -493,12 +495,13 @@ fn list_text(nodes: &[NodeStatus]) -> String {
             roles_text(node),
             node.version.clone(),
             disks.len().to_string(),
-            size(reports().map(|disk| disk.available_bytes).sum()),
-            size(reports().map(|disk| disk.capacity_bytes).sum()),
+            size(space.available_bytes),
+            size(space.capacity_bytes),
         ]
     });
-    let header =
-        ["name", "id", "address", "health", "state", "roles", "version", ">disks", ">free", ">of"];
+    let header = [
+        "name", "id", "address", "health", "state", "roles", "version", ">disks", ">free", ">size",
+    ];
     table(&header, rows)
 }
 

@@ -3,7 +3,10 @@
 //! A command whose examples need explaining has them beside its arguments. All others get theirs
 //! from `examples.txt`.
 
+use std::ffi::OsString;
+
 use clap::Command;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const QUICK_START: &str = "\
 Quick start:
@@ -85,6 +88,39 @@ fn with_examples(command: Command, parent: &str) -> Command {
     command.after_help(format!("Examples:\n  {}\n\n{notes}", lines.join("\n  ")))
 }
 
+/// Adds a tip to a usage error: the subcommands that exist, or an example of the command.
+pub(crate) fn with_tip(
+    mut error: clap::Error,
+    program: &Command,
+    words: &[OsString],
+) -> clap::Error {
+    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    let mut command = program;
+    for word in words.iter().skip(1).take_while(|word| word.to_str() != unknown.as_deref()) {
+        command = command.find_subcommand(word).unwrap_or(command);
+    }
+
+    let tip = if error.kind() == ErrorKind::InvalidSubcommand {
+        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let names = Vec::from_iter(visible.map(Command::get_name));
+        Some(format!("the commands are: {}", names.join(", ")))
+    } else {
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let first = help.split_once("Examples:\n").and_then(|(_, rest)| rest.lines().next());
+        first.map(|line| format!("example: {}", line.split(" #").next().unwrap_or(line).trim()))
+    };
+
+    let mut tips = match error.get(ContextKind::Suggested) {
+        Some(ContextValue::StyledStrs(tips)) => tips.clone(),
+        _ => Vec::new(),
+    };
+    tips.extend(tip.map(Into::into));
+    if !tips.is_empty() {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    }
+    error
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -122,6 +158,22 @@ mod tests {
             }
         }
         check(&arranged(Arguments::command()), "ferrozone");
+    }
+
+    #[test]
+    fn a_wrong_guess_gets_a_tip() {
+        for (line, tip) in [
+            ("ferrozone s3 ls", "the commands are: server, "),
+            ("ferrozone user add alice", "the commands are: list, show, create"),
+            (
+                "ferrozone bucket versioning enable s3://b",
+                "example: ferrozone bucket versioning s3://",
+            ),
+            ("ferrozone key create --name app", "example: ferrozone key create ci"),
+        ] {
+            let error = crate::parse(line.split(' ').map(Into::into).collect()).unwrap_err();
+            assert!(error.to_string().contains(tip), "{error}");
+        }
     }
 
     #[test]

@@ -30,14 +30,14 @@ const SECRET_VARIABLE: &str = "FERROZONE_SECRET_KEY";
 const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
 const CREATE_USAGE: &str =
-    "ferrozone key create --user <USER> [--bucket <BUCKET> --allow read,write,delete] [OPTIONS]";
+    "ferrozone key create <USER> [--bucket <BUCKET> --allow read,write,delete] [OPTIONS]";
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  ferrozone key create --user ci --allow read,write --bucket builds --prefix nightly/ \
+  ferrozone key create ci --allow read,write --bucket builds --prefix nightly/ \
 --expires 90d
-  ferrozone key create --user reports --policy readonly > reports.env
-  ferrozone key create --user monitor --policy admin-monitoring
+  ferrozone key create reports --policy readonly > reports.env
+  ferrozone key create monitor --policy admin-monitoring
   ferrozone key create --root --account sales";
 
 #[derive(Debug, Subcommand)]
@@ -91,7 +91,11 @@ pub(crate) enum KeyCommand {
 pub(crate) struct CreateArgs {
     /// The user to create the key for, which is created if necessary. All keys of a user have the
     /// same permissions.
-    #[arg(long, required_unless_present = "root")]
+    #[arg(value_name = "USER", conflicts_with_all = ["user", "root"])]
+    #[arg(required_unless_present_any = ["user", "root"])]
+    name: Option<String>,
+    /// The user as an option, as in the other key commands.
+    #[arg(long)]
     user: Option<String>,
     /// Create a key for the account's root user, which has all permissions.
     #[arg(long, conflicts_with_all = ["user", "allow", "bucket", "policies"])]
@@ -207,7 +211,7 @@ async fn create(
     let grant = args.grant.grant();
     let request = CreateAccessKey {
         account: account.clone(),
-        user: args.user,
+        user: args.name.or(args.user),
         is_root: args.root,
         grant: grant.clone(),
         policies: args.policies.clone(),

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::snapshot;
-use crate::address::S3Address;
+use crate::address::{S3Address, parse_bucket_address};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, is_agreed, not_found, print, print_result, usage};
 use crate::show::{count, printable, quoted, size};
@@ -39,13 +39,15 @@ Examples:
   ferrozone rm s3://photos/cat.jpg --version-id ID
 
 Unless the bucket has versioning enabled, a recursive deletion asks for confirmation. Scripts must
-pass --force. To restore objects from versions or snapshots, see \"ferrozone undelete --help\".";
+pass --force. To enable versioning, run \"ferrozone bucket versioning s3://BUCKET on\". To restore
+objects from versions or snapshots, see \"ferrozone undelete --help\".";
 
 /// Arguments of `ferrozone rb`.
 #[derive(Debug, Args)]
 #[command(after_help = RB_EXAMPLES)]
 pub(crate) struct RbArgs {
-    /// s3://BUCKET
+    /// s3://BUCKET, or the name alone.
+    #[arg(value_parser = parse_bucket_address)]
     bucket: S3Address,
     /// Permanently delete all objects, versions and scheduled snapshots first. For a link, only
     /// the link is deleted.

@@ -40,7 +40,7 @@ use s3_client::{Error, ListRequest, S3Client};
 use serde_json::json;
 
 use self::source::SourceArgs;
-use crate::address::S3Address;
+use crate::address::{S3Address, parse_bucket_address};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print_result, write_out};
 use crate::show::{printable, size};
@@ -73,7 +73,8 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = MB_EXAMPLES)]
 pub(crate) struct MbArgs {
-    /// s3://BUCKET
+    /// s3://BUCKET, or the name alone.
+    #[arg(value_parser = parse_bucket_address)]
     bucket: S3Address,
     #[command(flatten)]
     server: ConnectionArgs,

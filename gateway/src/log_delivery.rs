@@ -94,7 +94,7 @@ impl Worker for LogDelivery {
 
     fn spec(&self, _: &Deliveries) -> Spec {
         Spec {
-            essential: Some("access logs wait in memory and would be lost"),
+            essential: Some("buffered access logs would be lost"),
             is_quiet: true,
             ..Spec::new("log-delivery", "logs", self.due.saturating_duration_since(Instant::now()))
         }
@@ -179,7 +179,7 @@ async fn deliver_one(
             lines.count_as_lost("failed");
         }
         Err(error) => {
-            tracing::debug!(bucket = %lines.source.bucket.name, %error, "an access log is delivered later");
+            tracing::debug!(bucket = %lines.source.bucket.name, %error, "delivery of an access log was postponed");
             deliveries.state.lock().failure = Some(Failure::new(Status::Retry, error.to_string()));
             gateway.bucket_logs.requeue(name, lines);
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -14,7 +14,7 @@ impl TrustedProxies {
     pub fn parse(texts: &[impl AsRef<str>]) -> Result<Self, String> {
         let networks = texts.iter().map(AsRef::as_ref).map(|text| {
             parse_network(text).ok_or_else(|| {
-                format!("{text:?} is no address (10.0.0.7) and no network (10.0.0.0/8)")
+                format!("{text:?} is neither an address (10.0.0.7) nor a network (10.0.0.0/8)")
             })
         });
         networks.collect::<Result<_, _>>().map(Self)

@@ -57,7 +57,7 @@ impl Om {
         let Some((id, _)) = groups.iter().find(|(_, group)| group.is_unlisted) else {
             return Ok(());
         };
-        let message = format!("OM group {id} has not named its buckets since the recovery");
+        let message = format!("OM group {id} has not reported its buckets since the recovery");
         // Callers wait only for a group that is about to do so.
         let status = if takes_buckets(memory, *id) { Status::Retry } else { Status::Refused };
         Err(Failure::new(status, message).into())

@@ -13,7 +13,7 @@ pub enum OmError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The thread that opened OM panicked.
-    #[error("the thread that opened om has died")]
+    #[error("the thread that opened OM has panicked")]
     Died,
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
         if !goes_on {
             return;
         }
-        tracing::info!(term, "om leads no longer");
+        tracing::info!(term, "OM is no longer the leader");
     }
 }
 

@@ -378,7 +378,7 @@ impl LeaderMemory {
         let lasting = keys.iter().filter(|key| key.expires_ms > now_ms + KEY_LIFE_LEFT_MS);
         let key = lasting.min_by_key(|key| key.id).or_else(|| keys.iter().max_by_key(|key| key.id));
         key.cloned()
-            .ok_or_else(|| Failure::new(Status::Retry, "block token keys of scm are awaited"))
+            .ok_or_else(|| Failure::new(Status::Retry, "waiting for block token keys from SCM"))
     }
 
     /// Whether tokens can be signed.

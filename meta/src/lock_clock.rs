@@ -298,8 +298,8 @@ impl LockClock {
             // confirmation.
             tracing::info!(
                 ahead_s = now.ahead_ms / 1000,
-                "the clock has jumped forward, or this node was off for long; object locks end \
-                 later until an operator confirms the time"
+                "the clock has jumped forward, or this node was off for a long time; object locks \
+                 are extended until an operator confirms the time"
             );
         }
 

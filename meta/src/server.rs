@@ -313,7 +313,7 @@ impl Om {
             let error = StoreError::Corrupt { table: table.name(), row_key: row_key.clone() };
             self.stop_if_damaged(&error);
             if memory.mark_damaged(table.name(), row_key) {
-                tracing::error!(%error, "a worker passes over a damaged row");
+                tracing::error!(%error, "a background job skipped a damaged row");
                 self.metrics.damaged_rows.set(memory.damaged_count() as f64);
             }
         }
@@ -425,8 +425,11 @@ impl Om {
         match reply {
             Reply::Rejected(rejection) => Err(rejection.into()),
             reply => O::from_reply(reply).ok_or_else(|| {
-                Failure::new(Status::Internal, "apply answered another question than was asked")
-                    .into()
+                Failure::new(
+                    Status::Internal,
+                    "the state machine returned a reply of the wrong type",
+                )
+                .into()
             }),
         }
     }

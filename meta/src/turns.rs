@@ -25,7 +25,10 @@ impl AccountTurns {
         let queue = self.queue(account);
         if Arc::strong_count(&queue) > WAITING_MAX {
             // `Retry` would make the caller look for another leader.
-            return Err(Failure::new(Status::Refused, "too many calls of the account wait"));
+            return Err(Failure::new(
+                Status::Refused,
+                "too many of the account's requests are queued",
+            ));
         }
         Ok(queue.lock_owned().await)
     }

@@ -151,24 +151,24 @@ def test_directories_that_cannot_hold_data(doctor, tmp_path):
             'address = "127.0.0.1:0"\n'
         )
     )
-    assert "cannot write" in found["disk of data_dir"]
+    assert "cannot write" in found["data disk"]
     shared_memory = pathlib.Path("/dev/shm")
     if shared_memory.is_dir():
         with tempfile.TemporaryDirectory(dir=shared_memory) as directory:
-            assert "in memory" in doctor("--data-dir", directory)["disk of data_dir"]
+            assert "in memory" in doctor("--data-dir", directory)["data disk"]
 
 
 def test_a_slow_disk(doctor, preload, tmp_path):
     slow = preload("#include <unistd.h>\nint fdatasync(int file) { return usleep(40000); }")
     assert (
         "every write waits for one"
-        in doctor("--data-dir", tmp_path / "data", environment=slow)["disk of data_dir"]
+        in doctor("--data-dir", tmp_path / "data", environment=slow)["data disk"]
     )
 
 
 def test_one_disk_that_counts_as_two(doctor, tmp_path):
     found = doctor(config='disks = ["data/1", "data/2"]\n')
-    assert "on the same disk" in found["disk of disks"]
+    assert "on the same disk" in found["data disk"]
 
 
 def test_a_wrong_clock(doctor, server, preload):

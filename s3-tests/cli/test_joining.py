@@ -118,7 +118,7 @@ def test_each_bad_join_is_named_and_leaves_nothing(hosts):
 
     foreign.start().kill()
     assert "belongs to another store" in foreign(f"{foreign.line} --join {token}", 78)
-    assert "1 of 1 live" in first("ferrozone status")
+    assert "Nodes:      1 of 1 online" in first("ferrozone status")
     first.wait_for_voters(1)
 
     # A client without a certificate reaches no call, and an administrator gets no token.

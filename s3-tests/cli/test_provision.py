@@ -421,7 +421,7 @@ FAULTS = [
     (user_with_key("u", "kkk", f'secret = "{SECRET}"'), "unknown field `secret`"),
     (f'[users.u]\nkeys = "kkk:{SECRET}"', "users.u"),
     (user_with_key("u", "kkk", 'secret_env = "UNSET"'), "UNSET is not set"),
-    (user_with_key("u", "k/k"), "An access key has"),
+    (user_with_key("u", "k/k"), "An access key must have"),
     (user_with_key("u", "kkk") + user_with_key("v", "kkk"), "declared twice"),
     ("[user.u]", "user is not a known field"),
     ("[groups.g]\nkeys = []", "keys is not a known field"),
@@ -542,7 +542,7 @@ def test_a_schedule_of_snapshots_is_removed_only_by_false(make_store):
     exported = store.run("export")
     assert 'snapshots = { every = "1d", keep = 7 }' in exported
     assert store.plan(exported) == store.plan("[buckets.photos]", "--prune") == NOTHING
-    assert "keeps 1 to" in store.plan(declared('{ every = "1d", keep = 0 }'), code=1)
+    assert "keep 1 to" in store.plan(declared('{ every = "1d", keep = 0 }'), code=1)
     assert "or false" in store.plan(declared("true"), code=1)
 
     store.apply(declared("false"))

@@ -64,7 +64,7 @@ def test_root_replaces_a_disk(users):
 
         # A new file system belongs to root.
         root(f"cd {mnt}; mv d2 broken; rm -r broken; mkdir d2")
-        root.sees("ferrozone status", "d2 is not in use")
+        root.sees("ferrozone status", "d2 is offline")
         assert "has formatted" in root(f"ferrozone disk replace {mnt}/d2")
         root.sees("ferrozone status", "Disks:      3 of 3 online\n")
         assert files_of_root(pathlib.Path(mnt), "d1", "d2", "d3") == []

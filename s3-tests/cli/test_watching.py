@@ -234,7 +234,7 @@ def test_a_dead_disk_is_announced_and_the_message_restores_redundancy(make_disk_
         admin(server, "target", "set", "phone", inbox.url, "--format", "ntfy")
         began = time.monotonic()
         lose(server, [lost])
-        headers, text = inbox.wait_for(f"Disk {lost} is not in use")
+        headers, text = inbox.wait_for(f"Disk {lost} is offline")
         print(f"after {time.monotonic() - began:.0f} s: {headers['title']}\n{text}")
 
         assert ferrozone(*re.search("run: ferrozone (disk .*)", text)[1].split()).returncode == 0
@@ -244,7 +244,7 @@ def test_a_dead_disk_is_announced_and_the_message_restores_redundancy(make_disk_
         print(wait_until("the time left", progress, 120)[0])
         server.wait_for_redundancy(server.disks)
         inbox.wait_for(f"Resolved: Disk {lost}")
-        assert inbox.text().count(f"Warning: Disk {lost} is not in use") == 1
+        assert inbox.text().count(f"Warning: Disk {lost} is offline") == 1
 
         server.kill()
         for disk in server.disks[:2]:

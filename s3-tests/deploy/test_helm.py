@@ -346,7 +346,7 @@ def test_one_server(namespace):
     namespace.run(f"until {status} | grep -E 'Tolerates|the same device'; do sleep 1; done")
     namespace.run("kubectl delete pvc data-ferrozone-server-0 --wait=false")
     namespace.run("kubectl delete pod ferrozone-server-0")
-    namespace.run(f"until {status} | grep '/data is not in use'; do sleep 1; done")
+    namespace.run(f"until {status} | grep '/data is offline'; do sleep 1; done")
     namespace.check(objects)
     namespace.run("kubectl exec ferrozone-server-0 -- ferrozone disk replace /data")
     namespace.run(f"until {status} | grep -E 'Tolerates|the same device'; do sleep 1; done")

@@ -416,7 +416,7 @@ def test_an_export_translates_policies_and_changes_nothing(tmp_path, run):
         server.end()
 
     text = file.read_text()
-    assert "s3:GetObjectVersion" in text and "nothing like admin:*" in text
+    assert "s3:GetObjectVersion" in text and "no equivalent of admin:*" in text
     assert account.access_key not in text
 
 

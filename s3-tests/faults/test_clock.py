@@ -72,7 +72,7 @@ def clock(tmp_path, monkeypatch):
 
 def warnings(server):
     return " ".join(
-        problem["what"] for problem in problems(server) if "confirm-time" in problem["action"]
+        f"{it['what']} {it['impact']}" for it in problems(server) if "confirm-time" in it["action"]
     )
 
 

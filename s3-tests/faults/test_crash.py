@@ -50,7 +50,7 @@ LATER = [
 
 EXPECTED_AFTER_A_CRASH = [
     # A block that was being written during the crash is incomplete. It is kept and reported.
-    r"container holds bytes that are no whole block: kept",
+    r"container holds incomplete blocks: kept",
 ]
 
 PART = 5 << 20

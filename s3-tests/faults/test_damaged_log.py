@@ -57,7 +57,7 @@ def test_a_flipped_byte_after_an_orderly_stop_costs_nothing(make_server, group):
         flip(log, place(last_written(log)))
         server.start()
         check_keys(client_of(server), range(KEYS))
-    assert "the log was damaged, and nothing is lost" in server.log()
+    assert "the log was damaged and has been replaced" in server.log()
     client_of(server).put_object(Bucket="box", Key="more", Body=b"more")
     server.stop()
 
@@ -109,7 +109,7 @@ def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server
     assert "is in use" in server.recover().stderr, "a server that runs is left alone"
     server.stop()
     assert "nothing to recover" in server.recover().stdout
-    server.check_log([r"no whole block: kept", r"the log was damaged"])
+    server.check_log([r"incomplete blocks: kept", r"the log was damaged"])
 
 
 def test_the_backup_makes_up_for_a_damaged_log(make_server):
@@ -154,7 +154,7 @@ def test_keys_outlive_the_log_of_containers_that_were_closed(make_server, tmp_pa
     # Keep SCM's state. Putting it back later looks as if SCM, unlike OM, had written nothing since.
     shutil.copytree(server.data / "scm", tmp_path / "scm")
     server.start()
-    wait_until("the end of OM's lease", lambda: "leases end: " in server.log())
+    wait_until("the end of OM's lease", lambda: "ending the leases" in server.log())
     server.stop()
 
     # The lease's row is removed at the next comparison with SCM.

@@ -180,7 +180,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
                 assert "ferrozone admin damage" in log, (
                     f"{what}: no word of how to get rid of damaged keys\n{log[-3000:]}"
                 )
-        elif "made again from the containers" in log:
+        elif "rebuilding it from the containers" in log:
             outcome = "all right, index made again"
         assert "panicked" not in log, f"{what}\n{log[-3000:]}"
 

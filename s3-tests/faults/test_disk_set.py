@@ -68,7 +68,7 @@ def test_the_server_starts_without_any_one_disk(make_disk_server):
         server.start()
         check(server, bodies)
         bodies |= fill(server, 2)
-        assert any(f"Disk {disk} is not in use" in problem["what"] for problem in problems(server))
+        assert any(f"Disk {disk} is offline" in problem["what"] for problem in problems(server))
         server.kill()
         disk.rmdir()
         away.rename(disk)

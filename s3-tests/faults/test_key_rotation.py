@@ -329,7 +329,7 @@ def test_a_node_that_was_away_is_locked_out_and_returns_with_its_data(hosts, way
     after = Secrets(first.root())
     if way_back == "token":
         away.launch(away.line).sees("cat log", "new join token")
-        assert "2 of 3 live" in first("ferrozone status")
+        assert "Nodes:      2 of 3 online" in first("ferrozone status")
         away.line += f" --join {first.token()}"
     elif way_back == "moved":
         away.ip = hosts[3].ip
@@ -390,8 +390,8 @@ def test_gateways_with_the_same_name_or_address_are_told_apart(hosts):
     dead, key = f"gw1 at {old.ip}:9002", first.file("cluster.json")
     rotate = lambda word: first.run(f"{ROTATE} --without '{word}'")
 
-    assert f"{dead}: gw2 answers" in first.run(ROTATE).stderr
-    assert f"{dead}: gw2 answers" in rotate("gw2").stderr
+    assert f"{dead}: gw2 is running" in first.run(ROTATE).stderr
+    assert f"{dead}: gw2 is running" in rotate("gw2").stderr
     for word in ("gw1", f"{old.ip}:9002"):
         assert f"--without '{dead}'" in rotate(word).stderr
     assert first.file("cluster.json") == key

@@ -231,7 +231,7 @@ def test_group_0_goes_back_and_is_opened_while_another_group_is_down(tmp_path):
         succeeds(store, "--open")
         assert "no OM group 7" in fails(store, "--confirm", "--om-group", "7")
         assert "Nothing was waiting" in succeeds(store, "--confirm", "--om-group", "1")
-        assert "om2" in warnings(store, "restore_unconfirmed")
+        assert "group 2" in warnings(store, "restore_unconfirmed")
         assert "Confirmed" in succeeds(store, "--confirm", "--om-group", "2")
         wait_for_writes(store, far)
         admin(store, "reconcile", "start", "--wait")
@@ -328,7 +328,7 @@ def test_groups_that_were_recovered_separately_are_confirmed_separately(tmp_path
             assert "Confirmed" in succeeds(store, "--confirm", "--om-group", "1")
             soon("the deletion", lambda: data_bytes(store) < used - (3 << 20))
         admin(store, "reconcile", "start", "--wait")
-        assert "om2" in warnings(store, "restore_unconfirmed")
+        assert "group 2" in warnings(store, "restore_unconfirmed")
         assert data_bytes(store) > used - (5 << 20)
 
         assert "Confirmed" in succeeds(store, "--confirm")

@@ -310,7 +310,7 @@ def what_followed(log):
     for words, outcome in (
         ("The process restarts and rebuilds", "rebuilt after a restart by itself"),
         ("was rebuilt from its backup", "rebuilt at the start"),
-        ("the log was damaged, and nothing is lost", "new log"),
+        ("the log was damaged and has been replaced", "new log"),
         ("the backup in ", "new backup"),
     ):
         if words in log:

@@ -269,7 +269,7 @@ def test_status_while_datanodes_are_away(cluster):
     away.kill()
     wait_until(
         "a warning although the absence is planned",
-        lambda: any("is not reporting" in problem["what"] for problem in problems(cluster)),
+        lambda: any("does not report" in problem["what"] for problem in problems(cluster)),
     )
     done = run(cluster, "scrub", "start", "--wait-seconds", "10")
     assert done.returncode == 10 and re.search(f"Not verified: .*{away.name}", done.stdout), done

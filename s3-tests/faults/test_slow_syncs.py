@@ -57,7 +57,7 @@ def test_writes_to_a_group_whose_disk_hangs_are_rejected_and_reads_go_on(tmp_pat
 
         with slow_syncs(store.groups[1], "om1", "300s"):
             assert delete().status == 503
-            assert "an OM group stopped answering" in store.log()
+            assert "an OM group stopped responding" in store.log()
             assert delete().status == 503
             assert root.reads(bucket) == OK
         wait_until("a write", lambda: delete().status == 204)

@@ -295,7 +295,7 @@ def test_nodes_go_forward_back_and_forward_under_load(make_three_nodes):
         assert ferrozone(*bench, *b.served_by()).returncode == 0
     load.go_on()
     wait_until_whole(mixed)
-    assert "hold different rows" not in mixed.log()
+    assert "have different rows" not in mixed.log()
     wait_until("a refusal", lambda: refusal_to_finalize("runs an older"))
     replace([b, c], new)
 

@@ -16,7 +16,7 @@ from harness.waiting import wait_until
 
 # A group stops before the gateways of other nodes.
 EXPECTED_WARNINGS = [
-    r"an OM group stopped answering|session could not be ended|not there to end the session"
+    r"an OM group stopped responding|could not end the session|OM to end the session"
 ]
 
 

@@ -35,11 +35,6 @@ SMALL_SIZES = {
     "datanode": {"growth_step": "1MiB", "reserve": "0", "heartbeat_interval": "100ms"},
 }
 
-# WARN and ERROR lines that are allowed in a log: a pattern and why it is expected.
-EXPECTED_WARNINGS = [
-    (r"container_size is below 2GiB", "tests take small containers on purpose"),
-]
-
 
 def is_cluster():
     """Returns whether the tests run against a cluster of processes."""
@@ -286,17 +281,13 @@ class Server:
             assert secret not in self.out_path.read_text(errors="replace"), (
                 "a given secret is printed"
             )
-        patterns = [pattern for pattern, _ in self.expected_warnings()] + list(expected)
         odd = [
             line
             for line in log.splitlines()
             if re.search(r"\b(WARN|ERROR)\b|panicked at", line)
-            and not any(re.search(p, line) for p in patterns)
+            and not any(re.search(p, line) for p in expected)
         ]
         assert not odd, "unexpected lines in the log:\n" + "\n".join(odd[:20])
-
-    def expected_warnings(self):
-        return EXPECTED_WARNINGS
 
     def resident_bytes(self):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()

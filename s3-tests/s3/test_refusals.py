@@ -50,8 +50,8 @@ def test_operators_ask_what_a_user_may_do(server, bucket):
     )
     assert "anonymous requests" in check("anonymous", "s3:ListBucket", f"s3://{bucket}").stdout
     for wrong, reason in [
-        (check("nobody"), "is called nobody"),
-        (check("alt", "s3:Put"), "is no action"),
+        (check("nobody"), "nobody is unknown"),
+        (check("alt", "s3:Put"), "is not a policy action"),
         (check("alt", resource=f"s3://{bucket}"), "a bucket and a key"),
         (check("alt", resource=f"s3://{bucket}-not/x"), "there is no such bucket"),
     ]:

@@ -265,7 +265,7 @@ def test_a_rule_that_cannot_work_is_refused(second, s3, remote, bucket, make_tar
 
 def test_only_the_named_buckets_write_to_a_target(first, second, s3, versioned, make_target):
     backup = versioned_bucket(second)
-    with pytest.raises(AssertionError, match="must name its source buckets"):
+    with pytest.raises(AssertionError, match="must list its source buckets"):
         make_target(None, backup)
     target = make_target(versioned, backup)
     assert refusal(set_rules, s3, versioned_bucket(first), rule(target)) == INVALID

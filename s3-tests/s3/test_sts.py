@@ -227,7 +227,7 @@ def test_roles_in_a_circle_cannot_renew_a_session_forever(root):
     for step in range(1, 5):
         session = session.assume(roles[step % 2])
     error = error_of(session.assume, roles[1])["Error"]
-    assert (error["Code"], "At most 5 roles" in error["Message"]) == ("AccessDenied", True)
+    assert (error["Code"], "at most 5 roles" in error["Message"]) == ("AccessDenied", True)
 
 
 @pytest.mark.parametrize("removed", ["key", "user", "first role", "second role"])

@@ -367,7 +367,7 @@ def test_bad_tokens_are_refused_with_the_reason(root, issuer, listed, bystander)
 @pytest.mark.parametrize(
     "path, document, reason",
     [
-        (DISCOVERY, {"issuer": "https://other.test", "jwks_uri": "/"}, "names another issuer"),
+        (DISCOVERY, {"issuer": "https://other.test", "jwks_uri": "/"}, "specifies another issuer"),
         (DISCOVERY, "<html>", "not JSON with issuer and jwks_uri"),
         (DISCOVERY, lambda _: (500, {}, ""), "status 500"),
         ("keys", {"keys": "none"}, "does not lead to a JSON Web Key Set"),

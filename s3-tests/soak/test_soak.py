@@ -103,7 +103,7 @@ class Cluster:
         disk = node.home / random.choice(DISKS[1:])
         shutil.rmtree(disk.rename(node.home / "lost"), ignore_errors=True)
         disk.mkdir()
-        node.sees("ferrozone status", "not in use")
+        node.sees("ferrozone status", "is offline")
         node(f"ferrozone disk replace {disk.name}")
         wait_until("the replacement", lambda: not (disk / "replace").exists(), DEADLINE_S)
 

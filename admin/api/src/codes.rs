@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemCode {
-    /// OM or SCM does not answer.
+    /// OM or SCM is not responding.
     ServiceSilent,
-    /// A part of the status could not be found out.
+    /// A part of the status could not be determined.
     CheckFailed,
     /// OM or SCM has no leader.
     NoLeader,
-    /// A voter does not answer its leader.
+    /// A voter is not responding to its leader.
     VoterSilent,
-    /// A voter answers, but does not keep up with its leader.
+    /// A voter responds, but lags behind its leader.
     VoterBehind,
-    /// A replica that is to become a voter does not answer.
+    /// A replica that is to become a voter is not responding.
     LearnerSilent,
     /// The disk of a voter is too full for new metadata.
     VoterFull,
-    /// A group has two voters, and stops when either does.
+    /// A group has two voters, and has no quorum if either fails.
     TwoVoters,
-    /// One node has so many voters that their group stops with it.
+    /// One node has so many voters that their group has no quorum if it fails.
     VotersShareNode,
     /// A sole voter has no backup of its state file.
     StateUnprotected,
@@ -39,7 +39,7 @@ pub enum ProblemCode {
     OmGroupNearlyFull,
     /// An OM group was added, and does not have a voter on each of its nodes yet.
     OmGroupNotFounded,
-    /// An OM group has not named its buckets since group 0 was recovered.
+    /// An OM group has not reported its buckets since group 0 was recovered.
     OmGroupUnlisted,
     /// The clock of OM's leader has jumped forward, or the node was off for long.
     ClockJumped,
@@ -55,9 +55,9 @@ pub enum ProblemCode {
     DatanodeStale,
     /// A datanode has been silent for `scm.dead_after`.
     DatanodeDead,
-    /// A datanode has not spoken to the present leader of SCM.
+    /// A datanode has sent no heartbeat to the current SCM leader.
     DatanodeUnknown,
-    /// Writes wait or fail, because too few datanodes can take them.
+    /// Writes wait or fail, because too few datanodes are writable.
     TooFewDatanodes,
     /// A disk of a datanode has failed.
     DiskFailed,
@@ -67,13 +67,13 @@ pub enum ProblemCode {
     DiskSlow,
     /// A node is running, but some other nodes cannot reach it.
     LinkDown,
-    /// A disk of a server with several has failed, or was left out at the start.
+    /// A disk of a server with several has failed, or was not usable at startup.
     DiskUnused,
-    /// Several directories of a server lie on one device.
+    /// Several directories of a server are on one device.
     SharedDevice,
     /// A disk is fuller than `admin.disk_full_percent`.
     DiskNearlyFull,
-    /// Objects are refused, because too many datanodes are full.
+    /// Objects are rejected, because too many datanodes are full.
     StoreFull,
     /// A disk has not been verified in time.
     ScrubOverdue,
@@ -81,7 +81,7 @@ pub enum ProblemCode {
     ContainersMissing,
     /// Containers have a damaged replica.
     ContainersDamaged,
-    /// Containers have damage that repair cannot mend.
+    /// Containers have damage that cannot be repaired.
     ContainersBeyondRepair,
     /// Containers have too few replicas or shards.
     ContainersUnderReplicated,
@@ -91,7 +91,7 @@ pub enum ProblemCode {
     ContainersUnconfirmed,
     /// The data of some keys is lost.
     KeysUnreadable,
-    /// Keys cannot be read while a datanode or a disk is away.
+    /// Keys cannot be read while a datanode or a disk is unavailable.
     KeysUnreachable,
     /// A replica of the data of some keys is damaged or missing.
     KeysAtRisk,
@@ -105,9 +105,9 @@ pub enum ProblemCode {
     PauseUnknown,
     /// Freed blocks have waited too long for their deletion.
     DeletionLate,
-    /// A pass of the lifecycle rules is taking more than a day.
+    /// A lifecycle scan is taking more than a day.
     LifecycleLate,
-    /// Metadata began anew or is in doubt, and that is not confirmed.
+    /// Metadata was reinitialized or may be incomplete, and that is not confirmed.
     MetadataLost,
     /// A disk knows of changes that the metadata lacks, so the store has stopped.
     MetadataRolledBack,
@@ -119,11 +119,11 @@ pub enum ProblemCode {
     BackupFailing,
     /// A scheduled backup is overdue.
     BackupOverdue,
-    /// Every node runs the new program, but the upgrade is not finalized.
+    /// Every node runs the new version, but the upgrade is not finalized.
     UpgradeNotFinalized,
-    /// The store is from before the first release, and its upgrade has not ended.
+    /// The store is from before the first release, and its upgrade has not finished.
     UpgradeRequired,
-    /// A rotation of the cluster key has not ended, so the old key is still accepted.
+    /// A rotation of the cluster key has not finished, so the old key is still accepted.
     KeyRotationUnfinished,
     /// Deliveries to a target fail.
     TargetFailing,
@@ -137,7 +137,7 @@ pub enum ProblemCode {
     AccessLogFailing,
     /// A target does not accept alerts.
     AlertsFailing,
-    /// A node of another version has sent a code that this program does not know.
+    /// A node of another version has sent a code that this version does not know.
     #[default]
     #[serde(other)]
     Unknown,
@@ -234,13 +234,13 @@ pub enum Reason {
     NodeHasOmGroup,
     /// The node is stopped or decommissioned.
     NodeUnavailable,
-    /// Not every node runs the new program.
+    /// Not every node runs the new version.
     NodesNotUpgraded,
     /// No gateway runs, or this node has no replica of the group.
     RoleAbsent,
-    /// OM or SCM refuses the call in its present state for another reason.
+    /// OM or SCM rejects the call in its current state for another reason.
     Refused,
-    /// A node of another version has sent a code that this program does not know.
+    /// A node of another version has sent a code that this version does not know.
     #[serde(other)]
     Unknown,
 }

@@ -62,7 +62,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 static PADDING: [u8; 128 << 10] = [0; 128 << 10];
 
 const TOO_MANY_OBJECTS: ConsoleError = ConsoleError::BadRequest(
-    "These are too many objects for one zip file. Choose fewer, or use ferrozone sync.",
+    "Too many objects for one zip file. Select fewer, or use ferrozone sync.",
 );
 const BROKEN: ConsoleError = ConsoleError::Unavailable;
 
@@ -189,7 +189,7 @@ pub(crate) fn download(console: Arc<Console>, call: &SessionRequest) -> HandlerR
         let outcome =
             reader.while_it_has_its_place(send_archive(&reader, &selection, names, &sender)).await;
         if let Err(error) = &outcome {
-            tracing::info!(bucket = selection.bucket, %error, "a zip download broke off");
+            tracing::info!(bucket = selection.bucket, %error, "a zip download was interrupted");
             drop((reader, selection));
             let _ = send(&sender, Bytes::from_static(&PADDING)).await;
         }

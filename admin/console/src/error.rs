@@ -15,13 +15,13 @@ pub(crate) enum ConsoleError {
     WrongKeys,
     #[error("{0}")]
     SignInRefused(String),
-    #[error("No role of this console trusts you. Ask its operator to allow the subject {0}.")]
+    #[error("No console role trusts your identity. Ask the operator to allow the subject {0}.")]
     NoRole(String),
     #[error("{0}")]
     IssuerUnavailable(String),
-    #[error("Too many attempts to sign in. Wait a minute.")]
+    #[error("Too many sign-in attempts. Try again in a minute.")]
     TooManyAttempts,
-    #[error("Too many zip files are being downloaded. Wait until one has ended.")]
+    #[error("Too many zip downloads are in progress. Wait until one finishes.")]
     TooManyArchives,
     #[error("{1}")]
     Unreadable(StatusCode, String),

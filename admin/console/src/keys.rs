@@ -68,7 +68,9 @@ impl UserKeys {
             let name = HeaderName::from_bytes(name.as_bytes());
             let value = HeaderValue::from_str(value);
             let (Ok(name), Ok(value)) = (name, value) else {
-                return Err(ConsoleError::BadRequest("The access key does not fit a header."));
+                return Err(ConsoleError::BadRequest(
+                    "The access key is not a valid header value.",
+                ));
             };
             headers.insert(name, value);
         }

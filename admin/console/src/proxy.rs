@@ -55,7 +55,7 @@ const CHALLENGE_BYTES_MAX: usize = 256;
 /// Maximum size of the body of a call to the admin API, which takes no more.
 const CALL_BYTES_MAX: usize = 64 << 10;
 const NONCE: HeaderName = HeaderName::from_static("x-ferrozone-nonce");
-const BAD_TARGET: ConsoleError = ConsoleError::BadRequest("The request names no target.");
+const BAD_TARGET: ConsoleError = ConsoleError::BadRequest("The request has no target.");
 
 /// Passes a request on to S3.
 pub(crate) async fn s3(console: &Console, call: SessionRequest) -> HandlerResult {
@@ -188,7 +188,7 @@ pub(crate) async fn share(console: &Console, call: SessionRequest) -> HandlerRes
     let s3_url = s3_url(&console.settings, call.request.headers());
     let ShareRequest { to, expires_s } = json(call.request.into_body()).await?;
     if !(1..=SHARE_S_MAX).contains(&expires_s) {
-        return Err(ConsoleError::BadRequest("A link can work for seven days at most."));
+        return Err(ConsoleError::BadRequest("A link can be valid for at most seven days."));
     }
 
     let url = format!("{}{}", s3_url.trim_end_matches('/'), target(&to)?);

@@ -205,7 +205,8 @@ pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8
     let read = async {
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|_| ConsoleError::BadRequest("The body broke off."))?;
+            let frame =
+                frame.map_err(|_| ConsoleError::BadRequest("The request body is incomplete."))?;
             let Some(data) = frame.data_ref() else { continue };
             if bytes.len() + data.len() > bytes_max {
                 return Err(ConsoleError::BadRequest("The body is too long."));
@@ -222,7 +223,7 @@ pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8
 pub(crate) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, ConsoleError> {
     let bytes = read_body(body, JSON_BYTES_MAX).await?;
     serde_json::from_slice(&bytes)
-        .map_err(|_| ConsoleError::BadRequest("The body is not the JSON that this needs."))
+        .map_err(|_| ConsoleError::BadRequest("The request body is not the expected JSON."))
 }
 
 #[derive(Deserialize)]

@@ -81,7 +81,7 @@ pub(crate) async fn finish(console: &Console, peer: IpAddr, request: Request) ->
         return Ok(begin_session(console, &head.headers, user));
     }
 
-    tracing::info!(subject = identity.subject, %peer, "no role of the console trusted a person");
+    tracing::info!(subject = identity.subject, %peer, "no console role trusts this identity");
     Err(ConsoleError::NoRole(identity.subject))
 }
 

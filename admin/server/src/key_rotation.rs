@@ -137,7 +137,7 @@ fn stopped(why: &str) -> ApiError {
         "the old key may still be accepted, because the rotation has stopped ({why}). Run it \
          again, on a node. If a node is lost or down, exclude it with --without NODE"
     );
-    ApiError::Failed { service: "a node", failure: Failure::new(Status::Retry, message) }
+    ApiError::Failed { service: "key rotation", failure: Failure::new(Status::Retry, message) }
 }
 
 /// Returns a problem if a node accepts two keys.

@@ -343,7 +343,7 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
     let unused = set.unused.iter().map(|disk| {
         warning(
             ProblemCode::DiskUnused,
-            format!("Disk {} is not in use: {}", disk.path, disk.why),
+            format!("Disk {} is offline: {}", disk.path, disk.why),
             format!(
                 "If it still works, reconnect and mount it, and it returns to service. Otherwise \
                  replace it. {}",

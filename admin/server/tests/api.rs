@@ -1258,7 +1258,7 @@ async fn refusals_say_code_and_cause() {
         ("GET", "/api/v1/containers/x", "", 400, "is no id"),
         ("GET", "/api/v1/containers?state=Shut", "", 400, "unknown variant"),
         ("GET", "/api/v1/where?bucket=abc", "", 400, "name the key"),
-        ("GET", "/api/v1/where?bucket=A&key=k", "", 400, "not a legal bucket name"),
+        ("GET", "/api/v1/where?bucket=A&key=k", "", 400, "not a valid bucket name"),
         ("POST", "/api/v1/volumes", "{", 400, "the body"),
         ("POST", "/api/v1/volumes", r#"{"nam":"abc"}"#, 400, "unknown field"),
         ("PUT", "/api/v1/lifecycle/paused", r#"{"is_paused":-1}"#, 400, "the body"),

@@ -70,7 +70,8 @@ pub(super) enum OmCommand {
     Group(GroupCommand),
     /// Confirm that the OM leader's clock is correct after it has jumped.
     ///
-    /// Until then, retention periods do not end. `ferrozone status` reports when this is needed.
+    /// Until then, retention periods follow the elapsed time instead of the clock. `ferrozone
+    /// status` reports when this is needed.
     ConfirmTime,
     /// Set the number of replicas of new objects, for the cluster or for one bucket.
     SetReplication {

@@ -88,7 +88,9 @@ pub(super) fn text(status: &ClusterStatus, layout: Layout) -> String {
         let value = value.unwrap_or_else(|| "Unknown".to_owned());
         text += &wrapped(&format!("{label:12}"), &value, Some(SUMMARY_COLUMNS));
     }
-    if let Some(advice) = status.coding.as_ref().and_then(super::coding::advice) {
+    // During a failure or a replacement, the number of disks is about to change.
+    let coding = status.coding.as_ref().filter(|_| status.problems.is_empty());
+    if let Some(advice) = coding.and_then(super::coding::advice) {
         let advice = format!("{advice}. See: ferrozone admin coding status");
         text += &wrapped("Advice:     ", &advice, Some(SUMMARY_COLUMNS));
     }

@@ -30,7 +30,7 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         lines.extend(text.map(|text| (label, text)));
     }
 
-    // A datanode goes on with its heartbeats when its last disk has failed.
+    // A datanode still sends heartbeats after its last disk has failed.
     let live = status.datanodes.iter().filter(|datanode| {
         datanode.liveness == LivenessInfo::Live && datanode.disks.iter().any(|disk| !disk.is_failed)
     });

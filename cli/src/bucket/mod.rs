@@ -273,7 +273,10 @@ impl<'a> BucketSetting<'a> {
 
         let value = self.read().await?;
         let text = match self.kind.field {
-            VERSIONING | TAGS => self.summary(&value),
+            VERSIONING => {
+                format!("Versioning of s3://{} is {}.", self.bucket, self.summary(&value))
+            }
+            TAGS => self.summary(&value),
             _ if value.is_null() => self.summary(&value),
             _ => format!("{value:#}"),
         };

@@ -32,7 +32,7 @@ const fn advice_on(kind: UnsuitableFileSystem) -> (&'static str, &'static str) {
     match kind {
         UnsuitableFileSystem::Memory => (
             "is in memory, so a restart of the machine loses all data",
-            "name a directory on a disk",
+            "use a directory on a disk",
         ),
         UnsuitableFileSystem::Overlay => (
             "is part of a container's own files, which are deleted with the container",
@@ -40,7 +40,7 @@ const fn advice_on(kind: UnsuitableFileSystem) -> (&'static str, &'static str) {
         ),
         UnsuitableFileSystem::Nfs => (
             "is on another machine (NFS), so the server stops when that one does",
-            "use a disk of this machine",
+            "use a local disk",
         ),
     }
 }
@@ -92,7 +92,10 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
     // The directories of each file system are measured once.
     let mut measured = HashMap::new();
     for (key, dir) in dirs {
-        let about = format!("disk of {key}");
+        let about = match key {
+            "metadata_dirs" => "metadata disk",
+            _ => "data disk",
+        };
         // The server makes directories that do not exist. One on a failed disk gives another error.
         let is_absent = |dir: &Path| {
             use io::ErrorKind::{NotADirectory, NotFound};
@@ -104,28 +107,28 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
 
         if key != "metadata_dirs" && config.has_role(Role::Datanode) {
-            findings.extend(hole_punching(&about, &present));
+            findings.extend(hole_punching(about, &present));
         }
 
         if let Some(former) = measured.insert(device, key) {
             if former == key {
                 findings.push(Finding::warning(
-                    &about,
+                    about,
                     format!("{} is on the same disk as another data directory", dir.display()),
                     "use one directory per disk, or one disk failure counts as several",
                 ));
             }
             if let Err(error) = tempfile::tempfile_in(&present) {
-                findings.push(unwritable(&about, &present, &error));
+                findings.push(unwritable(about, &present, &error));
             }
             continue;
         }
 
         match sync_times(&present) {
             Ok(times) => {
-                findings.extend(disk(&about, &present, times, config.admin.disk_full_percent))
+                findings.extend(disk(about, &present, times, config.admin.disk_full_percent))
             }
-            Err(error) => findings.push(unwritable(&about, &present, &error)),
+            Err(error) => findings.push(unwritable(about, &present, &error)),
         }
     }
     findings

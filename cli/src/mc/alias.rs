@@ -184,7 +184,8 @@ pub(super) async fn run(options: &Options, command: AliasCommand) -> anyhow::Res
             ensure!(
                 name.starts_with(|first: char| first.is_ascii_alphabetic())
                     && name.chars().all(is_usual),
-                "Invalid alias `{name}`. Begin with a letter, and use only letters, digits, - and _"
+                "Invalid alias `{name}`. It must start with a letter, and contain only letters, \
+                 digits, - and _"
             );
 
             let is_probed = api.is_none();

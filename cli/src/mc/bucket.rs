@@ -113,7 +113,10 @@ pub(super) async fn version(options: &Options, command: &VersionCommand) -> anyh
         VersionCommand::Info { target } => (target, None),
     };
     let target = Target::in_bucket(options, word, DEFAULT_REGION)?;
-    ensure!(target.key.is_empty(), "Versioning holds for a whole bucket, and `{word}` is a folder");
+    ensure!(
+        target.key.is_empty(),
+        "Versioning applies to a whole bucket, and `{word}` is a folder"
+    );
     if let Some(is_enabled) = is_enabled {
         set_versioning(&target, is_enabled).await?;
     }
@@ -140,7 +143,7 @@ pub(super) async fn ls(options: &Options, args: &LsArgs) -> anyhow::Result<()> {
 
     let target = Target::of(options, &args.target, DEFAULT_REGION)?;
     if target.bucket.is_empty() {
-        ensure!(!args.recursive, "Name a bucket to list with --recursive");
+        ensure!(!args.recursive, "Specify a bucket to list with --recursive");
         let buckets = target.s3.list_buckets().await.context("Unable to list folder")?;
         return buckets
             .iter()

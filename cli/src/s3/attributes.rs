@@ -1,25 +1,13 @@
 //! The options of `ferrozone cp` that set the metadata of new objects.
 
 use clap::Args;
-use http::header::{
-    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
-};
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::Timestamp;
+use mirror::copy::SYSTEM_METADATA;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 const STORAGE_CLASS: HeaderName = HeaderName::from_static("x-amz-storage-class");
-
-/// The system metadata that CopyObject discards if any metadata is replaced.
-const SYSTEM_METADATA: [HeaderName; 7] = [
-    CACHE_CONTROL,
-    CONTENT_DISPOSITION,
-    CONTENT_ENCODING,
-    CONTENT_LANGUAGE,
-    CONTENT_TYPE,
-    EXPIRES,
-    HeaderName::from_static("x-amz-website-redirect-location"),
-];
 
 /// The headers that CopyObject resets to the bucket's defaults unless the request repeats them.
 const STORAGE_SETTINGS: [HeaderName; 3] = [

@@ -155,7 +155,7 @@ fn commands_reach_s3_over_https() {
     assert_eq!(std::fs::read(cluster.directory().join("copy")).unwrap(), vec![1; 1 << 20]);
 
     let error = run("stat s3://photos/a", &export_ca(&other)).refused(6);
-    assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
+    assert!(error.contains("is verified against") && error.contains("--ca PEM"), "{error}");
 
     let env =
         Output::of(program().command().args(["env", "--data-dir"]).arg(cluster.data(&node))).good();

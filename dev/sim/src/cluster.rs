@@ -59,8 +59,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Words of the errors with which a node may fail if one of its disks has a fault.
-const DISK_TROUBLE: [&str; 5] =
-    ["full", "no room", "no space", "input or output", "entity not found"];
+const DISK_TROUBLE: [&str; 4] = ["full", "no space", "I/O", "entity not found"];
 
 /// How a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use wire::status::Status;
 use crate::shape::NodeIndex;
 
 /// How a gateway says that it cannot send the rest of a body.
-const BROKEN_DOWNLOAD: &str = "could not be read to its end";
+const BROKEN_DOWNLOAD: &str = "reading an object failed";
 /// How SCM says that it had missed a change of a container.
 const AUDIT_FINDING: &str = "only the audit noticed";
 

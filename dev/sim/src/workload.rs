@@ -44,7 +44,7 @@ use crate::shape::NodeIndex;
 use crate::{logs, seed};
 
 /// How a gateway says that every datanode which may hold a block denies having it.
-const MISSING_BLOCK: &str = "missing on every datanode";
+const MISSING_BLOCK: &str = "missing on all disks";
 /// How soon the directory of buckets must be right. OM groups compare it every second.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of keys that are written only once.

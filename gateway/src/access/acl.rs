@@ -252,7 +252,7 @@ impl RequestContext {
             let exists = found.iter().any(Option::is_some);
             return Err(if exists {
                 S3Error::access_denied(
-                    "the ACL names another owner, and an owner cannot be changed",
+                    "the ACL specifies another owner, and the owner cannot be changed",
                 )
             } else {
                 acl::no_such_user(&name, "CanonicalUser/ID")

@@ -159,8 +159,8 @@ impl SigningKeyCache {
     pub(crate) async fn turn_for(&self, name: &str) -> Result<SemaphorePermit<'_>, CallError> {
         let queue = &self.name_queues[self.name_hasher.hash_one(name) as usize % NAME_QUEUES];
         let turn = tokio::time::timeout(RESERVE_TIMEOUT, queue.acquire()).await;
-        let turn =
-            turn.map_err(|_| Failure::new(Status::Retry, "too many look-ups of one name"))?;
+        let turn = turn
+            .map_err(|_| Failure::new(Status::Retry, "too many concurrent lookups of one name"))?;
         Ok(turn.expect("it is never closed"))
     }
 

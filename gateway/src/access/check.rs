@@ -96,7 +96,7 @@ impl Gateway {
         let needs_signature = (needs_signature && !self.waives_signature(&checked.arguments))
             || matches!(checked.arguments.encryption, Some(RequestedEncryption::Named { .. }));
         if checked.user.is_none() && needs_signature {
-            let why = "anonymous requests may not do this, whatever the rules say".to_owned();
+            let why = "anonymous requests are never allowed to do this".to_owned();
             return Ok(AccessDecision { is_allowed: false, why });
         }
 
@@ -115,8 +115,8 @@ impl Gateway {
         let Some(name) = name else { return Ok(None) };
         let unknown = || {
             invalid(format!(
-                "no user, or more than one, is called {name}: give the ARN of a user or role, or \
-                 the id of an account"
+                "the user name {name} is unknown or ambiguous: specify the ARN of a user or role, \
+                 or an account id"
             ))
         };
         let names =
@@ -244,9 +244,8 @@ fn invalid(message: impl Into<String>) -> CallError {
 /// Returns the action, if the question names what it is about.
 fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
     let name = &check.action;
-    let action = Action::named(name).ok_or_else(|| {
-        invalid(format!("{name} is no action that policies know; one is s3:GetObject"))
-    })?;
+    let action = Action::named(name)
+        .ok_or_else(|| invalid(format!("{name} is not a policy action, such as s3:GetObject")))?;
 
     let is_listing = matches!(action, Action::ListBucket | Action::ListBucketVersions);
     match (action.scope(), &check.bucket, &check.key) {
@@ -255,12 +254,14 @@ fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
         | (ActionScope::Bucket, Some(_), None) => {}
         (ActionScope::Bucket, Some(_), Some(_)) if is_listing => {}
         (ActionScope::Service, Some(_), None) if action == Action::CreateBucket => {}
-        (ActionScope::Service, ..) => return Err(invalid(format!("{name} is about no bucket"))),
+        (ActionScope::Service, ..) => {
+            return Err(invalid(format!("{name} does not apply to a bucket")));
+        }
         (ActionScope::Bucket, ..) => {
-            return Err(invalid(format!("{name} is about a bucket and no key")));
+            return Err(invalid(format!("{name} needs a bucket and no key")));
         }
         (ActionScope::Object, ..) => {
-            return Err(invalid(format!("{name} is about a bucket and a key")));
+            return Err(invalid(format!("{name} needs a bucket and a key")));
         }
     }
 

@@ -290,7 +290,11 @@ impl From<AttemptError> for S3Error {
 
 /// Refuses a request if the answer depends on the object even though that is known.
 fn refuse_undecided(needs_object: bool) -> Result<(), S3Error> {
-    if needs_object { Err(S3Error::access_denied("the rules come to no decision")) } else { Ok(()) }
+    if needs_object {
+        Err(S3Error::access_denied("the access rules could not be evaluated"))
+    } else {
+        Ok(())
+    }
 }
 
 fn permissions_of(signer: &Option<Arc<Signer>>) -> Option<&Permissions> {
@@ -509,7 +513,7 @@ impl RequestContext {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(S3Error::slow_down("the bucket's configuration changes too fast"))
+        Err(S3Error::slow_down("the bucket's configuration is changing too often"))
     }
 
     /// Whether the access key still belongs to the account for whom the request was decided.

@@ -514,7 +514,7 @@ impl RequestContext {
         self.target
             .key
             .as_ref()
-            .ok_or_else(|| S3Error::invalid_argument("The request names no key.", "key", ""))
+            .ok_or_else(|| S3Error::invalid_argument("The request has no key.", "key", ""))
     }
 
     /// Returns the user who signed the request. Fails for anonymous requests.
@@ -588,7 +588,7 @@ pub(crate) async fn detached<T: Send + 'static>(
             Err(S3Error::internal("We encountered an internal error. Please try again."))
         }
         Err(_) => Err(S3Error::unavailable(
-            "The server is shutting down. The outcome of the request is not known.",
+            "The server is shutting down. The outcome of the request is unknown.",
         )),
     }
 }

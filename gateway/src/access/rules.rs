@@ -218,7 +218,7 @@ impl Gateway {
             rules
         };
         if rules.has_unknown_rule {
-            tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
+            tracing::error!(bucket = %info.name, "the bucket's access rules cannot be parsed");
         }
         Ok(rules)
     }

@@ -126,7 +126,7 @@ impl Decryptor {
         if self.wanted.is_empty() {
             Ok(())
         } else {
-            Err(Failure::new(Status::Corrupt, "an encrypted object ends too early"))
+            Err(Failure::new(Status::Corrupt, "an encrypted object is truncated"))
         }
     }
 
@@ -182,13 +182,13 @@ impl Decryptor {
         if index != segment.index.to_be_bytes()
             || self.random.is_some_and(|expected| expected != *random)
         {
-            return Err(damaged("is not in its place"));
+            return Err(damaged("is at the wrong position"));
         }
         self.random = random.try_into().ok();
 
         let nonce = Nonce::assume_unique_for_key(nonce);
         let plain = self.cipher.open_within(nonce, Aad::empty(), run, from + NONCE_BYTES..);
-        Ok(plain.map_err(|_| damaged("was changed, or its key is another"))?.len())
+        Ok(plain.map_err(|_| damaged("was modified, or encrypted with another key"))?.len())
     }
 }
 

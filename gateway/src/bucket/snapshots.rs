@@ -51,7 +51,11 @@ pub(crate) async fn diff(context: &Arc<RequestContext>, _: BodySource) -> Handle
     let (query, arguments) = (&context.query, &context.arguments);
     // A policy may allow listings only with a delimiter.
     if let Some(delimiter) = &arguments.delimiter {
-        return Err(S3Error::invalid_argument("A diff has no delimiter.", "delimiter", delimiter));
+        return Err(S3Error::invalid_argument(
+            "A diff does not accept a delimiter.",
+            "delimiter",
+            delimiter,
+        ));
     }
     required_snapshot(query)?;
     let (to, after) = (snapshot_name(query, "to")?, name_parameter(query, "start-after")?);

@@ -75,11 +75,15 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
     // A watch makes OM keep a journal, which strangers must not cause.
     context.user()?;
     if let Some(delimiter) = &context.arguments.delimiter {
-        return Err(S3Error::invalid_argument("A watch has no delimiter.", "delimiter", delimiter));
+        return Err(S3Error::invalid_argument(
+            "A watch does not accept a delimiter.",
+            "delimiter",
+            delimiter,
+        ));
     }
     let cursor = context.query.get("cursor");
     let wrong_cursor = || {
-        let message = "The cursor is not one that you got for this bucket and prefix.";
+        let message = "The cursor was not issued for this bucket and prefix.";
         S3Error::invalid_argument(message, "cursor", cursor.unwrap_or_default())
     };
     let from = &cursor.map(hex::decode).transpose().map_err(|_| wrong_cursor())?;

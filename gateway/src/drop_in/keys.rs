@@ -130,7 +130,7 @@ async fn find_trimmed(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(S3Error::slow_down("the bucket's configuration changes too fast"))
+    Err(S3Error::slow_down("the bucket's configuration is changing too often"))
 }
 
 /// Returns whether a key has an object, a version, a delete marker or this upload.

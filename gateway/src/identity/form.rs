@@ -106,7 +106,7 @@ impl Form {
         let (keys, values) = (self.list("Tags", ".Key")?, self.list("Tags", ".Value")?);
         for (position, key) in keys.iter().enumerate() {
             if keys[..position].iter().any(|other| other.eq_ignore_ascii_case(key)) {
-                return Err(invalid("Two tags have the same key. Keys have no case."));
+                return Err(invalid("Two tags have the same key. Keys are case-insensitive."));
             }
         }
         Ok(keys.into_iter().zip(values).collect())

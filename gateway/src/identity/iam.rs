@@ -236,7 +236,7 @@ impl IamCall<'_> {
         let (name, path) = match kind {
             EntityKind::Provider => {
                 let name = provider_name(form.name("Url")?);
-                (name.ok_or_else(|| invalid("Url must begin with https://"))?, "/")
+                (name.ok_or_else(|| invalid("Url must start with https://"))?, "/")
             }
             _ => (form.name(&format!("{}Name", noun(kind)))?, form.get("Path").unwrap_or("/")),
         };
@@ -400,7 +400,7 @@ impl IamCall<'_> {
             }
             None => Ok(None),
             Some(own) if own.kind == PrincipalKind::User => Ok(Some(own.name.clone())),
-            Some(_) => Err(invalid("The session of a role must give UserName.").into()),
+            Some(_) => Err(invalid("UserName is required with a role session.").into()),
         }
     }
 

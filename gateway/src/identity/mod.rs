@@ -78,7 +78,9 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
         if body.len() > UNCHARGED_BYTES {
             let grant = gateway.document_memory.try_reserve(&payer, body.len(), body.len());
             _memory =
-                Some(grant.ok_or_else(|| S3Error::slow_down("too many large calls are open"))?);
+                Some(grant.ok_or_else(|| {
+                    S3Error::slow_down("too many large requests are in progress")
+                })?);
         }
         drop(body);
         context.update_log_fields(|log| log.document = None);
@@ -94,8 +96,9 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
         if _turn.is_none() {
             caller = None;
             let turn = gateway.identity_calls.reserve(&payer, 1, 1).await;
-            _turn =
-                Some(turn.map_err(|_| S3Error::slow_down("too many calls of IAM and STS wait"))?);
+            _turn = Some(
+                turn.map_err(|_| S3Error::slow_down("too many IAM and STS requests are queued"))?,
+            );
         }
     }
 

@@ -68,7 +68,7 @@ impl SessionTags {
             check_tag(&key, &value)?;
             if passed.iter().any(|other| is_same_key(&other.key, &key)) {
                 return Err(invalid_value(format!(
-                    "Two tags have the key {key}. Keys have no case."
+                    "Two tags have the key {key}. Keys are case-insensitive."
                 )));
             }
             if inherited.iter().any(|other| is_same_key(&other.key, &key)) {
@@ -125,8 +125,8 @@ impl SessionTags {
         let percent = (100 * bytes).div_ceil(PACKED_BYTES_MAX);
         if percent > 100 {
             let message = format!(
-                "The session tags and the session policy take {percent}% of the \
-                 {PACKED_BYTES_MAX} bytes that they may have together."
+                "The session tags and the session policy use {percent}% of their combined limit \
+                 of {PACKED_BYTES_MAX} bytes."
             );
             return Err(S3Error::bad_request("PackedPolicyTooLarge", message));
         }
@@ -145,8 +145,8 @@ fn check_tag(key: &str, value: &str) -> Result<(), S3Error> {
         || !key.chars().chain(value.chars()).all(is_allowed)
     {
         return Err(invalid(
-            "A session tag's key has 1 to 128 characters, and its value at most 256. They may be \
-             letters, digits, blanks or characters of _.:/=+-@",
+            "A session tag's key must have 1 to 128 characters, and its value at most 256. They \
+             may contain letters, digits, spaces and _.:/=+-@",
         ));
     }
     if key.get(..4).is_some_and(|front| is_same_key(front, "aws:")) {

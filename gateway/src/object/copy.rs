@@ -154,7 +154,7 @@ impl CopySource {
             .arguments
             .copy_source
             .clone()
-            .ok_or_else(|| S3Error::invalid_request("The request names no copy source."))
+            .ok_or_else(|| S3Error::invalid_request("The request has no copy source."))
     }
 
     /// Returns the version id that the request names.

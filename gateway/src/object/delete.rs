@@ -339,7 +339,7 @@ async fn delete_permitted(
         let marker = markers.next().flatten().map(|name| version_id(name, &bucket.info.settings));
         *outcome = match done.next() {
             Some(deleted) => deleted.map(|()| marker).map_err(S3Error::from),
-            None => Err(S3Error::internal("The outcome of this deletion is not known.")),
+            None => Err(S3Error::internal("The outcome of this deletion is unknown.")),
         };
         // For an object in a list AWS answers this, and not that the id is invalid.
         if check_version_id(version.as_deref(), &bucket.info.settings, "VersionId").is_err() {

@@ -177,8 +177,8 @@ fn refusal(error: CallError) -> S3Error {
         CallError::Failed(failure) if failure.status == Status::Internal => {
             tracing::error!(%failure, "an encryption key cannot be used");
             S3Error::unavailable(
-                "The encryption key cannot be used at the moment. `ferrozone admin \
-                 encryption-key list` and the log tell an operator why.",
+                "The encryption key is currently unavailable. For the reason, an operator can \
+                 check `ferrozone admin encryption-key list` and the log.",
             )
         }
         error => error.into(),
@@ -228,7 +228,7 @@ pub(crate) fn check_reader(
                    provide the correct secret key.";
         S3Error {
             message: why.to_owned(),
-            ..S3Error::access_denied("the object is encrypted by another key")
+            ..S3Error::access_denied("the object is encrypted with another key")
         }
     };
     if lacks_key_md5(context.headers(), of) {

@@ -193,7 +193,7 @@ fn requested_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S
 
     if asked.is_empty() {
         return Err(S3Error::invalid_request(
-            "The x-amz-object-attributes header must name at least one attribute.",
+            "The x-amz-object-attributes header must specify at least one attribute.",
         ));
     }
     Ok(asked)
@@ -284,7 +284,7 @@ async fn look_up(
             return Ok((bucket, found));
         }
     }
-    Err(S3Error::slow_down("the key comes and goes"))
+    Err(S3Error::slow_down("the object is changing too often"))
 }
 
 /// Confirms in witness mode that a key is absent. A rejection carries no Raft index, but a listing

@@ -62,7 +62,7 @@ async fn rename(
         if let Some(other) = other_meaning
             && find(context, &source_bucket, other).await?.is_some()
         {
-            let message = "The source of the rename can mean two objects. Write it as /BUCKET/KEY.";
+            let message = "The rename source is ambiguous. Specify it as /BUCKET/KEY.";
             return Err(
                 S3Error::invalid_argument(message, RENAME_SOURCE_HEADER, other.as_str()).into()
             );

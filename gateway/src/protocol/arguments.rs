@@ -257,7 +257,8 @@ pub(crate) fn snapshot_name(query: &Query, name: &str) -> Result<Option<Snapshot
 
 /// Returns the snapshot that an operation on snapshots is about.
 pub(crate) fn required_snapshot(query: &Query) -> Result<SnapshotName, S3Error> {
-    let missing = || S3Error::invalid_argument("The request names no snapshot.", SNAPSHOT_NAME, "");
+    let missing =
+        || S3Error::invalid_argument("The request has no snapshot name.", SNAPSHOT_NAME, "");
     snapshot_name(query, SNAPSHOT_NAME)?.ok_or_else(missing)
 }
 

@@ -60,7 +60,7 @@ impl CopySource {
         // The signature covers the header with several blanks in a row folded into one, so it does
         // not protect their number.
         if text.contains('\t') || text.contains("  ") {
-            return Err(refuse("Copy Source must be URL-encoded: write blanks as %20."));
+            return Err(refuse("Copy Source must be URL-encoded: write spaces as %20."));
         }
 
         // Split off the version before decoding, because a key may contain an encoded question
@@ -83,8 +83,8 @@ impl CopySource {
             ));
         }
 
-        let bucket =
-            std::str::from_utf8(bucket).map_err(|_| refuse("The source bucket is no text."))?;
+        let bucket = std::str::from_utf8(bucket)
+            .map_err(|_| refuse("The source bucket is not valid text."))?;
         let key = KeyName::from_bytes(key)?;
         Ok(Self { bucket: BucketName::new(bucket)?, key, version: version.map(str::to_owned) })
     }

@@ -556,8 +556,8 @@ impl From<Rejection> for S3Error {
             | Rejection::VolumeNotEmpty
             | Rejection::EncryptionKeyExists(_) => Self::conflict(),
             Rejection::DamagedRow => Self::internal(
-                "Stored metadata of this object is damaged. Nothing was changed; `ferrozone \
-                 status` tells an operator what to do.",
+                "The metadata of this object is damaged. Nothing was changed. An operator should \
+                 run `ferrozone status`.",
             ),
         }
     }
@@ -565,7 +565,7 @@ impl From<Rejection> for S3Error {
 
 /// The beginning of the message of a write that finds no space.
 pub(crate) const DISKS_FULL: &str =
-    "Too many disks are full: nothing was stored. Reading and deleting still work.";
+    "Too many disks are full: nothing was stored. Reads and deletions still work.";
 
 impl From<Failure> for S3Error {
     fn from(failure: Failure) -> Self {
@@ -583,21 +583,20 @@ impl From<Failure> for S3Error {
                 Self::slow_down("the service is starting or overloaded")
             }
             Status::NotLeader => Self::unavailable(
-                "The Ozone Manager has no leader at the moment. Please try again.",
+                "The metadata service has no leader at the moment. Please try again.",
             ),
             Status::Unknown => Self::unavailable(
-                "The outcome of the request is not known. Please look whether it took effect, or \
-                 repeat it.",
+                "The outcome of the request is unknown. Check whether it took effect, or retry it.",
             ),
             Status::Invalid => Self::invalid_request(failure.message),
             Status::Corrupt => Self::internal(
-                "Stored bytes of this object are damaged and no whole replica is left. \
-                 `ferrozone status` tells an operator what to do.",
+                "The data of this object is damaged, and no intact replica is left. An operator \
+                 should run `ferrozone status`.",
             ),
             // OM never answers this. It comes from datanodes that lack a block.
             Status::NotFound => Self::internal(
-                "Stored bytes of this object are missing on every datanode. `ferrozone \
-                 status` tells an operator what to do.",
+                "The data of this object is missing on all disks. An operator should run \
+                 `ferrozone status`.",
             ),
             Status::Denied | Status::Internal => {
                 Self::internal("We encountered an internal error. Please try again.")
@@ -672,7 +671,7 @@ mod tests {
         for (status, http, code, words) in [
             (Status::Retry, 503, "SlowDown", "overloaded"),
             (Status::NotLeader, 503, "ServiceUnavailable", "leader"),
-            (Status::Unknown, 503, "ServiceUnavailable", "not known"),
+            (Status::Unknown, 503, "ServiceUnavailable", "is unknown"),
             (Status::DiskFull, 503, "ServiceUnavailable", "disks are full"),
             (Status::Corrupt, 500, "InternalError", "damaged"),
             (Status::NotFound, 500, "InternalError", "missing"),

@@ -96,7 +96,7 @@ pub(crate) fn normalize_host(parts: &mut Parts) -> Result<(), S3Error> {
 
 fn two_hosts() -> S3Error {
     S3Error::invalid_request(
-        "The request names two hosts. Send one Host header, equal to the host of the URL.",
+        "The request specifies two hosts. Send one Host header that matches the host of the URL.",
     )
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn with_query_headers(
             (HeaderName::try_from(&lower), HeaderValue::from_bytes(parameter.value.as_bytes()))
         else {
             return Err(invalid(
-                "This query parameter stands for a header and holds what no header may.",
+                "This query parameter represents a header, and is not a valid header value.",
             ));
         };
 
@@ -145,8 +145,7 @@ pub(crate) fn with_query_headers(
         match merged.get(&name) {
             Some(other) if *other != value && !BROWSER_HEADERS.contains(&name) => {
                 return Err(invalid(
-                    "This header is given twice, in the query and in the head, with different \
-                     values.",
+                    "This header has different values in the query and in the request headers.",
                 ));
             }
             Some(_) => {}

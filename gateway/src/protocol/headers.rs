@@ -259,8 +259,8 @@ pub(crate) fn refuse_undecodable(headers: &HeaderMap, is_chunked: bool) -> Resul
         return Err(S3Error::new(
             "NotImplemented",
             StatusCode::NOT_IMPLEMENTED,
-            "The body is aws-chunked, but x-amz-content-sha256 names no streaming mode. Nothing \
-             was stored.",
+            "The body is aws-chunked, but x-amz-content-sha256 specifies no streaming mode. \
+             Nothing was stored.",
         ));
     }
     Ok(())

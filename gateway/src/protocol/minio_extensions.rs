@@ -36,7 +36,7 @@ pub(crate) fn refuse_in_head(
                 "deleting a prefix with all its versions"
             }
             "source-mtime" | "source-etag" | "source-deletemarker" => "writing a replica",
-            _ if short.starts_with("meta-") => "metadata that does not begin with x-amz-meta-",
+            _ if short.starts_with("meta-") => "metadata that does not start with x-amz-meta-",
             _ => continue,
         };
         return Err(refusal(what).with("Header", name.as_str()));

@@ -113,12 +113,12 @@ impl HttpBody for ResponseBody {
                     tracing::error!(
                         %failure,
                         status = ?failure.status,
-                        "an object could not be read to its end; breaking the connection"
+                        "reading an object failed; closing the connection"
                     );
                     Poll::Ready(Some(Err(failure)))
                 }
                 Poll::Ready(None) => {
-                    tracing::error!(left = *left, "an object ended early; breaking the connection");
+                    tracing::error!(left = *left, "an object is truncated; closing the connection");
                     Poll::Ready(Some(Err(Failure::new(
                         Status::Internal,
                         "fewer bytes than the object has",
@@ -222,10 +222,7 @@ pub(crate) fn xml(writer: XmlWriter) -> Response {
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     match HeaderValue::from_str(value) {
         Ok(value) => drop(headers.insert(name, value)),
-        Err(_) => tracing::warn!(
-            header = name.as_str(),
-            "a header's value cannot be sent and was left out"
-        ),
+        Err(_) => tracing::warn!(header = name.as_str(), "omitted a header with an invalid value"),
     }
 }
 

@@ -178,5 +178,5 @@ fn charge_head(
         return Ok(None);
     }
     let grant = gateway.document_memory.try_reserve(payer, bytes, bytes);
-    grant.map(Some).ok_or_else(|| S3Error::slow_down("too many large requests are open"))
+    grant.map(Some).ok_or_else(|| S3Error::slow_down("too many large requests are in progress"))
 }

@@ -243,11 +243,11 @@ async fn senseless_questions_are_refused() {
     let header = |name: &str| vec![(name.to_owned(), "x".to_owned())];
 
     for (question, why) in [
-        (question("nobody", "s3:GetObject", "key"), "is called nobody"),
-        (question("alt", "s3:Read", "key"), "is no action"),
-        (question("alt", "s3:GetObject", ""), "about a bucket and a key"),
-        (question("alt", "s3:GetBucketAcl", "key"), "about a bucket and no key"),
-        (question("alt", "s3:ListAllMyBuckets", ""), "about no bucket"),
+        (question("nobody", "s3:GetObject", "key"), "nobody is unknown"),
+        (question("alt", "s3:Read", "key"), "is not a policy action"),
+        (question("alt", "s3:GetObject", ""), "needs a bucket and a key"),
+        (question("alt", "s3:GetBucketAcl", "key"), "needs a bucket and no key"),
+        (question("alt", "s3:ListAllMyBuckets", ""), "does not apply to a bucket"),
         (
             CheckAccess { headers: header("a b"), ..question("alt", "s3:GetObject", "key") },
             "is not a valid header",

@@ -291,7 +291,7 @@ impl ChunkDecoder {
                 if *tail > TAIL_BYTES_MAX || piece.iter().any(|byte| !matches!(byte, b'\r' | b'\n'))
                 {
                     return Err(AuthError::MalformedChunk {
-                        reason: "bytes follow the end of the body",
+                        reason: "unexpected data after the end of the body",
                     });
                 }
             }
@@ -453,7 +453,7 @@ impl ChunkDecoder {
             .find(|declared| !self.trailers.iter().any(|trailer| trailer.name == **declared));
         if let Some(name) = missing {
             return Err(malformed_trailer(format!(
-                "{name} was declared in x-amz-trailer and did not come"
+                "{name} was declared in x-amz-trailer but is missing"
             )));
         }
         self.state = DecoderState::Done { tail: 0 };
@@ -490,7 +490,7 @@ fn declared_trailers(headers: &HeaderMap) -> Result<Vec<String>, AuthError> {
                 continue;
             }
             if names.len() == TRAILERS_MAX || name.len() > TRAILER_LINE_BYTES_MAX {
-                return Err(malformed_trailer("x-amz-trailer declares too much"));
+                return Err(malformed_trailer("x-amz-trailer declares too many trailers"));
             }
             names.push(name);
         }

@@ -120,7 +120,7 @@ fn sentence(
         VerdictReason::NoSessionPolicy => format!("no session policy allows {what} to {who}"),
         VerdictReason::UnknownIdentityPolicy => {
             format!(
-                "{what} is denied, because the policies of {who} are too large or not understood"
+                "{what} is denied, because the policies of {who} are too large or cannot be parsed"
             )
         }
         VerdictReason::Blocked => {
@@ -156,7 +156,7 @@ fn sentence(
             position + 1
         ),
         VerdictReason::UnknownRule => format!(
-            "the bucket has an access rule that is not understood, so {what} is denied to {who} \
+            "the bucket has an access rule that cannot be parsed, so {what} is denied to {who} \
              until the owner replaces it"
         ),
         VerdictReason::TooCostly => format!(
@@ -164,7 +164,7 @@ fn sentence(
              compare with all patterns of the policies"
         ),
         VerdictReason::NoRule => format!("no rule allows {what} to {who}"),
-        VerdictReason::NoResource => format!("the request does not name what {what} is about"),
+        VerdictReason::NoResource => format!("the request specifies no resource for {what}"),
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
         );
         assert_eq!(
             explanation(None, Action::GetObject, None, &rules),
-            "the request does not name what s3:GetObject is about"
+            "the request specifies no resource for s3:GetObject"
         );
     }
 }

@@ -108,11 +108,11 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 fn statements_of(policy: &Value) -> Result<Vec<MinioStatement>, TranslationError> {
-    require(policy.is_object(), "it is no policy")?;
+    require(policy.is_object(), "it is not a policy")?;
     require(policy.to_string().len() <= POLICY_BYTES_MAX, "it is too large")?;
     let statements = items(&policy["Statement"]).iter().map(MinioStatement::deserialize);
     let statements: Result<_, _> = statements.collect();
-    statements.map_err(|error| TranslationError(format!("a statement is not understood: {error}")))
+    statements.map_err(|error| TranslationError(format!("a statement cannot be parsed: {error}")))
 }
 
 /// Translates the policy of a user, a group or a service account.
@@ -181,8 +181,12 @@ pub fn bucket_policy(
         let (valid, invalid): (BTreeSet<_>, BTreeSet<_>) =
             statement.actions.iter().copied().partition(is_valid);
         if !invalid.is_empty() {
-            require(!statement.is_denial, "a denial has a condition that its actions cannot have")?;
-            losses.insert("an action with a condition that it cannot have is left out".to_owned());
+            require(
+                !statement.is_denial,
+                "a Deny statement has a condition that does not apply to its actions",
+            )?;
+            losses
+                .insert("omitted an action with a condition that does not apply to it".to_owned());
         }
         if !valid.is_empty() {
             accepted.push(public(&Statement { actions: valid, ..statement }));
@@ -206,7 +210,7 @@ impl Translation {
             let unknown = patterns.unknown().cloned().collect::<BTreeSet<_>>();
             if !unknown.is_empty() {
                 let names = Vec::from_iter(unknown).join(", ");
-                self.losses.insert(format!("there is nothing like {names} here"));
+                self.losses.insert(format!("there is no equivalent of {names}"));
             }
         } else if patterns.matches("s3:ListBucket") != patterns.matches("s3:ListBucketVersions") {
             self.losses

@@ -384,8 +384,8 @@ impl SignatureV4 {
     fn mismatch(&self, parts: &Parts, canonical_request: Vec<u8>) -> AuthError {
         let hint = match parse::rewritten_host(&parts.headers) {
             Some((host, forwarded)) => format!(
-                "The signed header host differs from the forwarded one: '{host}' arrived, \
-                 '{forwarded}' was asked for. Let the proxy pass Host on."
+                "The signed Host header differs from the forwarded one: received '{host}', but \
+                 the client requested '{forwarded}'. Configure the proxy to preserve Host."
             ),
             None => "Check your secret access key and signing method, and that no proxy rewrites \
                      Host, path or signed headers."

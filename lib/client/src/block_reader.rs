@@ -141,17 +141,17 @@ impl BlockSources {
         while let Some(run) = body.next().await.transpose()? {
             let length = run.data.len() as u64;
             if left == 0 || length == 0 || (length < left && !length.is_multiple_of(CHUNK)) {
-                return Err(Failure::new(Status::Internal, "a datanode sent another range"));
+                return Err(Failure::new(Status::Internal, "a datanode sent the wrong range"));
             }
             left = left.saturating_sub(length);
             runs.push(run);
         }
-        let early = || Failure::new(Status::Retry, "a datanode ended a block early");
+        let early = || Failure::new(Status::Retry, "a datanode sent a truncated block");
         (left == 0).then_some(runs).ok_or_else(early)
     }
 
     fn wrong_bytes(&self, local: LocalId) -> Failure {
-        let message = format!("block {} was read with other bytes than it had", self.block(local));
+        let message = format!("block {} failed its checksum", self.block(local));
         Failure::new(Status::Corrupt, message)
     }
 }

@@ -238,7 +238,7 @@ impl BlockWrite<'_> {
                 }
             };
             if receipt != expected {
-                let message = "a datanode stored other bytes than were sent";
+                let message = "the data that a datanode stored differs from what was sent";
                 return Err(Failure::new(Status::Corrupt, message));
             }
             health.note_success(id);

@@ -12,7 +12,7 @@ pub(crate) fn failure_of(error: CallError) -> Failure {
     match error {
         CallError::Failed(failure) => failure,
         CallError::Rejected(Rejection::SessionEnded | Rejection::NotOnLoan(_)) => {
-            Failure::new(Status::Retry, "the gateway's session with om has ended; try again")
+            Failure::new(Status::Retry, "the gateway's OM session has ended; try again")
         }
         CallError::Rejected(closed @ Rejection::Closed) => {
             Failure::new(Status::Refused, closed.to_string())

@@ -389,7 +389,7 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         if !table.evict_if_full() {
             return None;
         }
-        tracing::info!(peer = %hint, "a peer that is not configured here leads");
+        tracing::info!(peer = %hint, "the leader is not a configured peer");
         Some(table.add(Some(hint.clone()), connect(hint, Routing::Direct), Some(Instant::now())))
     }
 
@@ -655,8 +655,7 @@ impl FailoverCall {
     fn rejected(&self, rejection: Rejection) -> CallError {
         let proves_nothing = matches!(rejection, Rejection::SessionEnded | Rejection::Forgotten);
         if proves_nothing && self.is_outcome_unknown() {
-            let message =
-                format!("{rejection}, and an earlier try of the command may have had its effect");
+            let message = format!("{rejection}, and an earlier attempt may have taken effect");
             return Failure::new(Status::Unknown, message).into();
         }
         rejection.into()
@@ -671,7 +670,7 @@ impl FailoverCall {
     fn give_up(&mut self, name: &str) -> CallError {
         let silence = || Failure::new(Status::Retry, "no peer is responding");
         let failure = self.last.take().unwrap_or_else(silence);
-        tracing::debug!(call = name, %failure, "a call was given up");
+        tracing::debug!(call = name, %failure, "a call failed: no response");
         self.failed(failure)
     }
 }

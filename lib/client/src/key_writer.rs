@@ -174,7 +174,7 @@ impl KeyWriter {
         if failure.status == Status::DiskFull
             && self.coding().await.is_some_and(|coding| coding.is_freeing_space)
         {
-            return Failure::new(Status::Retry, "erasure coding is making room on the disks");
+            return Failure::new(Status::Retry, "erasure coding is freeing space on the disks");
         }
         failure
     }

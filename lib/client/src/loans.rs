@@ -412,7 +412,7 @@ impl Loans {
         let task = platform::task::spawn(async move {
             let outcome = loans.fetch_one(replication, &avoided, &held).await;
             if let Err(failure) = &outcome {
-                tracing::debug!(%failure, ?purpose, "a loan could not be had");
+                tracing::debug!(%failure, ?purpose, "could not obtain block ids");
             }
 
             let mut pools = loans.pools.lock();

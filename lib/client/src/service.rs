@@ -100,7 +100,7 @@ pub trait DatanodeService: Send + Sync + 'static {
     /// Returns the figures of its disk at once, even if that is busy. Over HTTP it returns those of
     /// all datanodes of its node.
     async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        Err(Failure::new(Status::Internal, "this datanode cannot be asked"))
+        Err(Failure::new(Status::Internal, "this datanode cannot be queried"))
     }
 
     /// Sends a sealed replica or a part of it to another datanode: a head, blocks, an end. Chunks

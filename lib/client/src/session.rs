@@ -101,7 +101,10 @@ impl Session {
     ) -> Result<Arc<Self>, CallError> {
         let id = match open_at(om.as_ref(), &gateway).await {
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
-                tracing::warn!("the disk of om is full: reads are served, writes once it has room");
+                tracing::warn!(
+                    "the metadata disk is full: reads are served, and writes resume when it has \
+                     free space"
+                );
                 NOT_OPENED
             }
             opened => opened?,
@@ -222,7 +225,7 @@ impl Session {
             return Ok(());
         }
         if ended.number() != NOT_OPENED.0 {
-            tracing::warn!(session = %ended, "om has ended this session; opening another");
+            tracing::warn!(session = %ended, "OM has ended this session; opening a new one");
         }
         let id = match self.group {
             OmGroupId::FIRST => open_at(self.om.as_ref(), &self.gateway).await?,
@@ -248,7 +251,7 @@ impl Session {
         match self.call(RenewSession { session: id, acknowledged }).await {
             Err(CallError::Rejected(Rejection::SessionEnded)) => {
                 self.reopen(id).await.inspect_err(|error| {
-                    tracing::warn!(%error, "session could not be opened again");
+                    tracing::warn!(%error, "could not reopen the session");
                 })
             }
             result => result,
@@ -263,13 +266,13 @@ impl Session {
                 tracing::warn!(
                     %session,
                     %error,
-                    "session could not be ended; om will end it after its silence"
+                    "could not end the session; it will time out"
                 );
             }
             Err(_) => {
                 tracing::warn!(
                     %session,
-                    "om was not there to end the session; it will after its silence"
+                    "could not reach OM to end the session; it will time out"
                 )
             }
         }
@@ -323,7 +326,7 @@ impl Worker for SessionRenewal {
 
     fn spec(&self, _: &Session) -> Spec {
         Spec {
-            essential: Some("OM ends a silent session, and its uploads fail"),
+            essential: Some("the session would time out, and its uploads would fail"),
             rests_first: true,
             is_quiet: true,
             ..Spec::new("session-renewal", "renewals", RENEW_INTERVAL)

@@ -9,13 +9,9 @@ use platform::disk::DiskIo;
 
 /// Records durably that this replica is wrong, so that it is not opened again, and ends it.
 pub(crate) fn quarantine(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
-    tracing::error!(
-        group,
-        "{why}: this replica ends and is not opened again. A new one replaces it"
-    );
+    tracing::error!(group, "{why}: this replica stops permanently. A new one replaces it");
     if let Err(error) = crate::quarantine::mark(disk, why) {
-        tracing::error!(group, %error, "that it is not to be opened again cannot be noted: do \
-                                        not start it");
+        tracing::error!(group, %error, "cannot mark the replica as unusable: do not start it");
         platform::abort::abort(&format!("{group}: {why}"));
     }
     end_replica(&format!("{group}: {why}"))
@@ -43,10 +39,10 @@ pub(crate) fn fatal_below_redb(group: &str, what: &str, error: &dyn std::error::
 /// Logs why a replica aborts, and returns that reason.
 fn log_fatal(group: &str, what: &str, error: &dyn std::error::Error) -> String {
     let causes = format!(": {}", with_causes(error));
-    tracing::error!(group, "{what}{causes}; aborting, the next start replays");
+    tracing::error!(group, "{what}{causes}; aborting, the next start replays the log");
     // The reason must be visible even where no subscriber was set.
     if !tracing::dispatcher::has_been_set() && !platform::machine::is_simulated() {
-        eprintln!("ferrozone: {group}: {what}{causes}; aborting, the next start replays");
+        eprintln!("ferrozone: {group}: {what}{causes}; aborting, the next start replays the log");
     }
     format!("{group}: {what}{causes}")
 }

@@ -318,7 +318,7 @@ impl<M: StateMachine> Applier<M> {
     /// Makes the machine drop its caches, which may come from a batch that was rolled back.
     fn reset_machine(&mut self) {
         if let Err(error) = self.state.view().and_then(|view| self.machine.recovered(&view)) {
-            fatal(&self.shared.name, "cannot take over the state again", &error);
+            fatal(&self.shared.name, "cannot reload the state", &error);
         }
     }
 
@@ -352,7 +352,7 @@ impl<M: StateMachine> Applier<M> {
 
         let note = Note { numbers: [entry.index, entry.term], reason };
         if let Err(error) = note.write(&*self.shared.disk, REPLAY_BLOCKED) {
-            fatal(group, "cannot note that the replay stopped", &error);
+            fatal(group, "cannot record that the replay stopped", &error);
         }
         platform::abort::restart(&format!("{group}: {}", note.reason))
     }
@@ -416,7 +416,7 @@ impl<M: StateMachine> Applier<M> {
     fn install(&mut self, received: ReceivedSnapshot) {
         match received.install() {
             Ok((state, progress)) => (self.state, self.progress) = (state, progress),
-            Err(error) => fatal(&self.shared.name, "cannot take a snapshot over", &error),
+            Err(error) => fatal(&self.shared.name, "cannot install a snapshot", &error),
         }
 
         self.changes.clear();
@@ -443,7 +443,7 @@ impl<M: StateMachine> Applier<M> {
 
     fn clear_installed(&mut self) {
         if let Err(error) = self.state.clear_installed(&mut self.progress) {
-            fatal(&self.shared.name, "cannot note that a snapshot is in use", &error);
+            fatal(&self.shared.name, "cannot record that a snapshot is in use", &error);
         }
     }
 

@@ -470,7 +470,7 @@ impl<R: Send + 'static> Driver<R> {
         if led && (!leads || before.0 != term) {
             // The entries that the log kept for followers may be recycled now.
             self.checkpoint_seen = 0;
-            tracing::info!(group = %self.shared.name, term, leader, "not leading any more");
+            tracing::info!(group = %self.shared.name, term, leader, "no longer the leader");
             let expires = self.now + ORPHAN_TIMEOUT_TICKS;
             let orphans = self.pending.drain(..);
             self.orphans
@@ -536,7 +536,7 @@ impl<R: Send + 'static> Driver<R> {
                 group = %self.shared.name,
                 from,
                 %error,
-                "raft does not take a message"
+                "Raft rejected a message"
             );
         }
         self.observe_raft_state();
@@ -1012,8 +1012,8 @@ fn note_mismatch(shared: &GroupShared, index: u64, peer: u64) {
         index,
         raft_id = shared.raft_id,
         peer,
-        "two replicas hold different rows after the same entry: one of them is wrong. Where most \
-         voters agree, the other one ends itself; where too few are there to tell, bring the \
-         missing ones back before anything is removed"
+        "two replicas have different rows after the same entry, so one of them is wrong. If a \
+         majority agrees, the other replica stops automatically. Otherwise restore the missing \
+         replicas before you remove any"
     );
 }

@@ -99,8 +99,7 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
 pub enum LogError {
     /// Bytes that were known to be durable are damaged, missing or contradict one another.
     #[error(
-        "the log in {} is damaged: {what}. Entries that were acknowledged may be unreadable. \
-         {ADVICE}",
+        "the log in {} is damaged: {what}. Acknowledged entries may be unreadable. {ADVICE}",
         dir.display()
     )]
     Damaged {
@@ -274,7 +273,7 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// The state machine could not take over its recovered rows.
-    #[error("the state in {} cannot be taken over", dir.display())]
+    #[error("the state in {} cannot be loaded", dir.display())]
     Recover {
         /// The group's directory.
         dir: PathBuf,
@@ -305,8 +304,8 @@ pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Other
     deletes one. To roll back to a backup instead, see docs/recovery.md";
 
 /// What to do about a replica that cannot be opened.
-pub(crate) const ADVICE: &str = "If most other voters work, it is replaced. Otherwise `ferrozone \
-    recover` says what it can bring back (docs/recovery.md)";
+pub(crate) const ADVICE: &str = "If a majority of the other replicas works, it is replaced. Otherwise `ferrozone recover` \
+     shows what can be restored (docs/recovery.md)";
 
 impl OpenError {
     /// Returns whether the replica's own files are at fault, so that a new replica would help.
@@ -365,13 +364,13 @@ pub enum SnapshotError {
         found: Vec<String>,
     },
     /// Another snapshot is being received.
-    #[error("another snapshot is being taken in")]
+    #[error("another snapshot is being received")]
     Busy,
     /// Commands wrote so much while the state was read that the reading was given up, to free the
     /// pages that it kept.
     #[error(
-        "reading {} was given up, because changes meanwhile took {} MiB, more than its disk has \
-         left: free space there, or try again when there are fewer writes",
+        "reading {} was cancelled, because concurrent changes used {} MiB, more than is free on \
+         its disk: free space there, or try again when there are fewer writes",
         path.display(),
         held >> 20
     )]
@@ -388,7 +387,7 @@ pub enum SnapshotError {
         path: PathBuf,
     },
     /// The reader of the stream has stopped taking it.
-    #[error("the receiver took nothing for a minute")]
+    #[error("the receiver made no progress for a minute")]
     ReaderStalled,
     /// A step of the reading panicked, or its runtime has ended.
     #[error("a read has died")]
@@ -413,7 +412,7 @@ pub enum SnapshotError {
     },
     /// The rows do not give the hash that is stored with them. This database is wrong and must not
     /// spread.
-    #[error("the rows of this replica do not fit their hash")]
+    #[error("the rows of this replica do not match their hash")]
     HashMismatch,
     /// A row cannot be read or written.
     #[error(transparent)]
@@ -440,7 +439,7 @@ impl SnapshotError {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Its first bytes are not those of a backup.
-    #[error("the file is no backup, or its beginning is damaged")]
+    #[error("the file is not a backup, or its header is damaged")]
     NoBackup,
     /// It belongs to another group.
     #[error("the backup is of group {found}, not of {expected}")]
@@ -468,7 +467,7 @@ pub enum RestoreError {
 }
 
 const CONFLICT: &str =
-    "the metadata is older than a disk knows it was, so it has stopped: ferrozone status";
+    "the metadata was rolled back, so its service has stopped. Run: ferrozone status";
 
 /// A command was not applied, or it is not known whether it was.
 #[derive(Debug, thiserror::Error)]
@@ -484,7 +483,7 @@ pub enum ProposeError {
     Overloaded,
     /// Leadership is about to go to another replica; the command was not taken. Try again in a
     /// moment.
-    #[error("another replica is about to lead")]
+    #[error("leadership is being transferred")]
     Yielding,
     /// The command is longer than the group takes.
     #[error("a command of {size} bytes is over the limit of {size_max}")]
@@ -515,7 +514,7 @@ pub enum ProposeError {
     #[error("the leader cannot create a Raft log segment (see the server's log)")]
     LogFaulted,
     /// This program does not support the feature level; nothing was logged.
-    #[error("the leader's program does not support feature level {0}")]
+    #[error("the leader's version does not support feature level {0}")]
     UnknownLevel(FeatureLevel),
     /// A disk knows of entries that the group lacks; nothing was logged.
     #[error("{CONFLICT}")]

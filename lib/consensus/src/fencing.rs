@@ -196,7 +196,7 @@ impl PeerFencing {
                 raft_id,
                 address = %claim.address,
                 former = %claim.known,
-                "a replica has moved: its former address is silent"
+                "a replica has moved: its previous address is not responding"
             );
             (peer.current, peer.claim) = (Some((claim.run_id, claim.address.clone())), None);
         }

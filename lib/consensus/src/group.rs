@@ -44,7 +44,7 @@ use crate::store::{ReadView, check_tables};
 
 /// Why a packet is dropped as long as it is not known whether its process is the peer.
 const UNVERIFIED_SENDER: &str =
-    "its sender's life is new here, and its address is still being asked";
+    "its sender has a new incarnation, and its address is still being verified";
 
 /// Why a packet of a second process under one raft id is refused.
 const DUPLICATE_SENDER: &str = "another process runs under its sender's raft id, at the address \
@@ -134,11 +134,11 @@ impl<R> GroupInner<R> {
             return Err("it is from another cluster");
         }
         if head.to_raft_id != self.raft_id || head.to_incarnation != self.incarnation {
-            return Err("it is for another replica, or another life of this one");
+            return Err("it is for another replica, or another incarnation of this one");
         }
         if head.from.raft_id == self.raft_id {
             return Err(
-                "its sender says that it is this replica: two processes run under one raft id",
+                "its sender claims to be this replica: two processes run under one raft id",
             );
         }
         let membership = Arc::clone(&self.shared.membership.lock());

@@ -72,10 +72,10 @@ impl IncomingSnapshot {
         if (metadata.index, metadata.term) != (head.applied_index, head.applied_term)
             || *metadata.get_conf_state() != head.conf_state
         {
-            return Err("its message and its head differ".to_owned());
+            return Err("its message does not match its header".to_owned());
         }
         if !is_member(&head.conf_state, shared.raft_id) {
-            return Err("this replica is no member in it".to_owned());
+            return Err("this replica is not a member in it".to_owned());
         }
 
         let status = *shared.status.lock();
@@ -100,8 +100,7 @@ impl IncomingSnapshot {
         let mut receiver =
             blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
 
-        let late =
-            |_| Failure::new(Status::Retry, "the sender of a snapshot sent nothing for too long");
+        let late = |_| Failure::new(Status::Retry, "the sender of a snapshot timed out");
         while let Some(piece) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(late)? {
             let piece = piece?;
             receiver = blocking(move || receiver.push(&piece).map(|()| receiver)).await?;
@@ -142,7 +141,7 @@ async fn blocking<T: Send + 'static>(
     match task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(|error| failure_of(&error)),
         Err(error) => {
-            Err(Failure::new(Status::Internal, format!("a snapshot is not taken in: {error}")))
+            Err(Failure::new(Status::Internal, format!("a snapshot was rejected: {error}")))
         }
     }
 }

@@ -83,9 +83,9 @@ impl Membership {
     pub(crate) fn admits(&self, raft_id: u64, incarnation: Uuid) -> Result<(), &'static str> {
         match self.members.get(&raft_id) {
             Some(member) if member.incarnation != incarnation => {
-                Err("its sender lives another life")
+                Err("its sender has another incarnation")
             }
-            None if self.former.contains(&raft_id) => Err("its sender is no member any more"),
+            None if self.former.contains(&raft_id) => Err("its sender is no longer a member"),
             _ => Ok(()),
         }
     }
@@ -126,7 +126,7 @@ impl Membership {
         match node.apply_conf_change(change) {
             Ok(conf_state) => self.conf_state = conf_state,
             // Every replica refuses it for the same reason.
-            Err(error) => tracing::warn!(%error, "a change of membership has no effect"),
+            Err(error) => tracing::warn!(%error, "a membership change has no effect"),
         }
 
         let gone: Vec<u64> =

@@ -205,10 +205,10 @@ fn split_head(packet: &[u8]) -> Result<(PacketHead, &[u8]), &'static str> {
 
     let head_size = word(&prefix[8..12]) as usize;
     if head_size > HEAD_BYTES_MAX {
-        return Err("its head is too long");
+        return Err("its header is too long");
     }
     let (head, rest) = rest.split_at_checked(head_size).ok_or("it is too short")?;
-    Ok((message_pack::decode(head).map_err(|_| "its head is unreadable")?, rest))
+    Ok((message_pack::decode(head).map_err(|_| "its header is unreadable")?, rest))
 }
 
 fn decode_of(
@@ -218,16 +218,16 @@ fn decode_of(
 ) -> Result<Packet, &'static str> {
     let (checked, crc) = packet.split_last_chunk::<4>().ok_or("it is too short")?;
     if crc::crc32c(checked).to_le_bytes() != *crc {
-        return Err("its checksum does not fit");
+        return Err("its checksum does not match");
     }
     let (head, mut rest) = split_head(checked)?;
     admit(&head)?;
 
     let mut messages = Vec::new();
     while !rest.is_empty() {
-        let (size, behind) = rest.split_first_chunk::<4>().ok_or("a message is cut off")?;
+        let (size, behind) = rest.split_first_chunk::<4>().ok_or("a message is truncated")?;
         let (bytes, behind) =
-            behind.split_at_checked(word(size) as usize).ok_or("a message is cut off")?;
+            behind.split_at_checked(word(size) as usize).ok_or("a message is truncated")?;
         if messages.len() == MESSAGES_MAX {
             return Err("it has too many messages");
         }
@@ -237,7 +237,7 @@ fn decode_of(
             return Err("a message has the wrong sender or recipient");
         }
         if !is_wanted(message.get_msg_type()) {
-            return Err("a message is none that peers send this way");
+            return Err("a message has an unexpected type");
         }
         messages.push(message);
         rest = behind;

@@ -160,7 +160,7 @@ impl Protection {
         let why = format!("{}: {what}", self.group);
         if let Err(error) = note.write(&*self.disk, REBUILD_WANTED) {
             // Without the note, the next start would only meet the damage again.
-            tracing::error!(group = %self.group, %error, "could not ask for the rebuild");
+            tracing::error!(group = %self.group, %error, "could not request the rebuild");
             platform::abort::abort(&why);
         }
         platform::abort::restart(&why)

@@ -75,7 +75,7 @@ impl ReplicaDir {
         let names = self.names()?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         if has(OLD_LAYOUT) {
-            let what = "it is of a layout that was never released".to_owned();
+            let what = "its format was never released".to_owned();
             return Err(self.damaged(OLD_LAYOUT, what));
         }
 

@@ -273,8 +273,8 @@ impl GroupShared {
             tracing::error!(
                 group = %self.name,
                 known_to = text,
-                "the metadata lacks changes that were committed, so it serves and deletes nothing. \
-                 `ferrozone status` says what to do"
+                "the metadata lacks committed changes, so it serves and deletes nothing. For \
+                 advice, run `ferrozone status`"
             );
         }
         self.may_have_conflicts.store(true, Ordering::Release);

@@ -220,7 +220,7 @@ impl Broker {
         let reply =
             match client.request_with_headers(self.channel.clone(), headers, message.body).await {
                 Err(error) if error.kind() == async_nats::RequestErrorKind::NoResponders => {
-                    bail!("no stream of JetStream stores the subject {}", self.channel)
+                    bail!("no JetStream stream stores the subject {}", self.channel)
                 }
                 reply => reply?,
             };

@@ -96,7 +96,7 @@ impl EventTarget {
 pub async fn send_test_event(target: Target) -> Result<(), String> {
     const NAME: &str = "s3:TestEvent";
     if target.settings.gets_alerts() {
-        let text = "This is a test. Problems of the store will arrive here.".to_owned();
+        let text = "This is a test. Alerts will be sent here.".to_owned();
         let alert = Alert { title: "Ferrozone: test".to_owned(), text, is_urgent: false };
         return send_alert(&target, &alert).await;
     }
@@ -160,7 +160,8 @@ impl Notifier {
             prefixes: self.rules.iter().map(|rule| rule.prefix.as_str()).collect(),
         };
         self.filter = self.context.access.may_list(question).await?.context(
-            "whoever has set the rules may no longer list their keys: set them again as another user",
+            "the user who set the rules may no longer list their keys: set them again as another \
+             user",
         )?;
         Ok(())
     }

@@ -83,7 +83,7 @@ impl SharedTarget {
 
     async fn open(&self, context: &DeliveryContext) -> anyhow::Result<TargetConnection> {
         let target = context.session.call(GetTarget { name: self.name.clone() }).await?;
-        let target = target.context("the target is gone")?;
+        let target = target.context("the target no longer exists")?;
         Ok(match target.settings.kind {
             TargetKind::S3 => TargetConnection::Replicas(Arc::new(RemoteTarget::new(&target)?)),
             _ => TargetConnection::Events(Arc::new(EventTarget::new(target)?)),
@@ -295,7 +295,7 @@ impl Follower {
                     access_key,
                 )))
             }
-            _ => bail!("the target is of another kind than its rules"),
+            _ => bail!("the target's type does not match its rules"),
         };
 
         let Subscription { cursor, compared_until, is_retrying, failures, found, .. } = state;

@@ -160,10 +160,10 @@ impl Replicator {
         if is_missing {
             (*found, self.listed_at) = (Some(NO_BUCKET.to_owned()), None);
         }
-        let (versioning, headers) = response.context("ask the target for its versioning")?;
+        let (versioning, headers) = response.context("read the target's versioning state")?;
         ensure!(
             versioning == Versioning::Enabled,
-            "the versioning of the target's bucket is not enabled"
+            "versioning is not enabled on the target's bucket"
         );
 
         self.is_to_ferrozone = headers.contains_key(BUCKET_CREATED_HEADER);
@@ -221,7 +221,7 @@ impl Replicator {
         };
         let issued = issued.with_context(|| {
             format!(
-                "the access key {} has set the rules and is no longer valid: set them again with \
+                "the access key {} that set the rules is no longer valid: set them again with \
                  another one",
                 self.access_key
             )

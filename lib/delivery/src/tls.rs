@@ -10,13 +10,13 @@ use wire::om::{TargetSettings, TargetUrl};
 pub(crate) fn url_and_tls(
     settings: &TargetSettings,
 ) -> anyhow::Result<(TargetUrl<'_>, Option<Arc<dyn ClientTls>>)> {
-    let url = settings.split_url().context("the target's URL is not understood")?;
+    let url = settings.split_url().context("the target's URL is invalid")?;
     let store = match &settings.authorities {
         _ if !url.has_tls => return Ok((url, None)),
         Some(pem) => TrustStore::of_pem(pem, "the target's authorities")?,
         None => {
             let file = system_authorities();
-            TrustStore::open(&file.context("this machine has no trusted authorities")?, None)?
+            TrustStore::open(&file.context("this machine has no trusted CA certificates")?, None)?
         }
     };
     Ok((url, Some(store)))

@@ -78,8 +78,8 @@ impl ClientTls for PinnedTls {
         io::Error::other(match &self.pin {
             CertificatePin::Any => return error,
             CertificatePin::Exact(_) => format!(
-                "{error} (the certificate in the server's own files is expected; --ca PEM names \
-                 an authority instead)"
+                "{error} (expected the certificate in the server's own files; to trust a CA \
+                 instead, pass --ca PEM)"
             ),
             CertificatePin::Authority(fingerprint) => {
                 format!(

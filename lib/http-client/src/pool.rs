@@ -157,7 +157,7 @@ impl Connector {
             return Ok(TokioIo::new(Box::new(stream)));
         }
 
-        let tls = self.tls.ok_or_else(|| io::Error::other("TLS needs a trusted authority"))?;
+        let tls = self.tls.ok_or_else(|| io::Error::other("TLS needs a trusted CA certificate"))?;
         let stream = tls::handshake(&*tls, host, BatchedReads::new(stream)).await?;
         Ok(TokioIo::new(Box::new(stream)))
     }

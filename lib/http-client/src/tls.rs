@@ -57,7 +57,7 @@ pub async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     let server_name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     let handshake = TlsConnector::from(tls.config()?).connect(server_name, stream);
 
-    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"));
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"));
     let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(late);
     result.map_err(|error| tls.explain(name, error))
 }
@@ -128,8 +128,8 @@ impl ClientTls for TrustStore {
 
     fn explain(&self, server_name: &str, error: io::Error) -> io::Error {
         io::Error::other(format!(
-            "{error} (the certificate is checked by {} under the name {server_name}; --ca PEM \
-             names another authority)",
+            "{error} (the certificate is verified against {} for the name {server_name}; to trust \
+             another CA, pass --ca PEM)",
             self.authority.display()
         ))
     }

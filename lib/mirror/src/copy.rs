@@ -58,8 +58,8 @@ const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 /// Accompanies [`LAST_MODIFIED`] with the time of the version's rename.
 const RENAMED: &str = "x-amz-ferrozone-renamed";
 
-/// Headers of an object that its copy gets too, besides the metadata.
-const COPIED_HEADERS: [HeaderName; 7] = [
+/// The system metadata that a client can set on an object, and that a copy must preserve.
+pub const SYSTEM_METADATA: [HeaderName; 7] = [
     CACHE_CONTROL,
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
@@ -78,8 +78,8 @@ const CHECKSUMS: [&str; 5] = [
 ];
 
 /// Why a version without a retention is not copied.
-pub const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would \
-    lock what is free in the source: remove that default until the last run";
+pub const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would lock objects that are unlocked in \
+     the source: remove that default until the last run";
 
 /// The context of an error that says that an object has SSE-C encryption.
 #[derive(Debug)]
@@ -252,7 +252,7 @@ impl VersionCopier<'_> {
         let length = object.head.length();
         ensure!(
             length == Some(version.size_bytes),
-            "the source sent another length than it listed"
+            "the length that the source sent differs from its listing"
         );
 
         // Send a checksum of the whole object if there is one, so that the target verifies it.
@@ -310,7 +310,7 @@ impl VersionCopier<'_> {
             let sent = sent?;
             ensure!(
                 is_encrypted || !is_other(&sent),
-                "the parts that arrived are not those that the source has stored: try again"
+                "the received parts do not match those that the source stored: try again"
             );
             let target = self.target;
             Ok(target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
@@ -376,8 +376,7 @@ impl VersionCopier<'_> {
 
     /// Returns the body of an object as that of a request.
     async fn payload(&self, object: GetObject) -> anyhow::Result<Payload> {
-        let length =
-            object.head.length().context("the source does not say how long the object is")?;
+        let length = object.head.length().context("the source did not send the object's length")?;
         if length <= SHORT_BYTES {
             let bytes = object.bytes(SHORT_BYTES as usize).await?;
             self.transfer.pass(bytes.len()).await;
@@ -476,7 +475,7 @@ impl VersionCopier<'_> {
 
 /// Returns whether a copy gets this header of its source unchanged.
 pub fn is_kept(name: &HeaderName) -> bool {
-    COPIED_HEADERS.contains(name) || (name.as_str().starts_with(METADATA) && name != REPLICA_OF)
+    SYSTEM_METADATA.contains(name) || (name.as_str().starts_with(METADATA) && name != REPLICA_OF)
 }
 
 /// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS

@@ -101,7 +101,7 @@ impl<'a> HistoryReader<'a> {
                 Some(open) if open.name == name => open.versions.push(version),
                 Some(open) if open.name.as_str() > name => {
                     let Location { bucket, key } = self.location;
-                    bail!("the server does not list s3://{bucket}/{key} in the order of keys")
+                    bail!("the server lists s3://{bucket}/{key} out of order")
                 }
                 _ => {
                     let next = KeyHistory { name: name.to_owned(), versions: vec![version] };

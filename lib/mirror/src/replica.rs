@@ -324,7 +324,7 @@ impl KeyReplication<'_> {
                 }
                 Some((copy, _)) => ensure!(
                     copy.size_bytes == entry.size_bytes,
-                    "the target's copy of version {} has another size",
+                    "the target's copy of version {} has a different size",
                     id_of(entry)
                 ),
                 None if Some(at) < last_copied && !self.is_changed(entry, |_| true) => {

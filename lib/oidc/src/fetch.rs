@@ -199,7 +199,7 @@ impl Fetcher {
         if url.endpoint.is_https() {
             let own = self.allowance(url).and_then(|allowed| allowed.trust.clone());
             let trust = own.or_else(|| SYSTEM_TRUST.clone()).ok_or_else(|| {
-                FetchError::Unreachable("this machine has no file of trusted authorities".into())
+                FetchError::Unreachable("this machine has no trusted CA certificates".into())
             })?;
             config.tls = Some(Arc::new(HostTls { trust, host: url.endpoint.host().to_owned() }));
         }

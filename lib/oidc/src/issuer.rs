@@ -143,7 +143,7 @@ impl Issuer {
         if let Some(file) = self.keys_file.clone() {
             let keys = tokio::task::spawn_blocking(move || read_keys(&file)).await;
             let keys = keys.unwrap_or_else(|error| Err(error.to_string()));
-            let keys = keys.map_err(|why| self.failure("file of keys cannot be used", &why))?;
+            let keys = keys.map_err(|why| self.failure("key file cannot be used", &why))?;
             return Ok(Published { keys, discovery: None });
         }
 
@@ -154,7 +154,7 @@ impl Issuer {
             self.failure("discovery document is not JSON with issuer and jwks_uri", "")
         })?;
         if canonical(&discovery.issuer) != self.url {
-            return Err(self.failure("discovery document names another issuer", ""));
+            return Err(self.failure("discovery document specifies another issuer", ""));
         }
 
         let document = self.fetcher.get(&discovery.jwks_uri).await;

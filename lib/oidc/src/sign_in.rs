@@ -216,7 +216,8 @@ impl RelyingParty {
     ) -> Result<String, Error> {
         let published = self.issuer.published(|_| true, None).await?;
         let url = published.discovery.as_ref().and_then(|found| select(found).clone());
-        let url = url.ok_or_else(|| Error::Unavailable(format!("The issuer names no {name}.")))?;
+        let url =
+            url.ok_or_else(|| Error::Unavailable(format!("The issuer specifies no {name}.")))?;
 
         match self.issuer.fetcher.parse(&url) {
             Ok(_) => Ok(url),

@@ -73,7 +73,7 @@ async fn receive_snapshot(
 
     incoming.consume(|runs| async move {
         let group = state.group(&group)?;
-        let busy = |_| Failure::new(Status::Retry, "enough snapshots are being taken in");
+        let busy = |_| Failure::new(Status::Retry, "too many snapshots are being received");
         let _slot = state.snapshots.try_acquire().map_err(busy)?;
         let pieces: SnapshotStream = Box::pin(runs.map(|run| run.map(|run| run.data)));
         group.receive_snapshot(head, pieces).await

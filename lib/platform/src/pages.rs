@@ -80,7 +80,7 @@ pub struct DamagedPage {
 
 impl fmt::Display for DamagedPage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the page at byte {} is not what was written there", self.offset)
+        write!(f, "the page at byte {} is corrupt", self.offset)
     }
 }
 

@@ -62,7 +62,7 @@ impl ReadAhead {
             let thread = std::thread::Builder::new().name("read-ahead".to_owned());
             let interval = is_rotating.then_some(REFRESH_INTERVAL);
             if let Err(error) = thread.spawn(move || own.keep_cached(&file, &BUDGET, interval)) {
-                tracing::info!(%error, "did not read a database ahead");
+                tracing::info!(%error, "could not prefetch a database");
             }
         }
         reading

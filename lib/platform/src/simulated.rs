@@ -759,7 +759,7 @@ impl SimulatedFile {
 }
 
 fn broken() -> io::Error {
-    io::Error::other("simulated input or output error")
+    io::Error::other("simulated I/O error")
 }
 
 impl BlockFile for SimulatedFile {

@@ -270,7 +270,7 @@ async fn run(
             Some(Err(_)) => (Duration::ZERO, spec.retry_interval),
             None => (PANIC_REST, PANIC_REST),
         };
-        let panicked = || Failure::new(Status::Internal, "it met a bug, which the log describes");
+        let panicked = || Failure::new(Status::Internal, "it hit a bug; see the log");
         entry.end_turn(&spec, result.unwrap_or_else(|| Err(panicked())));
 
         if !minimum.is_zero() {
@@ -367,7 +367,7 @@ impl Entry {
             Status::Retry | Status::NotLeader | Status::NotReady | Status::Unknown => {
                 tracing::info!(worker, error, "a worker waits");
             }
-            _ => tracing::warn!(worker, error, "a worker's turn failed; it tries again"),
+            _ => tracing::warn!(worker, error, "a background job failed and will be retried"),
         }
     }
 }

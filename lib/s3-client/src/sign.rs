@@ -255,7 +255,7 @@ fn push_trimmed(text: &mut Vec<u8>, value: &[u8]) {
 
 fn header_value(text: &str) -> Result<HeaderValue, Error> {
     HeaderValue::from_str(text)
-        .map_err(|_| Error::Request("a credential or date does not fit a header".into()))
+        .map_err(|_| Error::Request("a credential or date is not a valid header value".into()))
 }
 
 fn amz_date(unix_s: u64) -> Result<String, Error> {
@@ -263,7 +263,7 @@ fn amz_date(unix_s: u64) -> Result<String, Error> {
         .ok()
         .and_then(|seconds| jiff::Timestamp::from_second(seconds).ok())
         .map(|time| time.strftime("%Y%m%dT%H%M%SZ").to_string())
-        .ok_or_else(|| Error::Request("the clock shows no date that a signature can carry".into()))
+        .ok_or_else(|| Error::Request("the system time is out of range for a signature".into()))
 }
 
 #[cfg(test)]

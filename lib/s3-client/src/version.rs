@@ -310,7 +310,7 @@ fn page(
 
     if is_truncated && next.key.is_empty() {
         return Err(Error::Response(
-            "the listing is truncated but does not say where it continues".into(),
+            "the listing is truncated but has no continuation marker".into(),
         ));
     }
     Ok((versions, is_truncated.then_some(next)))

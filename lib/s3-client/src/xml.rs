@@ -213,6 +213,7 @@ struct ErrorDocument {
     code: String,
     message: String,
     request_id: String,
+    bucket_name: String,
 }
 
 /// Reads a document whose root element is `root`.
@@ -249,12 +250,13 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
     };
     let request_id = if document.request_id.is_empty() { header() } else { document.request_id };
 
-    Error::S3(Box::new(S3Error {
-        status,
-        code: document.code,
-        message: document.message,
-        request_id,
-    }))
+    // S3's message does not say which bucket is missing, and a copy involves two.
+    let message = match document.code == "NoSuchBucket" && !document.bucket_name.is_empty() {
+        true => format!("{}: {}", document.message, document.bucket_name),
+        false => document.message,
+    };
+
+    Error::S3(Box::new(S3Error { status, code: document.code, message, request_id }))
 }
 
 /// Returns the body of a DeleteObjects request, which asks only for failures.

@@ -22,7 +22,7 @@ const HOST_PORT_BYTES_MAX: usize = 253 + 6;
 
 /// The error that a text is not a `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no host:port")]
+#[error("{0:?} is not of the form host:port")]
 pub struct NotAHostPort(String);
 
 impl HostPort {

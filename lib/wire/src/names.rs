@@ -19,7 +19,7 @@ use crate::limits::KEY_NAME_BYTES_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// It is not allowed as the name of a bucket or volume.
-    #[error("{0:?} is not a legal bucket name: {1}")]
+    #[error("{0:?} is not a valid bucket name: {1}")]
     Bucket(String, &'static str),
     /// The key is longer than S3 allows.
     #[error("the key has {0} bytes, more than {KEY_NAME_BYTES_MAX}")]
@@ -66,12 +66,12 @@ impl BucketName {
             .iter()
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-'))
         {
-            return refuse("it may hold lower-case letters, digits, dots and hyphens only");
+            return refuse("it may contain only lowercase letters, digits, dots and hyphens");
         }
 
         let end_is_plain = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_alphanumeric());
         if !end_is_plain(bytes.first()) || !end_is_plain(bytes.last()) {
-            return refuse("it must begin and end with a letter or digit");
+            return refuse("it must start and end with a letter or digit");
         }
 
         // All further rules are about dots and hyphens.
@@ -79,7 +79,7 @@ impl BucketName {
             return Ok(Self(name.into()));
         }
         if bytes.windows(2).any(|pair| matches!(pair, b".." | b".-" | b"-.")) {
-            return refuse("dots may not touch dots or hyphens");
+            return refuse("a dot must not be next to another dot or a hyphen");
         }
 
         if looks_like_ipv4(name) {

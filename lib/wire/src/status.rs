@@ -73,7 +73,7 @@ impl Failure {
     pub fn not_leader(leader: Option<HostPort>) -> Self {
         let message = match &leader {
             Some(leader) => format!("another peer leads: {leader}"),
-            None => "no peer is known to lead".to_owned(),
+            None => "no leader is known".to_owned(),
         };
         Self { leader, ..Self::new(Status::NotLeader, message) }
     }

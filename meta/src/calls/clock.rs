@@ -43,8 +43,8 @@ impl Handle for ConfirmTime {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<TimeConfirmed, CallError> {
         let clock = om.lock_clock().clone();
         let confirmed = task::spawn_blocking(move || clock.confirm()).await;
-        let confirmed =
-            confirmed.map_err(|_| Failure::new(Status::Internal, "the confirmation has died"))?;
+        let confirmed = confirmed
+            .map_err(|_| Failure::new(Status::Internal, "the confirmation task has panicked"))?;
         let now_ms = confirmed.map_err(|error| {
             Failure::new(Status::Internal, format!("the time cannot be written: {error}"))
         })?;

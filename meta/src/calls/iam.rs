@@ -293,10 +293,10 @@ pub fn check_access_key(access_key: &str, secret: Option<&Secret>) -> Result<(),
     // Signatures separate their parts by slashes, commas, colons and blanks.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+=.@_-".contains(&byte);
     if !ACCESS_KEY_BYTES.contains(&access_key.len()) || !access_key.bytes().all(is_plain) {
-        return Err("An access key has 3 to 128 letters, digits or characters of +=.@_-");
+        return Err("An access key must have 3 to 128 letters, digits or characters of +=.@_-");
     }
     if secret.is_some_and(|secret| !SECRET_BYTES.contains(&secret.0.len())) {
-        return Err("A secret key has 8 to 256 bytes.");
+        return Err("A secret key must have 8 to 256 bytes.");
     }
     Ok(())
 }
@@ -385,8 +385,8 @@ fn claims_of(
     role_ids.extend(role_id);
     if role_ids.len() > ROLE_CHAIN_MAX {
         let message = format!(
-            "At most {ROLE_CHAIN_MAX} roles can be assumed one after the other. Begin again with \
-             an access key or a web identity."
+            "A role chain can have at most {ROLE_CHAIN_MAX} roles. Start again with an access key \
+             or a web identity."
         );
         return Err(refuse(IamErrorKind::AccessDenied, message));
     }

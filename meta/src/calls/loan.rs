@@ -179,7 +179,7 @@ fn no_lease(memory: &LeaderMemory, replication: Replication) -> Failure {
         }
         (Some(lease_error), _) => (Status::Retry, lease_error.message),
         (None, Err(failure)) => (Status::Retry, failure.message),
-        (None, Ok(())) => (Status::Retry, "scm has granted none yet".to_owned()),
+        (None, Ok(())) => (Status::Retry, "SCM has not granted one yet".to_owned()),
     };
-    Failure::new(status, format!("a lease of block ids for {replication:?} is awaited: {why}"))
+    Failure::new(status, format!("waiting for a lease of block ids for {replication:?}: {why}"))
 }

@@ -144,7 +144,7 @@ fn check_access(om: &Om, view: &ReadView, check: &AccessCheck) -> Result<StoreSt
         Ordering::Equal => {
             directory::check(view, check).and_then(|()| store_state(om, view)).map(Ok)
         }
-        Ordering::Greater => Ok(Err(Failure::new(Status::Retry, "the group's report is awaited"))),
+        Ordering::Greater => Ok(Err(Failure::new(Status::Retry, "waiting for the group's report"))),
     };
     Ok(read().map_err(|error| om.state_error(error))??)
 }

@@ -96,8 +96,8 @@ impl Om {
         match access::get(view, &access_key) {
             Ok((row, _)) if row.details.is_some() => {
                 let message = format!(
-                    "the access key {access_key} was created by a call, so the configuration cannot \
-                     have it"
+                    "the access key {access_key} was created through the API, so it cannot be \
+                     used in the configuration"
                 );
                 return Err(Rejection::Invalid(message).into());
             }

@@ -45,7 +45,8 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             if set.replication.and_then(|it| it.code()).is_some() =>
         {
             return Err(Rejection::Invalid(
-                "a code is chosen for the whole cluster, with `ferrozone admin coding set`".into(),
+                "the erasure code is set for the whole cluster, with `ferrozone admin coding set`"
+                    .into(),
             ));
         }
         OmRequest::SetDefaultReplication(set)
@@ -123,7 +124,7 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
                 && request.key.bytes().all(is_plain);
             if request.change == EncryptionKeyChange::Create && !is_name {
                 return Err(Rejection::Invalid(format!(
-                    "the name of an encryption key has 1 to {ENCRYPTION_KEY_NAME_BYTES_MAX} \
+                    "an encryption key name must have 1 to {ENCRYPTION_KEY_NAME_BYTES_MAX} \
                      letters, digits, hyphens, dots and underscores"
                 )));
             }

@@ -194,7 +194,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     end.truncate(LEASES_AT_ONCE_MAX);
     if !end.is_empty() {
         done += end.len() as u64;
-        tracing::info!(leases = ?end, "leases end: their containers have left OPEN");
+        tracing::info!(leases = ?end, "ending the leases of containers that are no longer open");
         om.propose(EndLeases { leases: end }).await.map_err(failure_of)?;
     }
 

@@ -476,7 +476,7 @@ async fn run_actions(
         tracing::info!(
             bucket = %info.name,
             ?counts,
-            "lifecycle rules have removed or moved what was due"
+            "lifecycle rules expired or transitioned objects"
         );
     }
     Ok(counts)

@@ -101,7 +101,7 @@ fn check_clock(om: &Om) -> Result<(), Failure> {
     }
     Err(Failure::new(
         Status::Retry,
-        "this node's clock is not known to agree with its peers' to 30 s: if this lasts, set it \
-         by NTP",
+        "this node's clock may differ from its peers' by more than 30 s: if this persists, \
+         synchronize it with NTP",
     ))
 }

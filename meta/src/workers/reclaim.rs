@@ -55,7 +55,7 @@ fn mark_damaged(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
         tracing::error!(
             table = table.name(),
             row_key = ?row_key,
-            "a worker passes over a damaged row"
+            "a background job skipped a damaged row"
         );
     }
 }
@@ -112,7 +112,7 @@ impl Worker for SessionExpiry {
             if memory.is_marked_damaged(SESSION.name(), &session.to_be_bytes()) {
                 continue;
             }
-            tracing::info!(%session, "session was silent for too long and ends");
+            tracing::info!(%session, "a session timed out");
             match propose(om, EndSession { session }).await? {
                 Some(_) => done += 1,
                 None => mark_damaged(om, memory, SESSION, &session.to_be_bytes()),

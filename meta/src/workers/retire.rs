@@ -102,7 +102,7 @@ async fn retire_one(
     }
 
     memory.call(scm::RetireContainer { container, group: om.config().group }).await?;
-    tracing::info!(%container, "container is empty and goes");
+    tracing::info!(%container, "deleting an empty container");
     Ok(true)
 }
 

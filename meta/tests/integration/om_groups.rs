@@ -395,9 +395,9 @@ async fn a_recovered_directory_denies_no_name_until_it_is_whole() {
     let (context, owner) = (first.context(), user("other"));
     let (location, authority, options) = Default::default();
     let create = CreateBucket { context, name: name("box"), owner, location, authority, options };
-    assert_fails(first.call(get).await, "has not named");
-    assert_fails(first.call(create.clone()).await, "has not named");
-    assert_fails(further.call(OmFixture::lookup(&bucket, "key")).await, "has not named");
+    assert_fails(first.call(get).await, "has not reported");
+    assert_fails(first.call(create.clone()).await, "has not reported");
+    assert_fails(further.call(OmFixture::lookup(&bucket, "key")).await, "has not reported");
 
     *store.links[0].fault.lock() = None;
     store.wait_until_listed().await;

@@ -54,9 +54,6 @@ impl Config {
                 String::from(self.scm.container_size)
             );
         }
-        if self.scm.container_size.0 < 2 << 30 {
-            tracing::warn!("scm.container_size is below 2GiB: meant for tests");
-        }
         if self.scm.open_containers == 0 || self.s3.connections_max == 0 {
             bail!("scm.open_containers and s3.connections_max must be at least 1");
         }

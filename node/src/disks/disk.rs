@@ -283,7 +283,7 @@ impl Disk {
             Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
                 Err(WriteFailure).context(format!("open {LIST_NAME}: {error}"))
             }
-            Err(error) => Err(error).context(format!("read {LIST_NAME}")),
+            Err(error) => Err(error).context("its files cannot be read"),
             Ok((bytes, _)) => match serde_json::from_slice::<ListFile>(&bytes) {
                 Ok(file) if file.disk == self.id => Ok(()),
                 _ => bail!("{LIST_NAME} is damaged or belongs to another disk"),
@@ -351,7 +351,7 @@ impl Disk {
 
 /// The error of a disk that cannot be written, but may still be read.
 #[derive(Debug, thiserror::Error)]
-#[error("its datanode failed; see the log for the error")]
+#[error("it has failed; see the log for the error")]
 pub(crate) struct WriteFailure;
 
 /// Returns the name under which operators see the disk in a directory.

@@ -477,7 +477,7 @@ impl VoterKeeper {
             Ok(())
         } else if is_kept {
             let aside = on_disk(move || holdings::set_aside(&dir, wire::clock::now_ms())).await?;
-            tracing::warn!(dir = %aside.display(), "a replica was set aside; delete it when the store is healthy");
+            tracing::warn!(dir = %aside.display(), "a replica was set aside; delete it after verifying that no objects or settings are missing");
             Ok(())
         } else {
             tracing::info!(dir = %dir.display(), "deleting a replica that its group has replaced");

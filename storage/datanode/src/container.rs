@@ -311,7 +311,7 @@ impl Container {
         drop(state);
         self.disk.mark_dirty(self);
         if is_another {
-            self.record_damage("its file is not the one that the index describes");
+            self.record_damage("its file does not match the index");
         }
         Ok(())
     }
@@ -772,7 +772,7 @@ impl Container {
     /// disk still works.
     pub(crate) fn read_failed(self: &Arc<Self>, error: std::io::Error) -> BlockError {
         if !is_process_error(&error) {
-            self.record_damage("its file cannot be read everywhere");
+            self.record_damage("parts of its file cannot be read");
         }
         self.disk.read_failed("read a container", error)
     }
@@ -990,7 +990,7 @@ impl Drop for ExtentReservation {
             tracing::warn!(
                 block = %self.header.block,
                 %error,
-                "cannot punch the extent of a write that failed"
+                "cannot free the extent of a failed write"
             );
         }
 

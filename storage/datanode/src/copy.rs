@@ -286,7 +286,7 @@ pub(crate) async fn run(
             );
         }
         Err(_) if node.copies.check(container).is_err() => {
-            tracing::info!(%container, "a copy that is no longer wanted was given up");
+            tracing::info!(%container, "cancelled a copy that is no longer needed");
             node.copies.remove(container);
         }
         Err(error) => {
@@ -539,7 +539,7 @@ impl CopyFile {
                 if is_all {
                     Ok(false)
                 } else {
-                    Err(BlockError::Invalid("the replica is not whole"))
+                    Err(BlockError::Invalid("the replica is incomplete"))
                 }
             }
         }
@@ -650,10 +650,7 @@ impl CopyFile {
         };
         let digest = BlockDigest::new(header.block, length, &crcs);
         if expected.is_some_and(|expected| expected != digest) {
-            return Err(BlockError::Corrupt(
-                header.block,
-                "it arrived with other checksums than its digest's",
-            ));
+            return Err(BlockError::Corrupt(header.block, "its checksums do not match its digest"));
         }
 
         let size = self.layout.extent_bytes(length);
@@ -708,7 +705,7 @@ impl CopyFile {
         self.file.drop_cached(u64::MAX).map_err(failed)?;
         let page = self.read_back(PAGE_BYTES, PAGE_BYTES as usize)?;
         if decode_seal(&page, &self.header).is_none() {
-            return Err(BlockError::Damaged(id, "the seal of the copy is not what was written"));
+            return Err(BlockError::Damaged(id, "the seal of the copy failed verification"));
         }
         wire::failpoint::hit("datanode_copy_sealed");
 
@@ -733,7 +730,7 @@ impl CopyFile {
             .map_err(|error| self.disk.io_failed("read a copy back", error))?;
         let page = self.read_back(0, PAGE_BYTES as usize)?;
         if page != self.header.encode() {
-            return Err(BlockError::Damaged(id, "the header of the copy is not what was written"));
+            return Err(BlockError::Damaged(id, "the header of the copy failed verification"));
         }
 
         let (mut read_back, mut reported) = (0, 0);
@@ -752,10 +749,7 @@ impl CopyFile {
             };
             if !reader.is_as_written(self.lost_chunks.get(local).unwrap_or(&BTreeSet::new()))? {
                 let block = BlockId { container: id, local: *local };
-                return Err(BlockError::Corrupt(
-                    block,
-                    "its copy was not read back as it was written",
-                ));
+                return Err(BlockError::Corrupt(block, "its copy failed verification"));
             }
 
             read_back += extent.length;

@@ -95,7 +95,7 @@ fn prepare(mut orders: Vec<DeletionOrder>, batch: &mut IndexBatch) -> Option<Blo
             transaction = order.transaction;
             blocks.extend(&order.blocks);
         } else if order.transaction > transaction {
-            tracing::warn!(container = %id, "a deletion waits, because an earlier one is not done");
+            tracing::warn!(container = %id, "a deletion is waiting for an earlier one");
         }
     }
     // The rows of the index may describe a file that has replaced this one.
@@ -313,7 +313,7 @@ pub(crate) fn drop_leftovers(
     }
     if has_file {
         remove_file(disk, id)?;
-        tracing::info!(container = %id, "the file of a lost replica dropped");
+        tracing::info!(container = %id, "deleted the file of a lost replica");
     }
     Ok(())
 }

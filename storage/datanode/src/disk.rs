@@ -324,7 +324,7 @@ impl Disk {
             return BlockError::Short(error);
         }
         let count = self.read_errors.fetch_add(1, Ordering::Relaxed) + 1;
-        tracing::error!(disk = %self.io.name(), doing, %error, count, "a disk does not read");
+        tracing::error!(disk = %self.io.name(), doing, %error, count, "a disk read failed");
         self.probe();
         self.changes.urgent.notify_one();
         BlockError::Unreadable
@@ -351,12 +351,12 @@ impl Disk {
         });
         match found {
             Ok(bytes) if bytes == self.identity => self.load.record_progress(),
-            Ok(_) => self.lose("look at the disk", &"its identity is not what it was"),
+            Ok(_) => self.lose("check the disk", &"its identity has changed"),
             // This says nothing about the disk. The next probe will tell.
             Err(error) if is_process_error(&error) => {}
-            Err(error) if mode == OpenMode::ReadOnly => self.lose("look at the disk", &error),
+            Err(error) if mode == OpenMode::ReadOnly => self.lose("check the disk", &error),
             Err(error) => {
-                self.fail("look at the disk", &error);
+                self.fail("check the disk", &error);
                 self.probe();
             }
         }
@@ -405,7 +405,7 @@ impl Disk {
 
     /// Returns size and free space. A disk that cannot tell them leaves service.
     pub(crate) fn space(&self) -> Result<DiskSpace, BlockError> {
-        self.io.space().map_err(|error| self.io_failed("ask for free space", error))
+        self.io.space().map_err(|error| self.io_failed("query the free space", error))
     }
 
     /// Returns an error if there may be too little space for the index. Removes the ballast first
@@ -417,7 +417,7 @@ impl Disk {
         if self.io.remove(BALLAST_NAME).is_ok() {
             tracing::warn!(
                 disk = %self.io.name(),
-                "disk is full: its ballast was given to the index"
+                "disk is full: released its reserved space for the index"
             );
         }
         if self.space()?.available >= INDEX_FREE_BYTES_MIN {
@@ -439,7 +439,7 @@ impl Disk {
         let made =
             self.io.open(BALLAST_NAME, OpenMode::Fresh).and_then(|file| file.allocate(0, bytes));
         if let Err(error) = made {
-            tracing::warn!(disk = %self.io.name(), %error, "cannot keep room for the index");
+            tracing::warn!(disk = %self.io.name(), %error, "cannot reserve space for the index");
         }
     }
 
@@ -624,7 +624,7 @@ impl Disk {
     /// Makes everything durable and marks the orderly shutdown. Call it after the loops have ended.
     pub(crate) fn finish(&self) -> Result<(), BlockError> {
         self.flush_index(true)?;
-        let failed = |error| self.io_failed("mark the orderly end", error);
+        let failed = |error| self.io_failed("record the clean shutdown", error);
         let file = self.io.open(CLEAN_NAME, OpenMode::Fresh).map_err(failed)?;
         file.sync_all().map_err(failed)?;
         self.io.sync_names().map_err(failed)

@@ -25,7 +25,7 @@ pub enum OpenError {
     },
     /// Another process holds the lock.
     #[error(
-        "the disk {disk} is in use by another process: stop it first, or name another directory"
+        "the disk {disk} is in use by another process: stop it first, or choose another directory"
     )]
     Locked {
         /// The disk.
@@ -34,8 +34,8 @@ pub enum OpenError {
     /// The identity file is damaged.
     #[error(
         "the identity file of the disk {disk} is damaged: restore it from a backup, or empty the \
-         directory to format it anew (its blocks are then repaired from other replicas, if there \
-         are any)"
+         directory to reformat it (its blocks are then repaired from other replicas, if there are \
+         any)"
     )]
     IdentityDamaged {
         /// The disk.
@@ -56,7 +56,7 @@ pub enum OpenError {
     },
     /// The disk belongs to another cluster.
     #[error(
-        "the disk {disk} belongs to cluster {found}, not {expected}: name the right directory, \
+        "the disk {disk} belongs to cluster {found}, not {expected}: specify the right directory, \
          or empty it if its data is no longer needed"
     )]
     WrongCluster {
@@ -70,14 +70,14 @@ pub enum OpenError {
     /// There are container files but no identity file.
     #[error(
         "the disk {disk} holds container files but no identity file: restore the identity file \
-         from a backup, or move the container files away to format the disk anew"
+         from a backup, or move the container files away to reformat the disk"
     )]
     IdentityMissing {
         /// The disk.
         disk: String,
     },
     /// There is too little space to open the index.
-    #[error("the disk {disk} is full: its index cannot be opened; make room and start again")]
+    #[error("the disk {disk} is full: its index cannot be opened; free some space and start again")]
     Full {
         /// The disk.
         disk: String,
@@ -117,7 +117,7 @@ pub enum BlockError {
     #[error("the disk of this datanode is out of service")]
     NoDisk,
     /// An input or output error. The disk leaves service.
-    #[error("disk input or output failed")]
+    #[error("disk I/O failed")]
     Io(#[source] io::Error),
     /// The process can open no more files or has no memory left. Nothing is wrong with the disk.
     #[error("this datanode is short of open files or memory: try again")]
@@ -135,7 +135,7 @@ pub enum BlockError {
     #[error("the replica of container {0} is damaged: {1}")]
     Damaged(ContainerId, &'static str),
     /// Too many replicas are requested at once.
-    #[error("this datanode is sending as many replicas as it may: try again")]
+    #[error("this datanode has reached its limit of concurrent copies: try again")]
     Overloaded,
     /// A chunk was damaged on the way here.
     #[error("chunk {0} arrived damaged")]
@@ -159,7 +159,7 @@ pub enum BlockError {
     #[error("{0}")]
     Denied(TokenError),
     /// The datanode has no token keys yet, because it is not registered with SCM.
-    #[error("this datanode has not got its token keys yet")]
+    #[error("this datanode has not received its token keys yet")]
     NoKeys,
     /// The datanode is shutting down.
     #[error("this datanode is shutting down")]

@@ -95,10 +95,10 @@ impl ExtentCheck {
         let (extent, layout) = (self.extent, self.layout);
         let block = BlockId { container: container.container, local: self.local };
         if BlockDigest::new(block, extent.length, &self.crcs) != extent.digest {
-            return Some("its data fails its check");
+            return Some("its data fails its checksum");
         }
         let Some(trailer) = self.tail.strip_prefix(encode_crcs(&self.crcs).as_slice()) else {
-            return Some("its chunk list fails its check");
+            return Some("its chunk list fails its checksum");
         };
         // Without the salt no header is valid. Such a replica is known to be damaged as a whole.
         if container.salt == Salt::UNKNOWN {
@@ -110,13 +110,13 @@ impl ExtentCheck {
                 (head.block, head.generation) == (block, container.generation)
                     && layout.extent_bytes(head.reserved) == extent.size
             });
-        let Some(head) = head else { return Some("its extent header fails its check") };
+        let Some(head) = head else { return Some("its extent header fails its checksum") };
 
         let trailer = layout.decode_trailer(trailer, extent.offset, &container.salt);
         let is_intact = trailer.is_some_and(|trailer| {
             trailer.fits(&head)
                 && (trailer.length, trailer.digest) == (extent.length, extent.digest)
         });
-        (!is_intact).then_some("its extent trailer fails its check")
+        (!is_intact).then_some("its extent trailer fails its checksum")
     }
 }

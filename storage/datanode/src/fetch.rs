@@ -88,7 +88,7 @@ pub(crate) async fn fetch(
                 tracing::warn!(
                     container = %sender.container.id(),
                     %error,
-                    "a replica was not sent to its end"
+                    "sending a replica was interrupted"
                 );
                 Some((vec![Err(Failure::from(error))], None))
             }
@@ -273,7 +273,7 @@ impl OutgoingBlock {
 /// Records damage to a block, unless it has no row. A write that a crash cut off is no damage.
 fn record_damage(container: &Arc<Container>, local: LocalId, stored: &StoredBlock) {
     if stored.indexed.is_some() {
-        container.record_damaged_block(local, "it cannot be sent whole");
+        container.record_damaged_block(local, "it cannot be sent completely");
     }
 }
 

@@ -83,7 +83,7 @@ impl Worker for Heartbeats {
 
     fn spec(&self, _: &DatanodeInner) -> Spec {
         Spec {
-            essential: Some("SCM takes a silent datanode for dead"),
+            essential: Some("SCM would declare the datanode dead"),
             aborts_on_panic: true,
             is_quiet: true,
             ..Spec::new("heartbeat", "reports", Duration::from_millis(self.interval_ms))
@@ -101,7 +101,7 @@ impl Worker for Heartbeats {
         if let Err(error) = &result
             && !self.is_failing
         {
-            tracing::warn!(%error, "cannot report to SCM: trying again");
+            tracing::warn!(%error, "cannot report to SCM; retrying");
         }
         self.is_failing = result.is_err();
 
@@ -370,7 +370,7 @@ fn delete_blocks(node: &DatanodeInner, commands: VecDeque<DatanodeCommand>) {
     }
 
     if let Err(error) = deletion::delete_blocks(&node.disk, orders) {
-        tracing::warn!(%error, "deletions were not done: they will come again");
+        tracing::warn!(%error, "deletions failed; SCM will resend them");
     }
     node.changes.add_all(&named);
     node.changes.urgent.notify_one();
@@ -449,7 +449,7 @@ fn execute_command(node: &DatanodeInner, command: DatanodeCommand) -> bool {
     };
 
     if let Err(error) = done {
-        tracing::warn!(container = %id, %error, "command of SCM not done: it will come again");
+        tracing::warn!(container = %id, %error, "a command failed; SCM will resend it");
     }
     node.changes.add(id);
     node.changes.urgent.notify_one();

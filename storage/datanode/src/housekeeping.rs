@@ -87,7 +87,7 @@ impl Worker for Housekeeping {
             self.probed_at_ns = now_ns;
         }
 
-        let panicked = |_| Failure::new(Status::Internal, "a round of housekeeping panicked");
+        let panicked = |_| Failure::new(Status::Internal, "housekeeping panicked");
         let (load, disk) = (&node.disk.load, node.disk.clone());
         let (waited, pause) = self.test_rounds;
         self.test_rounds = if load.figures().has_slowed { (waited + 1, pause) } else { (1, 1) };
@@ -133,6 +133,6 @@ fn run_round(node: &DatanodeInner, is_probe_due: bool) {
 
 fn log(container: ContainerId, done: Result<(), BlockError>) {
     if let Err(error) = done {
-        tracing::warn!(%container, %error, "housekeeping of a container not done: trying again");
+        tracing::warn!(%container, %error, "housekeeping of a container failed; retrying");
     }
 }

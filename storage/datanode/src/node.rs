@@ -217,7 +217,7 @@ impl DatanodeInner {
             tracing::error!(
                 disk = %self.disk.io.name(),
                 %error,
-                "cannot mark the orderly end: the next start recovers"
+                "cannot record the clean shutdown: the next start recovers"
             );
         }
     }

@@ -150,7 +150,7 @@ fn recover_disk(
     let files = Arc::new(FileCache::new(config.open_files_max));
     let disk = Disk::new(io.clone(), index, files, changes.clone(), config, space, identity);
     if let Err(error) = disk.check_index_space() {
-        tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without room for its index");
+        tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without space for its index");
     }
 
     // Load the tombstones, and remove those that have expired.
@@ -220,7 +220,7 @@ fn recover_disk(
 
     // A row without a file is a lost replica.
     for (container, row) in rows {
-        tracing::error!(%container, "the file of a container is gone");
+        tracing::error!(%container, "the file of a container is missing");
         opened.lost.insert(container, lost_report(container, row.as_ref(), &disk.io.name()));
     }
 
@@ -274,7 +274,7 @@ fn with_ballast<T>(
 ) -> Result<T, IndexError> {
     match write() {
         Err(IndexError::Io { is_full: true, .. }) if io.remove(BALLAST_NAME).is_ok() => {
-            tracing::warn!(disk = %io.name(), "disk is full: its ballast was given to the index");
+            tracing::warn!(disk = %io.name(), "disk is full: released its reserved space for the index");
             write()
         }
         outcome => outcome,
@@ -319,7 +319,7 @@ fn salvage_index(
             io.rename(INDEX_NEW_NAME, INDEX_NAME)
         }
         Ok(None) => {
-            tracing::error!(%disk, "block index is damaged: it is made again from the containers");
+            tracing::error!(%disk, "block index is damaged: rebuilding it from the containers");
             io.rename(INDEX_NAME, INDEX_DAMAGED_NAME)
         }
         Err(error) => {
@@ -416,7 +416,7 @@ fn recover_container(
                 container = %id,
                 offset,
                 %error,
-                "a container file cannot be read everywhere"
+                "parts of a container file cannot be read"
             );
             is_unreadable = true;
             Ok(Vec::new())
@@ -567,7 +567,7 @@ fn record_scan(
         tracing::warn!(
             container = %id,
             pages = state.suspect_pages,
-            "container holds bytes that are no whole block: kept"
+            "container holds incomplete blocks: kept"
         );
     }
     Ok(())

@@ -62,9 +62,11 @@ pub(crate) async fn read(
 
     let extent = pinned.extent;
     if !is_requested(&container, &extent, &request) {
-        container
-            .record_damaged_block(request.block.local, "a block is not the one its reader knows");
-        return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
+        container.record_damaged_block(
+            request.block.local,
+            "a block does not have the digest that its reader expects",
+        );
+        return Err(BlockError::Corrupt(request.block, "it is not the requested block"));
     }
 
     let (offset, length) = (request.offset, request.length);
@@ -172,7 +174,7 @@ impl StoredBlockReader {
         })?;
 
         container.disk.load.record_read(length as u64, begun_ns);
-        if bytes.len() < length { Err(self.damaged("its file ends early")) } else { Ok(bytes) }
+        if bytes.len() < length { Err(self.damaged("its file is truncated")) } else { Ok(bytes) }
     }
 
     /// Returns the requested chunks if they are one run and the page cache holds them.
@@ -264,7 +266,7 @@ impl StoredBlockReader {
         if digest == self.pinned.extent.digest {
             Ok(crcs)
         } else {
-            Err(self.damaged("its chunk list fails its check"))
+            Err(self.damaged("its chunk list fails its checksum"))
         }
     }
 
@@ -272,7 +274,7 @@ impl StoredBlockReader {
         let is_valid =
             data.chunks(CHUNK_BYTES).zip(&crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
         if !is_valid {
-            return Err(self.damaged("a chunk fails its check"));
+            return Err(self.damaged("a chunk fails its checksum"));
         }
         Ok(ChunkRun { data, crcs })
     }

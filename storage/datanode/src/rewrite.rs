@@ -317,7 +317,7 @@ impl Rewrite {
         wire::failpoint::hit("datanode_rewrite_synced");
 
         if self.read_back(0, 2 * PAGE_BYTES)? != [self.old.header.encode(), seal].concat() {
-            return Err(BlockError::Damaged(id, "its new file is not what was written"));
+            return Err(BlockError::Damaged(id, "its new file failed verification"));
         }
         self.is_synced = true;
         Ok(())
@@ -341,7 +341,7 @@ impl Rewrite {
                 check.feed(&self.read_back(range.start, range.end)?);
             }
             if check.damage(&self.old.header).is_some() {
-                let what = "its new file is not what was written";
+                let what = "its new file failed verification";
                 return Err(BlockError::Damaged(self.old.id(), what));
             }
 

@@ -611,7 +611,7 @@ fn check_first_pages(container: &Arc<Container>) -> Result<(), BlockError> {
     let found = read(container, 0..PAGE_BYTES)?;
     // Another valid header may be all that is known of somebody's file.
     if found.as_deref().and_then(ContainerHeader::decode).is_some_and(|found| found != *header) {
-        container.record_damage("its file is not the one that the index describes");
+        container.record_damage("its file does not match the index");
         return Ok(());
     }
     if found.as_ref() != Some(&page) {

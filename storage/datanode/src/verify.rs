@@ -151,7 +151,7 @@ impl ReadBack {
 
             self.unreadable.push(local);
             match stored.indexed {
-                Some(_) => container.record_damaged_block(local, "it was not read back whole"),
+                Some(_) => container.record_damaged_block(local, "parts of it cannot be read"),
                 None => self.missing.push(local),
             }
             if let Some(list) = stored.recovered_list()? {
@@ -228,7 +228,7 @@ pub(crate) fn check_blocks(
         tracing::info!(
             container = %container.id(),
             count = missing.len(),
-            "blocks that OM names are missing"
+            "blocks that OM references are missing"
         );
     }
     container.set_missing(check.first..=check.last, missing);

@@ -146,7 +146,7 @@ pub(crate) async fn write_stream(
         };
         if !received.is_empty() {
             disk.commits.written(container.id(), &writer.file, permits);
-            return Err(BlockError::Invalid("more bytes came than were announced"));
+            return Err(BlockError::Invalid("received more bytes than announced"));
         }
         drop(client);
         let permits = match body.next().now_or_never() {
@@ -154,7 +154,7 @@ pub(crate) async fn write_stream(
             next => {
                 disk.commits.written(container.id(), &writer.file, permits);
                 if next.is_some() || next_run(&mut body).await?.is_some() {
-                    return Err(BlockError::Invalid("more bytes came than were announced"));
+                    return Err(BlockError::Invalid("received more bytes than announced"));
                 }
                 None
             }
@@ -172,14 +172,14 @@ async fn receive(
 ) -> Result<(), BlockError> {
     while length_of(runs) < bytes {
         let run = next_run(body).await?.filter(|run| !run.data.is_empty());
-        runs.push(run.ok_or(BlockError::Invalid("fewer bytes came than were announced"))?);
+        runs.push(run.ok_or(BlockError::Invalid("received fewer bytes than announced"))?);
     }
     Ok(())
 }
 
 /// Returns the next run. A sender that stalls is given up, because its container cannot be sealed.
 async fn next_run(body: &mut ChunkStream) -> Result<Option<ChunkRun>, BlockError> {
-    let stalled = |_| Some(Err(Failure::new(Status::Retry, "the block has stopped arriving")));
+    let stalled = |_| Some(Err(Failure::new(Status::Retry, "the block's upload has stalled")));
     let run = timeout(PROGRESS_TIMEOUT, body.next()).await.unwrap_or_else(stalled);
     run.transpose().map_err(BlockError::Stream)
 }
@@ -229,7 +229,7 @@ fn repeat(
         Ok(BlockReceipt { length, digest })
     } else {
         tracing::warn!(block = %request.block, "a block was written twice with different bytes");
-        Err(BlockError::Refused(container.id(), "the block is written already"))
+        Err(BlockError::Refused(container.id(), "the block is already written"))
     }
 }
 
@@ -256,7 +256,7 @@ pub(crate) fn check_run(run: &ChunkRun, before: u64, reserved: u64) -> Result<()
         return Err(BlockError::Invalid("only the last run of a block may end in a short chunk"));
     }
     if before + run.data.len() as u64 > reserved {
-        return Err(BlockError::Invalid("more bytes came than were announced"));
+        return Err(BlockError::Invalid("received more bytes than announced"));
     }
     check_chunks(run, before / CHUNK_BYTES as u64)
 }

@@ -14,7 +14,7 @@ pub enum ScmError {
     #[error("scm settings: {0}")]
     Config(&'static str),
     /// Opening panicked. The log has the panic.
-    #[error("opening the container manager ended in a bug")]
+    #[error("opening the container manager panicked")]
     Died,
 }
 

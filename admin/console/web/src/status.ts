@@ -18,7 +18,7 @@ export function liveness(state: string): string {
   return LIVENESS[state] ?? state;
 }
 
-/** A datanode goes on with its heartbeats when its last disk has failed. */
+/** A datanode still sends heartbeats after its last disk has failed. */
 export function isWorking({ liveness, disks }: DatanodeInfo): boolean {
   return liveness === "live" && disks.some((disk) => !disk.is_failed);
 }

@@ -86,7 +86,7 @@ impl Metrics {
             .build_recorder();
         let recorded = recorder.handle();
         if !Machine::current().set_recorder(by_disk::ByDisk(recorder)) {
-            return Err(MetricsError("this machine has a recorder already".to_owned()));
+            return Err(MetricsError("a metrics recorder is already installed".to_owned()));
         }
 
         let metrics = Self::new(settings, recorded);
@@ -177,7 +177,7 @@ impl Worker for Upkeep {
 
     fn spec(&self, _: &Metrics) -> Spec {
         Spec {
-            essential: Some("a node that nobody scrapes would use ever more memory"),
+            essential: Some("metrics that are never scraped would use unbounded memory"),
             ..Spec::new("metrics-upkeep", "passes", UPKEEP_INTERVAL)
         }
     }

@@ -45,7 +45,7 @@ impl Default for JoinState {
 pub(super) fn may_be_repeated(error: &anyhow::Error) -> bool {
     const REASONS: [&str; 4] = [
         "could not join",
-        "nothing was changed: no answer",
+        "nothing was changed: no response",
         "the join token is wrong",
         "the join token was revoked",
     ];

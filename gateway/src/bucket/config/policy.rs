@@ -77,7 +77,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 /// Waits like a call of IAM, because OM may have to read hundreds of users for one policy.
 async fn take_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
     let turn = context.gateway.identity_calls.reserve(&context.payer().ungrouped(), 1, 1).await;
-    turn.map_err(|_| S3Error::slow_down("too many calls about policies wait"))
+    turn.map_err(|_| S3Error::slow_down("too many policy requests are queued"))
 }
 
 /// Returns a new policy with what its text means now. Refuses an unknown user or role.

@@ -189,8 +189,8 @@ pub(crate) async fn put_replication(
         let target = usable_target(context, &bucket, &name).await?;
         let Some(target) = target.filter(|target| target.settings.kind == TargetKind::S3) else {
             return Err(S3Error::invalid_request(format!(
-                "The destination {name:.80} is no S3 target that the operator has allowed for this \
-                 bucket."
+                "The destination {name:.80} is not an S3 target that the operator has allowed for \
+                 this bucket."
             )));
         };
         if delivery::is_unfit_for_replicas(&target).await {

@@ -155,7 +155,7 @@ impl Listener {
             None => (" ", POLL_PAUSE),
             Some(text) => {
                 let wrong =
-                    || S3Error::invalid_argument("ping is a number of seconds.", "ping", text);
+                    || S3Error::invalid_argument("ping must be a number of seconds.", "ping", text);
                 let seconds = text.parse::<u64>().ok().filter(|it| *it > 0).ok_or_else(wrong)?;
                 ("{\"Records\":null}\n", Duration::from_secs(seconds.min(PING_SECONDS_MAX)))
             }
@@ -409,7 +409,7 @@ impl Listener {
             let from = cursor.map(|(_, cursor)| cursor);
             let page = read_changes(context, &bucket, &self.prefix, from, false).await?;
             let WatchPage::Changes { changes, next, is_truncated } = page else {
-                let message = "Events were dropped before the listener has read them.";
+                let message = "Events were dropped before the listener read them.";
                 return Err(S3Error::new(EXPIRED, StatusCode::GONE, message).into());
             };
             let changes = changes.into_iter().map(|(_, change)| change).collect();

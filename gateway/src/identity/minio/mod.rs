@@ -166,7 +166,7 @@ fn json_response(value: &Value) -> Response {
 
 fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
     // The parser's message could repeat a password.
-    serde_json::from_slice(body).map_err(|_| invalid("The body lacks the call's fields."))
+    serde_json::from_slice(body).map_err(|_| invalid("The request body lacks required fields."))
 }
 
 /// A call that the root user has signed.
@@ -204,7 +204,8 @@ impl<'a> RootCall<'a> {
                 Ok(Self { context, mode, root, account: UserId(caller.user_id.clone()), actor })
             }
             _ => Err(S3Error::access_denied_openly(
-                "Only the root user may use `mc admin`. Others use `ferrozone admin` or IAM's API.",
+                "Only the root user may use `mc admin`. Other users can use `ferrozone` or the \
+                 IAM API.",
             )),
         }
     }

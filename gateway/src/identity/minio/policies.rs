@@ -235,7 +235,7 @@ impl RootCall<'_> {
         let (kind, name) = match (&user, &group) {
             (Some(user), None) => (EntityKind::User, checked_name("user", user)?),
             (None, Some(group)) => (EntityKind::Group, checked_name("group", group)?),
-            _ => return Err(invalid("Name either a user or a group.")),
+            _ => return Err(invalid("Specify either a user or a group.")),
         };
         Ok((self.existing(kind, name).await?, policies))
     }

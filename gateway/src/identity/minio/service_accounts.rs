@@ -237,7 +237,7 @@ impl RootCall<'_> {
     fn expiry(&self, text: Option<&str>) -> Result<Option<UnixMs>, S3Error> {
         let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
         let time: jiff::Timestamp =
-            text.parse().map_err(|_| invalid("The expiration is no time as in RFC 3339."))?;
+            text.parse().map_err(|_| invalid("The expiration is not an RFC 3339 timestamp."))?;
         match UnixMs::try_from(time.as_millisecond()).unwrap_or(0) {
             0 => Ok(None),
             ms if ms > self.context.received_ms => Ok(Some(ms)),

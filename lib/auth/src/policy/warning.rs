@@ -91,9 +91,9 @@ impl fmt::Display for PolicyWarning<'_> {
             (UnknownWord::Key(_), Effect::Allow) => {
                 f.write_str("is an unknown condition key, so nothing that depends on it is allowed")
             }
-            (UnknownWord::Key(_), Effect::Deny) => {
-                f.write_str("is an unknown condition key, so all that depends on it is denied")
-            }
+            (UnknownWord::Key(_), Effect::Deny) => f.write_str(
+                "is an unknown condition key, so everything that depends on it is denied",
+            ),
         }
     }
 }

@@ -144,7 +144,10 @@ fn error_bodies_say_what_the_client_must_know() {
     assert_eq!(error.details(), [("HeadersNotSigned", "x-amz-acl, x-amz-tagging".to_owned())]);
 
     let error = authenticate(&head_with(&[("x-forwarded-host", "s3.example.com")])).unwrap_err();
-    assert!(error.to_string().contains("'h' arrived, 's3.example.com' was asked for"), "{error}");
+    assert!(
+        error.to_string().contains("'h', but the client requested 's3.example.com'"),
+        "{error}"
+    );
     let details = error.details();
     let names: Vec<&str> = details.iter().map(|(name, _)| *name).collect();
     assert_eq!(

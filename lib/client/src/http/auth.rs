@@ -85,16 +85,15 @@ pub(crate) type BodyDigest = [u8; SECRET_BYTES];
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RpcAuthError {
     /// It has no signature, or a malformed one.
-    #[error("the call carries no valid proof of the cluster key")]
+    #[error("the request is not signed with the cluster key")]
     Missing,
     /// It names another cluster.
     #[error("the caller belongs to another cluster")]
     OtherCluster,
     /// The caller's protocol is not supported here.
     #[error(
-        "the caller speaks protocol {theirs}, this node {PROTOCOL}: their \
-         versions of ferrozone are too far apart; bring all nodes to one version, one release \
-         after the other"
+        "the caller uses protocol {theirs} and this node {PROTOCOL}, so their versions are \
+         incompatible; upgrade all nodes to the same version, one release at a time"
     )]
     OtherProtocol {
         /// The protocol that the caller speaks, or 0 if it does not say.
@@ -112,15 +111,17 @@ pub(crate) enum RpcAuthError {
         own: FeatureLevel,
     },
     /// The signature is wrong.
-    #[error("the call's proof is wrong: is the cluster key the same on all nodes?")]
+    #[error("the request's signature is invalid: check that all nodes have the same cluster key")]
     Forged,
     /// It is meant for another node.
-    #[error("the call is for {0}, which is not this node: do two nodes have one address?")]
+    #[error(
+        "the request is for {0}, which is not this node: check whether two nodes share an address"
+    )]
     OtherReceiver(String),
     /// Its time is too far from this node's clock.
     #[error(
-        "the caller's clock is {} s {} this node's, more than the {} s allowed: set the clocks \
-         of both by NTP",
+        "the caller's clock is {} s {} this node's, more than the {} s allowed: synchronize both \
+         with NTP",
         .off_ms.unsigned_abs() / 1000, ahead_or_behind(*.off_ms), CLOCK_SKEW_MS / 1000
     )]
     Skewed {
@@ -128,13 +129,13 @@ pub(crate) enum RpcAuthError {
         off_ms: i64,
     },
     /// It was received before.
-    #[error("the call was made before")]
+    #[error("the request is a replay")]
     Replayed,
     /// There is no room to remember its nonce.
     #[error("too many concurrent requests")]
     Overloaded,
     /// The body does not match the digest in the signature.
-    #[error("the body is not the one the call's proof covers")]
+    #[error("the body does not match the request's signature")]
     OtherBody,
 }
 
@@ -612,7 +613,7 @@ mod tests {
             let refusal = refuse(&newer, "POST", "/om/v1");
             assert_eq!(refusal, RpcAuthError::OtherProtocol { theirs });
             assert!(
-                refusal.to_string().contains("too far apart; bring all nodes to one version"),
+                refusal.to_string().contains("upgrade all nodes to the same version"),
                 "{refusal}"
             );
         }

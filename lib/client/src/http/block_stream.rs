@@ -82,10 +82,7 @@ impl DatanodeStub {
     /// Fails if the datanode has no address, because it serves only its own process.
     pub fn connect(transport: Arc<Transport>, datanode: &DatanodeAddress) -> Result<Self, Failure> {
         let peer = datanode.address.clone().ok_or_else(|| {
-            Failure::new(
-                Status::Retry,
-                format!("datanode {} has no address to be reached at", datanode.id),
-            )
+            Failure::new(Status::Retry, format!("datanode {} has no address", datanode.id))
         })?;
         Ok(Self { transport, peer, query: format!("?{}", datanode.id) })
     }

@@ -183,11 +183,14 @@ async fn read_whole(
         Ok(Err(error)) => {
             return Err(RpcRefusal::new(
                 StatusCode::BAD_REQUEST,
-                format!("the body broke off: {error}"),
+                format!("the body is truncated: {error}"),
             ));
         }
         Err(_) => {
-            return Err(RpcRefusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come"));
+            return Err(RpcRefusal::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out waiting for the body",
+            ));
         }
     };
 
@@ -209,10 +212,11 @@ async fn read_head(
     let mut frames = FrameReader::new(body.into_data_stream());
     let invalid = |message: String| RpcRefusal::new(StatusCode::BAD_REQUEST, message);
     let frame = timeout(BODY_IDLE_DEADLINE, frames.next()).await;
-    let frame = frame
-        .map_err(|_| RpcRefusal::new(StatusCode::REQUEST_TIMEOUT, "the request did not come"))?;
+    let frame = frame.map_err(|_| {
+        RpcRefusal::new(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request")
+    })?;
     let Frame::Head(message) = frame.map_err(|failure| invalid(failure.message))? else {
-        return Err(invalid("a stream begins with its head".to_owned()));
+        return Err(invalid("a stream must start with a header".to_owned()));
     };
 
     if body_digest(&message) != *digest {

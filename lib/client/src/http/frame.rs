@@ -240,7 +240,7 @@ where
                 Ok(Frame::Run(run))
             }
             END if payload[..] == self.total.to_le_bytes() => Ok(Frame::End),
-            END => Err(malformed("an end that counts other bytes")),
+            END => Err(malformed("an end frame with the wrong byte count")),
             RECEIPT | SIGNED => {
                 let mac = payload.first_chunk().ok_or_else(|| malformed("no signature"))?;
                 let frame = if kind == RECEIPT { Frame::Receipt } else { Frame::Signed };

@@ -67,7 +67,7 @@ pub(crate) fn pieces_of(replica: ReplicaStream) -> impl Stream<Item = Bytes> + S
         let frames = match replica.next().await {
             Some(Ok(piece)) => frames_of(piece, &mut total),
             Some(Err(failure)) => Err(failure),
-            None => Err(Failure::new(Status::Internal, "a replica's stream ended before its end")),
+            None => Err(Failure::new(Status::Internal, "a replica stream is truncated")),
         };
         Some(match frames {
             Ok((frames, true)) => (frames, None),
@@ -148,7 +148,7 @@ where
 
         let frame = timeout(READ_IDLE_DEADLINE, self.frames.next()).await;
         let frame =
-            frame.map_err(|_| Failure::new(Status::Retry, "a replica's stream stands still"))??;
+            frame.map_err(|_| Failure::new(Status::Retry, "a replica stream has stalled"))??;
 
         match (frame, self.blocks_left, &mut self.block) {
             (Frame::Error(failure), ..) => Err(failure),
@@ -178,7 +178,7 @@ where
                 if !run.is_intact() {
                     return Err(Failure::new(
                         Status::Corrupt,
-                        "a chunk arrived with another checksum than it was sent with",
+                        "a chunk failed its checksum in transit",
                     ));
                 }
 
@@ -191,7 +191,7 @@ where
                 self.check_block()?;
                 Ok(Some(ReplicaPiece::End))
             }
-            _ => Err(malformed("a frame out of turn")),
+            _ => Err(malformed("an unexpected frame")),
         }
     }
 
@@ -227,7 +227,7 @@ where
         if BlockDigest::new(id, block.head.length, &block.crcs) != block.head.digest {
             return Err(Failure::new(
                 Status::Corrupt,
-                format!("block {id} of a replica has another digest"),
+                format!("block {id} of a replica has the wrong digest"),
             ));
         }
         Ok(())

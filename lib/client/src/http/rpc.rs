@@ -147,7 +147,7 @@ impl NodeService for NodeStub {
 pub(crate) fn only_failure<T>(outcome: Result<T, CallError>) -> Result<T, Failure> {
     outcome.map_err(|error| match error {
         CallError::Failed(failure) => failure,
-        CallError::Rejected(_) => Failure::new(Status::Internal, "the peer answered as om does"),
+        CallError::Rejected(_) => Failure::new(Status::Internal, "the peer sent an OM response"),
     })
 }
 

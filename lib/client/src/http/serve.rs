@@ -270,6 +270,6 @@ async fn serve_connection(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an internal connection broke");
+        tracing::debug!(%error, "an internal connection failed");
     }
 }

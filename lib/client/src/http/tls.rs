@@ -330,7 +330,7 @@ async fn reload_and_log(tls: Arc<Tls>) {
         Ok(Err(error)) => {
             let cause =
                 std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-            tracing::error!(%error, cause, "new certificates are of no use; the former stay");
+            tracing::error!(%error, cause, "the new certificates cannot be used; keeping the previous ones");
         }
     }
 }
@@ -348,7 +348,7 @@ async fn is_plain_on_loopback(stream: &Connection) -> io::Result<bool> {
 }
 
 fn late() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")
+    io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out")
 }
 
 #[expect(

@@ -305,7 +305,7 @@ impl Transport {
         if now_ms.abs_diff(*warned_ms) >= WARN_INTERVAL_MS {
             *warned_ms = now_ms;
             tracing::error!(
-                "clock off: the clock of {peer} is {} s {} this node's; requests are rejected \
+                "clock skew: the clock of {peer} is {} s {} this node's; requests are rejected \
                  beyond {} s: synchronize both with NTP",
                 off_ms.unsigned_abs() / 1000,
                 ahead_or_behind(off_ms),
@@ -390,8 +390,8 @@ impl Body for SegmentedBody {
 
 fn unsigned_response(peer: &HostPort) -> Failure {
     let message = format!(
-        "the response from {peer} carries no proof of the cluster key: is another program \
-         listening there?"
+        "the response from {peer} is not signed with the cluster key: check whether another \
+         service listens there"
     );
     Failure::new(Status::Unknown, message)
 }
@@ -435,8 +435,9 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
         // The handshake failed, so the peer has not seen the call.
         status = Status::Denied;
         text = format!(
-            "{text}; are both certificates from the cluster's CA, for these names, and in \
-             date? A node that has missed a rotation of the cluster key needs a new join token"
+            "{text}; check that both certificates are from the cluster's CA, match these names \
+             and have not expired. A node that has missed a rotation of the cluster key needs a \
+             new join token"
         );
     }
 

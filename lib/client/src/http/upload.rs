@@ -158,7 +158,7 @@ impl Transport {
             Ok(Frame::Receipt(mac, message)) if self.check_receipt(nonce, &message, &mac) => {
                 Ok(message)
             }
-            Ok(Frame::Receipt(..)) => unknown("without a proof of the cluster key"),
+            Ok(Frame::Receipt(..)) => unknown("without a signature by the cluster key"),
             Ok(_) => unknown("out of turn"),
             Err(failure) => unknown(&format!("not to its end: {failure}")),
         }
@@ -254,7 +254,7 @@ where
             UploadStage::Drained => return None,
         };
 
-        let died = |_| Err(Failure::new(Status::Unknown, "the service's task has died"));
+        let died = |_| Err(Failure::new(Status::Unknown, "the service's task has panicked"));
         let outcome = outcome.unwrap_or_else(died);
         let message = encode_outcome(outcome.map_err(CallError::Failed));
         let receipt = encode_receipt(&exchange.receipt_mac(&message), &message);
@@ -284,13 +284,10 @@ where
     let frame = timeout(idle, frames.next()).await;
     match frame.map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?? {
         Frame::Run(run) if run.is_intact() => Ok(Some(run)),
-        Frame::Run(_) => Err(Failure::new(
-            damaged,
-            "a chunk arrived with another checksum than it was sent with",
-        )),
+        Frame::Run(_) => Err(Failure::new(damaged, "a chunk failed its checksum in transit")),
         Frame::End => Ok(None),
         Frame::Error(failure) => Err(failure),
-        _ => Err(Failure::new(Status::Invalid, "a stream holds a frame out of turn")),
+        _ => Err(Failure::new(Status::Invalid, "a stream contains an unexpected frame")),
     }
 }
 

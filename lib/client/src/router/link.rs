@@ -124,7 +124,7 @@ impl GroupLink {
             if is_down != link.down_since.borrow().is_some() {
                 link.down_since.send_replace(is_down.then(Instant::now));
                 match is_down {
-                    true => tracing::warn!(group = %link.id, "an OM group stopped answering"),
+                    true => tracing::warn!(group = %link.id, "an OM group stopped responding"),
                     false => tracing::info!(group = %link.id, "an OM group is responding again"),
                 }
             }

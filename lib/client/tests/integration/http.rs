@@ -621,7 +621,7 @@ async fn program_without_the_key_cannot_answer_for_a_node() {
             panic!("believed")
         };
         assert_eq!(failure.status, Status::Unknown);
-        assert!(failure.message.contains("another program"), "{failure}");
+        assert!(failure.message.contains("another service"), "{failure}");
     }
     server.stop().await;
 }

@@ -143,7 +143,7 @@ impl AdmissionControl {
                 self.spare_bytes = free.saturating_sub(self.free_min);
             }
             Err(error) if !self.is_unknown => {
-                tracing::warn!(group, %error, "cannot look at the disk's free space");
+                tracing::warn!(group, %error, "cannot check the disk's free space");
                 self.is_unknown = true;
             }
             Err(_) => {}
@@ -186,15 +186,20 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         match found {
-            Admission::All => tracing::info!(group, "the disk has room again: all commands pass"),
+            Admission::All => {
+                tracing::info!(group, "the disk has free space again: accepting all commands")
+            }
             _ if self.is_log_faulted() => {
                 tracing::error!(group, "cannot create a log segment: this replica rejects writes");
             }
             Admission::FreeingOnly => {
-                tracing::warn!(group, "the disk is full: only commands that free space pass");
+                tracing::warn!(group, "the disk is full: accepting only commands that free space");
             }
             Admission::Nothing => {
-                tracing::error!(group, "the disk is full and the reserve used: no command passes");
+                tracing::error!(
+                    group,
+                    "the disk is full and its reserve is exhausted: rejecting all commands"
+                );
             }
         }
     }
@@ -249,8 +254,12 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
         let (to, why) = match (self.voter_with_more_space(), self.faster_voter()) {
-            (Some(to), _) => (to, "the disk is full: a replica with more room is asked to lead"),
-            (None, Some(to)) => (to, "the disk is slow: a faster replica is asked to lead"),
+            (Some(to), _) => {
+                (to, "the disk is full: transferring leadership to a replica with more space")
+            }
+            (None, Some(to)) => {
+                (to, "the disk is slow: transferring leadership to a faster replica")
+            }
             (None, None) => return,
         };
         tracing::info!(group = %self.shared.name, to, "{why}");

@@ -150,7 +150,8 @@ impl<R: Send + 'static> Driver<R> {
                 tracing::error!(
                     group,
                     off_ms,
-                    "this node's clock is off its peers': set it; nothing is done by it"
+                    "this node's clock differs from its peers': synchronize it with NTP. \
+                     Time-based work is paused"
                 );
             } else {
                 tracing::info!(group, "this node's clock agrees with its peers' again");

@@ -56,7 +56,8 @@ impl<R: Send + 'static> Driver<R> {
         let InstallRequest { message, received, reply } = install;
         let refuse = |why: &str| Failure::new(Status::Retry, format!("rejected a snapshot: {why}"));
         if self.installing.is_some() || self.stop_deadline.is_some() {
-            let _ = reply.send(Err(refuse("this replica is stopping, or busy with another one")));
+            let _ = reply
+                .send(Err(refuse("this replica is stopping, or is receiving another snapshot")));
             return;
         }
 
@@ -70,11 +71,11 @@ impl<R: Send + 'static> Driver<R> {
 
         self.routes.note_contact(message.from, self.now);
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(group = %self.shared.name, %error, "raft does not take a snapshot");
+            tracing::debug!(group = %self.shared.name, %error, "Raft rejected a snapshot");
         }
         self.observe_raft_state();
         if self.node.snap().is_none_or(|snapshot| snapshot.get_metadata().index != index) {
-            tracing::info!(group = %self.shared.name, index, "a snapshot is of no use any more");
+            tracing::info!(group = %self.shared.name, index, "a snapshot is obsolete");
             let _ = reply.send(Err(refuse("it is stale")));
             return;
         }

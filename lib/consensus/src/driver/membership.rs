@@ -87,7 +87,7 @@ impl<R: Send + 'static> Driver<R> {
             MembershipChange::AddLearner(member) => check_new(membership, member),
             MembershipChange::Promote { raft_id } => {
                 if !membership.conf_state.learners.contains(raft_id) {
-                    return refuse(format!("replica {raft_id} is no learner"));
+                    return refuse(format!("replica {raft_id} is not a learner"));
                 }
                 // A silent voter could block the quorum that leaves the joint configuration, and so
                 // every later change.
@@ -104,7 +104,7 @@ impl<R: Send + 'static> Driver<R> {
                 if held + PROMOTE_LAG_MAX < last {
                     let behind = last - held;
                     return refuse(format!(
-                        "replica {raft_id} is {behind} entries behind: wait until it has them"
+                        "replica {raft_id} is {behind} entries behind: wait until it catches up"
                     ));
                 }
                 Ok(())
@@ -116,7 +116,7 @@ impl<R: Send + 'static> Driver<R> {
     fn check_removal(&self, raft_id: u64, force: bool) -> Result<(), ChangeError> {
         let refuse = |why: String| Err(ChangeError::Refused(why));
         if !self.membership.contains(raft_id) {
-            return refuse(format!("replica {raft_id} is no member"));
+            return refuse(format!("replica {raft_id} is not a member"));
         }
         let voters = &self.membership.conf_state.voters;
         if !voters.contains(&raft_id) {
@@ -160,7 +160,7 @@ impl<R: Send + 'static> Driver<R> {
         let context = membership.context(added);
         if !self.has_space_for(context.len()) {
             return Err(ChangeError::Refused(
-                "the disk has no room for it: make some first".to_owned(),
+                "the disk has too little space: free some first".to_owned(),
             ));
         }
 
@@ -247,7 +247,7 @@ impl<R: Send + 'static> Driver<R> {
         let refusal = if !self.is_leader() {
             Some(ChangeError::NotLeader { hint: self.leader_hint() })
         } else if !self.membership.is_voter(to) {
-            Some(ChangeError::Refused(format!("replica {to} is no voter")))
+            Some(ChangeError::Refused(format!("replica {to} is not a voter")))
         } else if self.leader_transfer.is_some() {
             Some(ChangeError::Refused(
                 "another leadership transfer is in progress: wait for it".to_owned(),
@@ -416,11 +416,11 @@ fn check_new(membership: &Membership, member: &Member) -> Result<(), ChangeError
         return refuse("a raft id is never 0".to_owned());
     }
     if membership.contains(raft_id) || membership.former.contains(&raft_id) {
-        return refuse(format!("raft id {raft_id} is or was a member's: take a new one"));
+        return refuse(format!("raft id {raft_id} is or was in use: choose a new one"));
     }
     if membership.members.values().any(|other| other.incarnation == member.incarnation) {
         return refuse(format!(
-            "incarnation {} is another member's: draw a new one",
+            "incarnation {} belongs to another member: generate a new one",
             member.incarnation
         ));
     }

@@ -239,7 +239,7 @@ impl<R: Send + 'static> Driver<R> {
             Some(transport),
         ) = (prepared, self.config.transport.clone())
         else {
-            return self.fail_snapshot(to, "it was given up before it was sent");
+            return self.fail_snapshot(to, "it was cancelled before it was sent");
         };
         let Some(member) = self.routes.to(to, &self.membership).cloned() else {
             self.shared.metrics.messages_unroutable.increment(1);
@@ -325,7 +325,7 @@ impl<R: Send + 'static> Driver<R> {
                     lost.push((*to, "its receiver made no progress for a minute"));
                 }
                 TransferStage::Streaming(..) if transfer.index + 1 < first_index => {
-                    lost.push((*to, "the disk had no room for the log that must follow it"));
+                    lost.push((*to, "the disk had no space for the log entries that follow it"));
                 }
                 TransferStage::Preparing | TransferStage::Streaming(..) => {
                     let is_over = transfer.task.is_finished()

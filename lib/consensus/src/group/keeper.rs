@@ -87,7 +87,7 @@ impl Worker for KeeperWorker {
 
     fn spec(&self, keeper: &StateKeeper) -> Spec {
         // Failures are logged when they are found, and reported at every turn.
-        let essential = Some("a scrub that waits would make the state file grow without limit");
+        let essential = Some("a paused scrub would make the state file grow without limit");
         let rest = if self.speed.is_some() { Duration::ZERO } else { IDLE_REST };
         Spec { essential, is_quiet: true, ..Spec::new(keeper.config.worker_name, "bytes", rest) }
     }
@@ -183,7 +183,7 @@ impl StateKeeper {
     fn write_scrub_note(&self, numbers: [UnixMs; 2]) {
         let note = Note { numbers, reason: "the last scrub began and ended".to_owned() };
         if let Err(error) = note.write(&*self.config.disk, SCRUB_DONE) {
-            tracing::info!(group = %self.config.name, %error, "did not note the time of a scrub");
+            tracing::info!(group = %self.config.name, %error, "could not record the time of a scrub");
         }
     }
 
@@ -227,7 +227,7 @@ impl StateKeeper {
         let damage = format!("the state file in {} is damaged: {what}", self.config.disk.name());
         if jobs.damage.is_none() {
             let group = &self.config.name;
-            tracing::error!(group, "{damage}. `ferrozone status` says what to do");
+            tracing::error!(group, "{damage}. For advice, run `ferrozone status`");
         }
         (jobs.damage, jobs.last_scrub_ms) = (Some(damage), Some(jobs.scrub_begun_ms));
         self.write_scrub_note([0, 0]);

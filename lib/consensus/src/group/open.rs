@@ -110,7 +110,7 @@ pub(super) fn recover<M: StateMachine>(
     if !is_identified {
         tracing::warn!(
             group = %config.name,
-            "the identity file was damaged, and is written again from the state"
+            "the identity file was damaged, and is restored from the state file"
         );
         replica.write_identity(config.identity())?;
     }
@@ -168,14 +168,14 @@ fn open_log(
     tracing::warn!(
         group = %config.name,
         damage,
-        "the log was damaged, and nothing is lost: the state holds what the damage hit. A new \
-         log takes its place. Look after the disk"
+        "the log was damaged and has been replaced. Nothing is lost, because the state file \
+         contains the affected entries. Check the disk"
     );
 
     // The old segments hold nothing that is still needed.
     for name in survey.rebuild(config)? {
         if let Err(error) = config.disk.remove(&name) {
-            tracing::warn!(group = %config.name, name, %error, "a damaged log segment stays");
+            tracing::warn!(group = %config.name, name, %error, "could not delete a damaged log segment");
         }
     }
     Ok(SegmentedLog::open(config.clone())?)

@@ -109,7 +109,9 @@ fn open<M: StateMachine>(
     let has_backup = is_alone && outcome != RebuildOutcome::Impossible && config.backup.is_some();
     let has_damaged_rows = state.database().health().has_damaged_rows();
     if has_backup && has_damaged_rows {
-        return Err(recovered.replica.damaged(STATE, "rows do not fit their checksums".to_owned()));
+        return Err(recovered
+            .replica
+            .damaged(STATE, "rows do not match their checksums".to_owned()));
     }
 
     let done = Note::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;

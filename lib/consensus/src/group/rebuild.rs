@@ -102,8 +102,8 @@ pub(super) fn rebuild<M: StateMachine>(
     tracing::warn!(
         group = %config.name,
         reason,
-        "the state file was damaged, and was rebuilt from its backup and the log. Nothing is lost. \
-         Look after the disk"
+        "the state file was damaged, and was rebuilt from its backup and the log. Nothing is \
+         lost. Check the disk"
     );
     Ok(())
 }

@@ -83,7 +83,7 @@ impl<M: StateMachine> Group<M> {
         if verdict.foreign.is_empty() && !shared.conflicts().is_empty() {
             return Err(Failure::new(
                 Status::Retry,
-                "the metadata lacks what another node knows of",
+                "the metadata lacks changes that another node has seen",
             ));
         }
 

@@ -906,7 +906,7 @@ impl Log for SegmentedLog {
     fn reset(&mut self, index: u64, term: u64) -> Result<(), LogError> {
         assert!(
             self.hard_state.commit <= index,
-            "a snapshot at {index} would void entry {}, which was committed",
+            "a snapshot at {index} would discard the committed entry {}",
             self.hard_state.commit
         );
         self.put(&LogRecord::Reset { index, term })?;

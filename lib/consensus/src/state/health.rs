@@ -87,7 +87,7 @@ impl StateHealth {
     pub(crate) fn begin_use(&self) {
         self.in_use.store(true, Ordering::Release);
         if self.has_damaged_rows() {
-            let damage = "some rows do not fit their checksums";
+            let damage = "some rows do not match their checksums";
             self.rebuild_if_protected(&damage);
             self.log_damaged_rows(&damage);
             self.request_scrub();
@@ -204,7 +204,7 @@ impl StateHealth {
             tracing::error!(
                 group = %self.group,
                 %error,
-                "cannot note that the state file is damaged"
+                "cannot record that the state file is damaged"
             );
         }
     }

@@ -133,7 +133,7 @@ impl SnapshotHead {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<SnapshotHead, SnapshotError> {
-        let damaged = || SnapshotError::Damaged("its head is unreadable".to_owned());
+        let damaged = || SnapshotError::Damaged("its header is unreadable".to_owned());
         let (checked, crc) = bytes.split_last_chunk::<4>().ok_or_else(damaged)?;
         if bytes.len() > SNAPSHOT_HEAD_BYTES_MAX
             || checked.len() < 16
@@ -247,7 +247,7 @@ impl StagedStateFile {
 
     fn check_free_space(&self, free_min: u64) -> Result<(), SnapshotError> {
         let room =
-            self.config.disk.space().map_err(io_failed("look at the room of", &self.config))?;
+            self.config.disk.space().map_err(io_failed("check the free space of", &self.config))?;
         if room.available < free_min {
             return Err(SnapshotError::ReceiverFull { path: self.config.dir().join(STATE_NEW) });
         }
@@ -306,7 +306,7 @@ impl SnapshotReceiver {
     /// Receives the next bytes of the stream.
     pub(crate) fn push(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         self.file.check_free_space(self.free_min)?;
-        let sorter = self.sorter.as_mut().ok_or_else(|| damaged("bytes follow its end"))?;
+        let sorter = self.sorter.as_mut().ok_or_else(|| damaged("it has trailing data"))?;
         let pushed = self.checker.push(&self.head, piece, &mut |record, _| sorter.push(record));
         pushed.map_err(|error| self.file.explain(error))
     }
@@ -333,7 +333,7 @@ impl SnapshotReceiver {
         }
         let mut rows = Vec::with_capacity(records.len());
         for record in &records {
-            let row = RowRecord::parse(record)?.ok_or_else(|| damaged("a row is cut off"))?;
+            let row = RowRecord::parse(record)?.ok_or_else(|| damaged("a row is truncated"))?;
             let (_, value) = row.check(&self.head.tables)?;
             rows.push((self.state.tables[row.table], row.row_key, value));
         }

@@ -53,7 +53,7 @@ pub static ACCESS_DOCUMENTS: [ConfigKind; 4] = [
 /// The error that a text is not the name of a [`ConfigKind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of a configuration has 1 to {KIND_BYTES_MAX} lower-case letters, digits and hyphens"
+    "a configuration name must have 1 to {KIND_BYTES_MAX} lowercase letters, digits and hyphens"
 )]
 pub struct ConfigKindError;
 

@@ -21,12 +21,13 @@ pub struct BuiltInPolicy {
 pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
     BuiltInPolicy {
         name: "admin-full",
-        description: "Makes every call of the admin API, and so can give itself any access.",
+        description: "Allows the whole admin API, and so can grant itself any access.",
         actions: "admin:*",
     },
     BuiltInPolicy {
         name: "admin-monitoring",
-        description: "Reads the state of the cluster. It sees no objects, but names of damaged ones.",
+        description: "Reads the state of the cluster. It cannot read objects, but sees the names of \
+             damaged ones.",
         actions: "admin:GetStatus admin:GetActivity admin:GetWorkers admin:GetGroup \
                   admin:GetOmOverview admin:GetScmOverview admin:GetRepair admin:GetScrub \
                   admin:GetReconciliation admin:ListDatanodes admin:GetDatanode \
@@ -35,12 +36,12 @@ pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
     },
     BuiltInPolicy {
         name: "AdministratorAccess",
-        description: "Does everything in its account, but makes no call of the admin API.",
+        description: "Allows everything in its account, except the admin API.",
         actions: "*",
     },
     BuiltInPolicy {
         name: "AmazonS3FullAccess",
-        description: "Does everything with all buckets, including sharing and deleting them.",
+        description: "Allows everything on all buckets, including sharing and deleting them.",
         actions: "s3:*",
     },
     BuiltInPolicy {
@@ -50,7 +51,7 @@ pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
     },
     BuiltInPolicy {
         name: "IAMFullAccess",
-        description: "Changes users, roles and policies, and so can give itself any access to S3.",
+        description: "Changes users, roles and policies, and so can grant itself any access to S3.",
         actions: "iam:*",
     },
     BuiltInPolicy {
@@ -73,7 +74,7 @@ pub const BUILT_IN_POLICIES: &[BuiltInPolicy] = &[
     },
     BuiltInPolicy {
         name: "writeonly",
-        description: "Writes objects to all buckets, and reads none.",
+        description: "Writes objects to all buckets, but cannot read them.",
         actions: "s3:GetBucketLocation s3:PutObject s3:AbortMultipartUpload \
                   s3:ListMultipartUploadParts",
     },

@@ -156,7 +156,7 @@ pub enum Rejection {
     #[error("the encryption key {0:?} is disabled")]
     EncryptionKeyDisabled(String),
     /// An encryption key with this name exists.
-    #[error("the encryption key {0:?} exists already")]
+    #[error("the encryption key {0:?} already exists")]
     EncryptionKeyExists(String),
     /// A call about accounts, users, roles or policies is refused. The text is a whole sentence.
     #[error("{1}")]
@@ -168,13 +168,13 @@ pub enum Rejection {
     #[error("the store is closed after a recovery, until `ferrozone recover --open`")]
     Closed,
     /// A version in a bucket with object lock must stay, because its lock may have been lost.
-    #[error("no version of this bucket is deleted until `ferrozone recover --confirm`")]
+    #[error("versions in this bucket cannot be deleted until `ferrozone recover --confirm`")]
     Unconfirmed,
     /// The bucket has no snapshot with this name.
     #[error("the snapshot {0} does not exist")]
     NoSuchSnapshot(SnapshotName),
     /// The bucket has a snapshot with this name.
-    #[error("the snapshot {0} exists already")]
+    #[error("the snapshot {0} already exists")]
     SnapshotExists(SnapshotName),
     /// The bucket or its account has as many snapshots of this kind as it may have.
     #[error("there are {limit} snapshots of this kind already")]

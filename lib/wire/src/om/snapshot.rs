@@ -38,8 +38,8 @@ impl TryFrom<String> for SnapshotName {
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         is_valid.then_some(Self(name)).ok_or_else(|| {
             format!(
-                "The name of a snapshot has 1 to {NAME_BYTES_MAX} letters, digits, hyphens, dots \
-                 and underscores, and begins with a letter or digit."
+                "A snapshot name must have 1 to {NAME_BYTES_MAX} letters, digits, hyphens, dots \
+                 and underscores, and start with a letter or digit."
             )
         })
     }
@@ -105,8 +105,8 @@ impl SnapshotSchedule {
                 Ok(Self { every_seconds, keep })
             }
             _ => Err(format!(
-                "A schedule has an interval of 1 second to 366 days, and keeps 1 to {KEEP_MAX} \
-                 snapshots."
+                "A schedule must have an interval of 1 second to 366 days, and keep 1 to \
+                 {KEEP_MAX} snapshots."
             )),
         }
     }

@@ -192,13 +192,13 @@ impl TargetSettings {
 
         require(
             is_word(name, b"-_.") && name.len() <= NAME_BYTES_MAX,
-            "the name of a target has 1 to 63 letters, digits, hyphens, dots and underscores",
+            "a target name must have 1 to 63 letters, digits, hyphens, dots and underscores",
         )?;
         let secret = secret.map(|secret| &secret.0);
         let mut texts = [Some(&self.url), self.user.as_ref(), self.region.as_ref(), secret];
         require(
             texts.iter_mut().flatten().all(|text| (1..=TEXT_BYTES_MAX).contains(&text.len())),
-            "the URL, the user, the region and the secret have 1 to 1024 bytes each",
+            "the URL, user, region and secret must each have 1 to 1024 bytes",
         )?;
         require(
             self.authorities.as_ref().is_none_or(|pem| {
@@ -206,19 +206,22 @@ impl TargetSettings {
                     && pem.contains("BEGIN CERTIFICATE")
                     && !pem.contains("PRIVATE KEY")
             }),
-            "the authorities are certificates in PEM, without keys, of at most 32 KiB",
+            "the CA certificates must be PEM without private keys, and at most 32 KiB",
         )?;
         require(
             self.accounts.len().max(self.buckets.len()) <= ALLOWED_MAX,
-            "a target names at most 100 accounts and 100 buckets",
+            "a target can list at most 100 accounts and 100 buckets",
         )?;
 
         // Check the URL.
         let [plain, secure] = self.kind.schemes();
         let url = self.split_url();
         let TargetUrl { has_tls, authority, path } =
-            url.ok_or_else(|| format!("the URL must begin with {plain}:// or {secure}://"))?;
-        require(!authority.contains('@'), "give the user and the secret apart from the URL")?;
+            url.ok_or_else(|| format!("the URL must start with {plain}:// or {secure}://"))?;
+        require(
+            !authority.contains('@'),
+            "the URL must not contain the user or the secret: specify them separately",
+        )?;
         let port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
         require(
             is_word(authority, b"-_.:[]")
@@ -227,7 +230,7 @@ impl TargetSettings {
                 }),
             "the URL needs a host, and a port from 1 to 65535 if it has one",
         )?;
-        require(has_tls || self.authorities.is_none(), "only a URL with TLS has authorities")?;
+        require(has_tls || self.authorities.is_none(), "CA certificates need a URL with TLS")?;
 
         // Check what only some kinds have.
         let (has_user, has_secret) = (self.user.is_some(), secret.is_some());
@@ -237,13 +240,13 @@ impl TargetSettings {
                 require(is_path, "the path of the URL must be percent-encoded")?;
                 // MinIO does not sign its requests.
                 let is_signed = has_secret || self.format.is_some();
-                require(is_signed && !has_user, "a webhook has a secret and no user")?;
+                require(is_signed && !has_user, "a webhook needs a secret, and no user")?;
             }
             TargetKind::S3 => {
                 require(BucketName::new(path).is_ok(), "the URL must end with /BUCKET")?;
                 require(has_secret && has_user, "an S3 target needs an access key and its secret")?;
                 // Each source can cover the objects of the others.
-                require(!self.buckets.is_empty(), "an S3 target must name its source buckets")?;
+                require(!self.buckets.is_empty(), "an S3 target must list its source buckets")?;
             }
             TargetKind::Nats | TargetKind::Redis | TargetKind::Kafka => {
                 require(
@@ -257,15 +260,15 @@ impl TargetSettings {
         }
         require(
             self.format.is_none_or(|format| format.suits(self.kind)),
-            "this kind of target cannot have this format",
+            "this type of target does not support this format",
         )?;
         require(
             self.kind == TargetKind::S3 || (self.region.is_none() && self.bandwidth.is_none()),
-            "only an S3 target has a region and a limit of bandwidth",
+            "only an S3 target accepts a region and a bandwidth limit",
         )?;
         require(
             self.bandwidth.is_none_or(|limit| limit >= BANDWIDTH_MIN),
-            "the limit of bandwidth is at least 64 KiB per second",
+            "the bandwidth limit must be at least 64 KiB per second",
         )
     }
 }
@@ -294,11 +297,11 @@ impl PutTarget {
         let Some(Secret(value)) = &self.authorization else { return Ok(()) };
 
         if self.settings.kind != TargetKind::Webhook {
-            return Err("only a webhook has a bearer token or basic authentication".to_owned());
+            return Err("only a webhook accepts a bearer token or basic authentication".to_owned());
         }
         let is_printable = value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
         if !is_printable || !(1..=AUTHORIZATION_BYTES_MAX).contains(&value.len()) {
-            return Err("a webhook's token is printable ASCII of at most 8 KiB".to_owned());
+            return Err("a webhook's token must be printable ASCII of at most 8 KiB".to_owned());
         }
         Ok(())
     }

@@ -205,10 +205,7 @@ pub(super) fn commit(
         let local = block.reservation.local();
         if !ExtentReader::new(container, local, block.extent)?.is_as_written(&block.lost)? {
             let block = container.block(local);
-            return Err(BlockError::Corrupt(
-                block,
-                "its repair was not read back as it was written",
-            ));
+            return Err(BlockError::Corrupt(block, "its repair failed verification"));
         }
     }
 

@@ -111,7 +111,7 @@ pub(crate) async fn run(
         Err(
             error @ (BlockError::Stream(_) | BlockError::NoContainer(_) | BlockError::Stopping),
         ) => {
-            tracing::info!(container = %id, %error, "a repair was put off");
+            tracing::info!(container = %id, %error, "a repair was postponed");
             SOURCE_RETRY_NS
         }
         Err(error) => {
@@ -279,7 +279,7 @@ impl Repair {
         if !repaired.as_ref().is_some_and(RepairedBlock::is_whole) {
             self.obstacle = self.obstacle.take().or(obstacle);
             match block.stored.indexed {
-                Some(_) => self.container.record_damaged_block(local, "it is not whole"),
+                Some(_) => self.container.record_damaged_block(local, "it is incomplete"),
                 None if self.container.state.lock().deleted.contains(&local) => {}
                 None => self.container.record_missing_block(local),
             }

@@ -114,7 +114,7 @@ pub(crate) fn grant(
     let (members, obstacle) = match placed {
         Ok(members) => (members, None),
         Err(_) if is_held => {
-            let why = "erasure coding is making room on the disks";
+            let why = "erasure coding is freeing space on the disks";
             (Vec::new(), Some(Failure::new(Status::DiskFull, why)))
         }
         Err(awaited) => (Vec::new(), Some(obstacle(cluster, request, is_full, awaited))),

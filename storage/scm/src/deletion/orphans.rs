@@ -57,7 +57,10 @@ impl UnlistedQueue {
     /// Notes that answers are awaited from now on.
     pub(crate) fn expect(&mut self, answers: &[AnswerId], now_ns: u64) -> Result<(), Failure> {
         if self.awaited.len() >= AWAITED_MAX {
-            return Err(Failure::new(Status::Retry, "datanodes have yet to answer other lists"));
+            return Err(Failure::new(
+                Status::Retry,
+                "datanodes have not responded to earlier lists yet",
+            ));
         }
         self.awaited.extend(answers.iter().map(|answer| (*answer, now_ns)));
         Ok(())
@@ -79,7 +82,7 @@ impl UnlistedQueue {
         self.awaited.entry(answer).and_modify(|since_ns| *since_ns = now_ns);
         if !page.blocks.is_empty() {
             if self.blocks.len() >= WAITING_BLOCKS_MAX {
-                return Err(Failure::new(Status::Retry, "om has yet to judge other blocks"));
+                return Err(Failure::new(Status::Retry, "OM has not checked earlier blocks yet"));
             }
             self.blocks.extend(candidates(rows, page).map_err(store_failure)?);
         }

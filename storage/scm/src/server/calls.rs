@@ -240,8 +240,8 @@ impl Scm {
         if request.cluster != self.config.cluster {
             let (theirs, ours) = (request.cluster, self.config.cluster);
             let message = format!(
-                "datanode {id} is of cluster {theirs}, this is {ours}: give it the configuration \
-                 of this cluster and empty disks"
+                "datanode {id} belongs to cluster {theirs}, not {ours}: give it this cluster's \
+                 configuration and empty disks"
             );
             return Err(Failure::new(Status::Invalid, message));
         }
@@ -365,9 +365,9 @@ impl Scm {
             address.as_ref().map_or("its own process".to_owned(), HostPort::to_string)
         };
         let message = format!(
-            "datanode {id} lives at {}: another one with its id wants in from {}. Stop one of \
-             the two; if disks were copied, wipe the copy. If it has moved, this passes as soon \
-             as the former is silent",
+            "datanode {id} is running at {}, and another one with its id tried to register from \
+             {}. Stop one of them; if disks were copied, wipe the copy. If it has moved, it can \
+             register once the old address stops responding",
             at(&node.address.address),
             at(&request.datanode.address),
         );
@@ -393,7 +393,7 @@ impl Scm {
             tracing::warn!(
                 datanode = %id,
                 off_ms,
-                "the clock of a datanode is off: it gets no new writes; set it by NTP"
+                "a datanode's clock is skewed, so it gets no new writes; synchronize it with NTP"
             );
         }
 

@@ -84,8 +84,8 @@ fn refuse_domain(cluster: &ClusterView<'_>, domain: FailureDomain) -> Option<Str
     let without_rack = cluster.alive_in_service().find(|id| cluster.nodes[id].rack.is_empty());
     if let Some(id) = without_rack.filter(|_| domain == FailureDomain::Rack) {
         return Some(format!(
-            "datanode {id} names no rack, so nothing was changed. Set node.rack on every node \
-             with a datanode, and restart these nodes"
+            "datanode {id} has no rack, so nothing was changed. Set node.rack on every node with \
+             a datanode, and restart these nodes"
         ));
     }
 

@@ -59,7 +59,7 @@ impl Scm {
             DatanodeChange::Maintenance { until_ms: Some(until_ms) } if until_ms <= now_ms => {
                 return Err(Failure::new(
                     Status::Invalid,
-                    "the maintenance would end before it begins",
+                    "the maintenance would end before it starts",
                 ));
             }
             DatanodeChange::Maintenance { until_ms } if request.force => {
@@ -165,7 +165,7 @@ impl Scm {
 
         Err(Failure::new(
             Status::Retry,
-            "other datanodes are taken out of service at the same time: try again",
+            "other datanodes are being taken out of service: try again",
         ))
     }
 

@@ -61,7 +61,7 @@ impl Scm {
         };
         drop(view);
         self.propose(Command::AddTokenKey(command), Priority::Freeing).await?;
-        tracing::info!("made a block token key");
+        tracing::info!("created a block token key");
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
         if !goes_on {
             return;
         }
-        tracing::info!(term, "scm leads no longer");
+        tracing::info!(term, "SCM is no longer the leader");
     }
 }
 

@@ -254,7 +254,7 @@ async fn an_operator_chooses_among_the_domains_that_exist() {
     }
     assert!(refusal(FailureDomain::Node).await.contains("three nodes, but this cluster has 2"));
     register(&cluster, 9, "").await;
-    assert!(refusal(FailureDomain::Rack).await.contains("names no rack"));
+    assert!(refusal(FailureDomain::Rack).await.contains("has no rack"));
     register(&cluster, 9, "y").await;
     assert!(refusal(FailureDomain::Rack).await.contains("three racks, but this cluster has 2"));
 

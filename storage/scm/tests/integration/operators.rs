@@ -116,7 +116,8 @@ async fn second_process_with_one_id_and_wrong_clocks_are_refused() {
     let refused = call_scm(&*cluster.scm, at(7002, 2)).await.unwrap_err();
     assert_eq!(refused.status, Status::Invalid);
     assert!(
-        refused.message.contains("lives at 127.0.0.1:7001") && refused.message.contains("Stop one"),
+        refused.message.contains("running at 127.0.0.1:7001")
+            && refused.message.contains("Stop one"),
         "{refused}"
     );
     // A restart at the same address is accepted. So is a move, once the former process is silent.

@@ -60,9 +60,9 @@ impl<'b> RowRecord<'b> {
         &self,
         tables: &'t [String],
     ) -> Result<(&'t str, &'b [u8]), SnapshotError> {
-        let table = tables.get(self.table).ok_or_else(|| damaged("a row is of no table"))?;
+        let table = tables.get(self.table).ok_or_else(|| damaged("a row belongs to no table"))?;
         let value = unseal_row(table, self.row_key, self.stored);
-        Ok((table, value.ok_or_else(|| damaged("a row does not fit its checksum"))?))
+        Ok((table, value.ok_or_else(|| damaged("a row does not match its checksum"))?))
     }
 }
 
@@ -121,7 +121,7 @@ impl StreamChecker {
         self.partial.extend_from_slice(piece);
         while let Some(kind) = self.partial.first() {
             let size = match *kind {
-                _ if self.has_ended => return Err(damaged("bytes follow its end")),
+                _ if self.has_ended => return Err(damaged("it has trailing data")),
                 KIND_ROW => {
                     let Some(row) = RowRecord::parse(&self.partial)? else { break };
                     let (table, value) = row.check(&head.tables)?;
@@ -138,7 +138,7 @@ impl StreamChecker {
                     END_SIZE
                 }
                 kind if [kind] == PADDING => PADDING.len(),
-                _ => return Err(damaged("a record is of no known kind")),
+                _ => return Err(damaged("a record has an unknown type")),
             };
             self.partial.advance(size);
         }

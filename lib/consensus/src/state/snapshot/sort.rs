@@ -132,7 +132,7 @@ impl RowSorter {
                 return if run.buffer.is_empty() {
                     Ok(())
                 } else {
-                    Err(damaged("a row is cut off"))
+                    Err(damaged("a row is truncated"))
                 };
             }
             self.read_block(number).map_err(|error| self.failed("read", error))?;

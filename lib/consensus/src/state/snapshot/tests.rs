@@ -448,7 +448,7 @@ async fn a_reader_that_takes_nothing_releases_its_checkpoint() {
     tokio::time::sleep(std::time::Duration::from_secs(20)).await;
     assert_eq!(Arc::strong_count(state.database()), users);
     assert!(pieces.next().await.unwrap().is_ok());
-    assert!(pieces.next().await.unwrap().unwrap_err().message.contains("took nothing"));
+    assert!(pieces.next().await.unwrap().unwrap_err().message.contains("no progress"));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! not know the server's arguments. So the image names a Unix socket in a variable, and the server
 //! answers there whether it can serve.
 //!
-//! Not here: the checks over HTTP (`admin::health`).
+//! Not here: the checks over HTTP (`admin::server::health`).
 
 use std::io::Read;
 use std::os::unix::fs::FileTypeExt;

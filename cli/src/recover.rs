@@ -87,7 +87,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     };
     let only_opens =
         args.open && !args.dry_run && options.sources.is_empty() && options.lost.is_empty();
-    let mut recovery = match Recovery::survey(config.clone(), options).await {
+    let mut recovery = match Recovery::assess(config.clone(), options).await {
         Err(error) if error.is::<StoreInUse>() && only_opens => {
             return open(&running_store(&args, &config)?, args.om_group.map(OmGroupId)).await;
         }

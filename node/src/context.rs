@@ -17,11 +17,11 @@ use wire::status::{Failure, Status};
 
 use crate::cluster::peers::OtherNodes;
 use crate::config::{Config, Group};
+use crate::disks::discovery::AdoptedDisk;
 use crate::disks::disk::{Disk, POLL_INTERVAL};
 use crate::disks::set::DiskSet;
 use crate::disks::shared_files::SharedFiles;
 use crate::disks::stamps::NodeStamps;
-use crate::disks::survey::AdoptedDisk;
 use crate::identity::NodeIdentity;
 use crate::identity::rotation::NodeKeys;
 
@@ -59,14 +59,14 @@ impl NodeContext {
     }
 
     /// Starts the threads of one of this node's disks. `age` is its stamp, and whether it may be a
-    /// snapshot. `returns` counts how often it has come back into service.
+    /// snapshot. `reactivations` counts how often it has come back into service.
     pub(crate) fn open_disk(
         &self,
         adopted: AdoptedDisk,
         age: (Option<Stamp>, bool),
-        returns: u32,
+        reactivations: u32,
     ) -> anyhow::Result<Arc<Disk>> {
-        Disk::new(adopted, &self.config, (&self.workers, &self.links.scm), age, returns)
+        Disk::new(adopted, &self.config, (&self.workers, &self.links.scm), age, reactivations)
     }
 
     pub(crate) async fn wait_until_started(&self) {

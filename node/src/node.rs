@@ -28,7 +28,7 @@ use wire::domain::NodeUrls;
 
 use crate::cluster::join::{Sponsor, common_settings};
 use crate::config::{Config, Role};
-use crate::disks::survey::survey;
+use crate::disks::discovery::discover;
 use crate::error::SetupError;
 use crate::identity::credentials::RootKeyFile;
 use crate::identity::endpoints::Endpoints;
@@ -47,7 +47,7 @@ use crate::recovery::recover::continue_without_other_disk;
 use crate::recovery::upgrade::Upgrade;
 use crate::roles::{RoleContext, Roles};
 use crate::supervisor::alerts::Alerts;
-use crate::supervisor::root_key::RootKeyKeeper;
+use crate::supervisor::root_key::RootKeySync;
 
 /// A step in the life of a node. An `async fn` is compiled in the crate that awaits it, together with
 /// all the tasks that it spawns. Boxing keeps that code in this crate, at its optimization level.
@@ -63,7 +63,7 @@ pub struct Node {
     machine: Machine,
     config: Config,
     keys: Arc<NodeKeys>,
-    root: RootKeyKeeper,
+    root: RootKeySync,
     root_origin: CredentialsOrigin,
     endpoints: Endpoints,
     certificates: Certificates,
@@ -115,11 +115,12 @@ impl Node {
 
         let continue_alone =
             async |config: &Config| continue_without_other_disk(config, identity.clone()).await;
-        let (survey, cluster) =
-            survey(&mut config, &identity, continue_alone).await.context(SetupError)?;
+        let (discovered, cluster) =
+            discover(&mut config, &identity, continue_alone).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
         let (root, root_intent, root_origin) =
-            RootKeyFile::establish(&config, is_alone, survey.has_replicas()).context(SetupError)?;
+            RootKeyFile::establish(&config, is_alone, discovered.has_replicas())
+                .context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;
         let single_sign_on = web_identity.single_sign_on(&config.console).context(SetupError)?;
@@ -174,10 +175,9 @@ impl Node {
             });
         let context =
             RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness, urls };
-        let roles = Roles::start(context, survey, gateway.clone(), &stopping).await?;
+        let roles = Roles::start(context, discovered, gateway.clone(), &stopping).await?;
 
-        let root =
-            RootKeyKeeper::new(roles.om.clone(), s3::root_user(&keys.key), root, root_intent);
+        let root = RootKeySync::new(roles.om.clone(), s3::root_user(&keys.key), root, root_intent);
         let sponsor = certificates.internal.as_ref().map(|tls| {
             let sponsor = Arc::new(Sponsor {
                 settings: common_settings(&config),

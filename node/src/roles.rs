@@ -26,13 +26,13 @@ use wire::domain::{NodeHardware, NodeUrls};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 
-use crate::cluster::contacts::Contacts;
+use crate::cluster::address_refresh::AddressRefresher;
 use crate::cluster::link_check::LinkCheck;
 use crate::cluster::network::{Network, ServedRoles, bind};
 use crate::cluster::peers::{NodeSurveys, OtherNodes};
 use crate::config::{Config, Group, Role};
 use crate::context::Links;
-use crate::disks::survey::Survey;
+use crate::disks::discovery::DiscoveredDisks;
 use crate::error::SetupError;
 use crate::identity::rotation::NodeKeys;
 use crate::recovery::backup::LocalBackups;
@@ -40,7 +40,7 @@ use crate::replicas::Groups;
 use crate::replicas::group::Voters;
 use crate::supervisor::Supervisor;
 use crate::supervisor::quorum_check::QuorumCheck;
-use crate::supervisor::record::RecordKeeper;
+use crate::supervisor::record::RecordWriter;
 use crate::supervisor::service::NodeEndpoint;
 use crate::worker_report::WorkerReport;
 
@@ -73,11 +73,11 @@ pub(crate) struct Roles {
 }
 
 impl Roles {
-    /// Opens the roles, on the disks of `survey`. When it returns, other nodes can reach them,
+    /// Opens the roles, on the disks of `discovered`. When it returns, other nodes can reach them,
     /// but the groups may still have no leader.
     pub(crate) async fn start(
         context: RoleContext<'_>,
-        survey: Survey,
+        discovered: DiscoveredDisks,
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
@@ -102,7 +102,7 @@ impl Roles {
         let supervisor = Supervisor::start(
             config,
             keys,
-            (survey, &surveys),
+            (discovered, &surveys),
             (links, groups),
             workers,
             readiness,
@@ -138,9 +138,9 @@ impl Roles {
         node_workers.push(workers.start(&supervisor, check));
 
         if let Some(((network, listener), nodes)) = internal.zip(nodes) {
-            supervisor.node.start_worker(&supervisor.node, RecordKeeper::new(keys.node.clone()));
-            let contacts = Contacts::new(first_om, keys.node.clone(), nodes);
-            node_workers.push(workers.start(&scm, contacts));
+            supervisor.node.start_worker(&supervisor.node, RecordWriter::new(keys.node.clone()));
+            let address_refresh = AddressRefresher::new(first_om, keys.node.clone(), nodes);
+            node_workers.push(workers.start(&scm, address_refresh));
             let (health, node) = (datanodes.health().clone(), config.node.name.clone());
             node_workers.push(workers.start(&scm, LinkCheck { health, node, address }));
 

@@ -41,16 +41,15 @@ use tokio::time::{Instant, sleep};
 use wire::group::MemberRole;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::om::{EndSession, ListOmGroups};
-use wire::operator::{
-    ContainerDetails, ContainerHealth, ListContainerKeys, ListContainers, ListDatanodes, PAGE_MAX,
-    ReplicaInfo,
-};
+use wire::operator::{ContainerDetails, ContainerHealth, ListDatanodes, ReplicaInfo};
 use wire::scm::ContainerState;
 
+use crate::inspect::{OwnedBlocks, containers, owned, stored_id, valid};
 use crate::rot;
 use crate::run::Run;
 use crate::shape::name_of_node;
 use crate::stale_commands::LackingBlocks;
+use crate::wait::{POLL_INTERVAL, REPAIR_TIMEOUT, within};
 use crate::workload::{
     audit_buckets, audit_snapshots, events, lifecycle, try_perform, write_to_other_groups,
 };
@@ -62,11 +61,6 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(30);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon a node or a disk that was replaced must take part.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(240);
-/// How soon redundancy and space must be restored, after deaths, delays, copies, ended sessions and
-/// grace.
-pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How often a condition is checked.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often terms, votes and read-backs are checked.
 const TERM_INTERVAL: Duration = Duration::from_millis(300);
@@ -108,34 +102,6 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     reads(run).await;
     audit_snapshots(run).await;
     run.trace.line("audited".to_owned());
-}
-
-/// Repeats `check` until it finds nothing wrong. If that takes longer than `limit`, it is a
-/// violation.
-pub(crate) async fn within<F>(
-    run: &Rc<Run>,
-    what: &str,
-    limit: Duration,
-    check: impl Fn(Rc<Run>) -> F,
-) where
-    F: Future<Output = Result<(), String>>,
-{
-    let begun_ms = run.world.elapsed_ms();
-    // One violation is enough, and in a broken cluster the other conditions may never hold.
-    while !run.has_failed() {
-        match check(run.clone()).await {
-            Ok(()) => {
-                let took_s = (run.world.elapsed_ms() - begun_ms) / 1000;
-                run.trace.line(format!("no longer: {what} ({took_s} s)"));
-                return;
-            }
-            Err(why) if run.world.elapsed_ms() - begun_ms > limit.as_millis() as u64 => {
-                run.violation(format!("{what} after {} s of peace: {why}", limit.as_secs()));
-                return;
-            }
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
 }
 
 /// Checks that every node is ready, unless it is held.
@@ -281,36 +247,6 @@ async fn finalized(run: Rc<Run>) -> Result<(), String> {
     if status.is_finalized() { Ok(()) } else { Err(format!("{:?}", status.obstacles)) }
 }
 
-/// Returns all containers.
-pub(crate) async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, String> {
-    let scm = run.cluster.registry();
-    let mut all: Vec<ContainerDetails> = Vec::new();
-    loop {
-        let after = all.last().map_or(ContainerId(0), |last| last.container);
-        let request =
-            ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
-        let page = call_scm(scm, request).await.map_err(|error| error.to_string())?;
-        let is_last = page.len() < PAGE_MAX as usize;
-        for coded in page.iter().filter_map(|container| container.stored_as) {
-            run.cluster.log.coding.note_serving(coded);
-        }
-        all.extend(page);
-        if is_last {
-            return Ok(all);
-        }
-    }
-}
-
-/// Returns the id under which datanodes store a container.
-pub(crate) fn stored_id(container: &ContainerDetails) -> ContainerId {
-    container.stored_as.unwrap_or(container.container)
-}
-
-/// Returns the VALID replicas of a container.
-pub(crate) fn valid(container: &ContainerDetails) -> impl Iterator<Item = &ReplicaInfo> {
-    container.replicas.iter().filter(|replica| replica.state == "valid")
-}
-
 /// Whether a replica of the container with this stored id is VALID now.
 async fn is_valid(
     run: &Run,
@@ -342,41 +278,6 @@ pub(crate) async fn redundancy(run: Rc<Run>) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// Returns the blocks of a container in the block table, and one that no key or upload names, if
-/// there is one.
-pub(crate) async fn owned(run: &Run, container: ContainerId) -> Result<OwnedBlocks, String> {
-    let om = run.cluster.registry();
-    let mut owned = OwnedBlocks::default();
-    let mut after = LocalId(0);
-    loop {
-        let request = ListContainerKeys { container, after, max: PAGE_MAX };
-        let page = call_om(om, request).await.map_err(|error| error.to_string())?;
-        for block in &page.blocks {
-            after = block.local;
-            if !block.is_freed {
-                owned.blocks.insert(block.local, block.length);
-                owned.buckets.extend(block.bucket.clone());
-                if block.key.is_none() {
-                    owned.orphan = Some(block.local);
-                }
-            }
-        }
-        if !page.is_truncated {
-            return Ok(owned);
-        }
-    }
-}
-
-/// The result of [`owned`].
-#[derive(Default)]
-pub(crate) struct OwnedBlocks {
-    /// The length of each block in bytes.
-    pub(crate) blocks: BTreeMap<LocalId, u64>,
-    /// The buckets to which they belong.
-    pub(crate) buckets: BTreeSet<String>,
-    orphan: Option<LocalId>,
 }
 
 /// Ends the sessions of all gateways. Blocks that one could not release would otherwise stay until

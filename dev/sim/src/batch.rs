@@ -1,6 +1,6 @@
 //! Runs seeds in processes of their own, because killed nodes leave memory behind.
 //!
-//! Not here: a single run (`run`).
+//! Not here: a single run (`runner`).
 
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};

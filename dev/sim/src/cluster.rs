@@ -464,7 +464,7 @@ impl Cluster {
         self.network.power_on(node);
         let command = async {
             let mut recovery =
-                Recovery::survey(self.config(node), RecoveryOptions::default()).await?;
+                Recovery::assess(self.config(node), RecoveryOptions::default()).await?;
             if recovery.needs_fetch() {
                 recovery = recovery.fetch().await?;
             }

@@ -1,7 +1,7 @@
 //! The faults of a run. They are drawn from the seed and injected one after another, and each is
 //! healed in time.
 //!
-//! Not here: which kinds a run has (`swarm`), faults that test one question of consensus
+//! Not here: which kinds a run has (`plan::swarm`), faults that test one question of consensus
 //! (`consensus`), nodes that come and go (`nodes`), lost disks (`disks`), changes of the erasure
 //! code (`coding`).
 
@@ -9,7 +9,6 @@ pub(crate) mod coding;
 mod consensus;
 mod disks;
 pub(crate) mod nodes;
-mod swarm;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,14 +29,14 @@ use wire::ids::DatanodeId;
 use wire::scm::ContainerState;
 
 pub(crate) use self::disks::{comes_back, replace_disk};
-pub(crate) use self::swarm::{FaultKind, FaultSwarm};
 use crate::cluster::CrashKind;
 use crate::disks::DiskFault;
 use crate::network::NetworkConditions;
+use crate::plan::swarm::FaultKind;
 use crate::run::Run;
 use crate::seed::{self, millis, pick};
 use crate::shape::{DiskSlot, NodeIndex, SKEW_MS_MAX};
-use crate::{audit, rot};
+use crate::{inspect, rot};
 
 /// Maximum number of attempts to recommission a datanode. SCM may have no leader for a while.
 const RECOMMISSION_TRIES: usize = 60;
@@ -403,7 +402,7 @@ async fn transfer(run: &Run, rng: &mut ChaCha8Rng) {
 }
 
 async fn close_one(run: &Run, rng: &mut ChaCha8Rng) {
-    let mut open = audit::containers(run).await.unwrap_or_default();
+    let mut open = inspect::containers(run).await.unwrap_or_default();
     open.retain(|details| details.state == ContainerState::Open);
     if let Some(details) = open.choose(rng) {
         drop(run.cluster.admin(CloseContainer { id: details.container }).await);
@@ -412,7 +411,7 @@ async fn close_one(run: &Run, rng: &mut ChaCha8Rng) {
 
 /// Closes all open containers.
 pub(crate) async fn close_all(run: &Run) {
-    let containers = audit::containers(run).await.unwrap_or_default();
+    let containers = inspect::containers(run).await.unwrap_or_default();
     for container in containers.iter().filter(|it| it.state == ContainerState::Open) {
         drop(run.cluster.admin(CloseContainer { id: container.container }).await);
     }

@@ -20,8 +20,8 @@
 //! | file | what |
 //! | --- | --- |
 //! | `plan`, `shape` | what a seed draws before its run |
-//! | `run`, `scenarios`, `accidents` | the course of a run with random faults, or with one named fault |
-//! | `slowness`, `group_scenarios` | scenarios with slow parts, and with several OM groups |
+//! | `runner`, `scenarios` | the phases of a run with random faults, or with one named fault |
+//! | `run`, `wait`, `inspect` | the state of a run, and helpers for its clients, faults and checks |
 //! | `cluster` | the nodes: their configurations, starts and ends |
 //! | `hardware`, `disks`, `network` | the file systems, disks and connections of their machines |
 //! | `workload` | clients, and the target of events |
@@ -33,31 +33,29 @@
 //!
 //! Not here: the kernel's side, such as real file systems and TLS (s3-tests/faults).
 
-mod accidents;
 mod audit;
 mod batch;
 mod cluster;
 mod coding_log;
 mod disks;
 mod faults;
-mod group_scenarios;
-mod growth;
 mod hardware;
 mod hooks;
+mod inspect;
 mod logs;
-mod maintenance;
 mod network;
 mod plan;
 mod planted;
 mod registry;
 mod rot;
 mod run;
+mod runner;
 mod scenarios;
 mod seed;
 mod shape;
-mod slowness;
 mod stale_commands;
 mod trace;
+mod wait;
 mod workload;
 mod world;
 
@@ -175,7 +173,7 @@ fn run_one(seed: u64, args: &Args) -> Result<bool> {
         None => {
             let (plan, load) =
                 (Plan::draw(seed, &args.choices), Duration::from_secs(args.choices.seconds));
-            run::run(seed, plan, args.trace, async |run| run::load_and_audit(run, load).await)
+            runner::run(seed, plan, args.trace, async |run| runner::load_and_audit(run, load).await)
         }
     };
 

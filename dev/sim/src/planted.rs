@@ -5,7 +5,7 @@
 //! other seeds. The seed is therefore only a starting point: one of [`SEEDS_TRIED`] seeds from there
 //! on must find the bug, and pass without it.
 //!
-//! Not here: the bugs (`wire::planted`), the runs (`run`).
+//! Not here: the bugs (`wire::planted`), the runs (`runner`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

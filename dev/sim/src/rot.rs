@@ -31,12 +31,11 @@ use wire::block::Replication;
 use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::limits::CHUNK_BYTES;
-use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo};
+use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
 use wire::scm::ContainerState;
 
-use crate::audit::coding::shard_files;
-use crate::audit::{containers, owned};
 use crate::cluster::CrashKind;
+use crate::inspect::{containers, owned, stored_id, valid};
 use crate::run::Run;
 use crate::shape::DiskSlot;
 
@@ -50,9 +49,6 @@ const BLOCKS_MAX: usize = 8;
 const COPY_ROTS: usize = 30;
 /// Minimum length of a damaged block in bytes. Shorter data could be found elsewhere by chance.
 const BLOCK_BYTES_MIN: u64 = 32;
-
-/// The data of the blocks that have rotted and may still be live.
-pub(crate) type RottenBlocks = BTreeMap<BlockId, Vec<u8>>;
 
 /// The file of a replica as it is now.
 pub(crate) struct ReplicaFile {
@@ -147,6 +143,16 @@ impl ReplicaFile {
         self.disk.damage(&self.name, at as u64, &[self.bytes[at] ^ 0x41]);
         format!("a flipped byte at {at} on {}", self.slot)
     }
+}
+
+/// Returns the files of a container's VALID shards, each with the shard's number.
+pub(crate) fn shard_files(run: &Run, container: &ContainerDetails) -> Vec<(u8, ReplicaFile)> {
+    let shard_on = |disk| {
+        let home = |shard: &ReplicaInfo| run.cluster.registry().home_of(shard.datanode);
+        valid(container).find(|shard| home(shard) == Some(disk))?.shard
+    };
+    let files = ReplicaFile::all(run, stored_id(container)).into_iter();
+    files.filter_map(|file| Some((shard_on(file.slot)?, file))).collect()
 }
 
 /// Damages blocks of one closed container. Returns the datanodes of its VALID replicas, or nothing

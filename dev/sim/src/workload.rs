@@ -13,7 +13,6 @@ pub(crate) mod events;
 pub(crate) mod lifecycle;
 mod om_groups;
 mod revocations;
-pub(crate) mod snapshot_model;
 mod snapshots;
 mod versions;
 
@@ -23,8 +22,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use checker::{
-    BODY_BYTES_MIN, BUCKETS, Condition, KeyIndex, LOCKED_KEYS, OpId, OpRequest, OpResponse,
-    RequestOptions, VERSIONED_KEYS, key_name,
+    BUCKETS, Condition, KeyIndex, OpId, OpRequest, OpResponse, RequestOptions, key_name,
 };
 use http::{HeaderMap, HeaderValue, Method};
 use node::config::Role;
@@ -38,17 +36,16 @@ use wire::ids::OmGroupId;
 
 pub(crate) use self::buckets::directory_is_right;
 pub(crate) use self::om_groups::{add_groups, bucket_in, create_bucket_in, operate};
-use crate::audit::{REPAIR_TIMEOUT, within};
+use crate::plan::workload::COLD_MAX;
 use crate::run::Run;
 use crate::shape::NodeIndex;
+use crate::wait::{REPAIR_TIMEOUT, within};
 use crate::{logs, seed};
 
 /// How a gateway says that every datanode which may hold a block denies having it.
 const MISSING_BLOCK: &str = "missing on all disks";
 /// How soon the directory of buckets must be right. OM groups compare it every second.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of keys that are written only once.
-const COLD_MAX: usize = 150;
 
 /// Lengths of long bodies, in bytes. The longest have several blocks, and more than a writer keeps
 /// in memory.
@@ -63,155 +60,6 @@ const LATE_COMMIT_FACTOR: u32 = 3;
 
 /// Busy clients make pauses that are shorter by this factor.
 const BUSY: u32 = 12;
-
-/// What the clients of a run do.
-#[derive(Debug, Clone)]
-pub(crate) struct WorkloadPlan {
-    pub(crate) clients: usize,
-    pub(crate) keys: usize,
-    /// Maximum pause between two operations of a client.
-    pause: Duration,
-    bytes_max: u64,
-    /// Percentage of keys written to only one datanode.
-    single: u32,
-    /// Percentages of conditional writes, deletions, listings, uploads and copies.
-    conditional: u32,
-    deletes: u32,
-    lists: u32,
-    uploads: u32,
-    copies: u32,
-    /// Percentage of operations with a pause between lookup and read, or between write and commit.
-    slow: u32,
-    /// Bodies of several blocks, in a thousand.
-    large: u32,
-    /// Percentage of keys that are written once and stay. They show losses that rewritten hot keys
-    /// hide.
-    cold: u32,
-    /// Number of clients of versioned buckets.
-    pub(crate) version_clients: usize,
-    /// Number of keys in each versioned bucket.
-    pub(crate) version_keys: usize,
-    /// Whether the bucket without versions sends events.
-    pub(crate) has_events: bool,
-    /// Whether a client writes keys that a lifecycle rule removes.
-    pub(crate) has_lifecycle: bool,
-    /// Whether a client gets access keys and loses them.
-    has_revocations: bool,
-    /// Whether clients rename an object and take snapshots.
-    has_snapshots: bool,
-    /// Whether further OM groups are added only when the store has its first buckets and clients.
-    pub(crate) adds_groups_late: bool,
-    /// The OM group of each of [`Self::buckets`].
-    pub(crate) groups: [u8; 4],
-}
-
-impl WorkloadPlan {
-    /// Draws a plan, so that every seed stresses something else. In gentle runs blocks are long, to
-    /// meet full disks.
-    pub(crate) fn draw(rng: &mut ChaCha8Rng, is_gentle: bool) -> Self {
-        let few = |rng: &mut ChaCha8Rng, most: u32| match rng.random_range(0..3) {
-            0 => 0,
-            1 => rng.random_range(0..=most / 3),
-            _ => rng.random_range(0..=most),
-        };
-
-        Self {
-            clients: rng.random_range(2..=6),
-            keys: rng.random_range(1..=20),
-            pause: Duration::from_millis(rng.random_range(200..1200)),
-            bytes_max: if is_gentle {
-                60_000
-            } else {
-                *[2000, 8000, 8000, 60_000].choose(rng).unwrap_or(&8000)
-            },
-            single: if is_gentle { 0 } else { *[0, 0, 0, 20, 100].choose(rng).unwrap_or(&0) },
-            conditional: few(rng, 50),
-            deletes: few(rng, 30),
-            lists: few(rng, 15),
-            uploads: few(rng, 10),
-            copies: few(rng, 35),
-            slow: few(rng, 25),
-            large: few(rng, 10),
-            cold: rng.random_range(1..=8),
-            version_clients: seed::pick(rng, [0, 0, 0, 1, 2, 3]),
-            version_keys: rng.random_range(1..=4),
-            has_events: rng.random(),
-            has_lifecycle: rng.random_ratio(1, 3),
-            has_revocations: rng.random_ratio(1, 3),
-            has_snapshots: rng.random_ratio(1, 3),
-            adds_groups_late: false,
-            groups: [0; 4],
-        }
-    }
-
-    /// Spreads the buckets over two OM groups, or lets the second one come under load.
-    pub(crate) fn prepare_for_second_group(&mut self, rng: &mut ChaCha8Rng) {
-        self.adds_groups_late = rng.random_ratio(1, 4);
-        if !self.adds_groups_late {
-            let busiest = u8::from(rng.random_ratio(3, 4));
-            self.groups = [busiest, 1 - busiest, rng.random_range(0..2), rng.random_range(0..2)];
-            self.version_clients = self.version_clients.max(1);
-        }
-        // The operator of the groups does that, with a bucket of group 1.
-        self.has_revocations = false;
-    }
-
-    /// Returns the buckets that every run has, each with its OM group.
-    pub(crate) fn buckets(&self) -> impl Iterator<Item = (&'static str, OmGroupId)> {
-        BUCKETS.into_iter().chain([lifecycle::BUCKET]).zip(self.groups.map(OmGroupId))
-    }
-
-    /// Makes sure that there are replicated blocks of several chunks, and keys that stay.
-    pub(crate) fn prepare_for_rot(&mut self) {
-        self.single = self.single.min(20);
-        self.bytes_max = self.bytes_max.max(8000) * 3;
-        self.large = self.large.max(3);
-        self.cold = self.cold.max(5);
-    }
-
-    /// Returns all keys of versioned buckets.
-    pub(crate) fn versioned_keys(&self) -> Vec<KeyIndex> {
-        let keys_from = |first| first..first + self.version_keys;
-        [VERSIONED_KEYS, LOCKED_KEYS].into_iter().flat_map(keys_from).collect()
-    }
-
-    /// Draws the length of a short body.
-    pub(crate) fn draw_bytes(&self, rng: &mut ChaCha8Rng) -> u64 {
-        rng.random_range(BODY_BYTES_MIN..=self.bytes_max)
-    }
-
-    /// Returns the key that only the audit writes.
-    pub(crate) fn audit_key(&self) -> KeyIndex {
-        self.keys + COLD_MAX
-    }
-
-    /// Returns the key that only faults write.
-    pub(crate) fn spare_key(&self) -> KeyIndex {
-        self.audit_key() + 1
-    }
-
-    /// Gives every key three replicas, because a key with one is lost with its disk.
-    pub(crate) fn prepare_for_lost_disks(&mut self) {
-        self.single = 0;
-    }
-
-    /// Makes bodies long enough that their containers are worth coding. Clients pause longer,
-    /// because the bytes cost time, and more keys stay.
-    pub(crate) fn prepare_for_coding(&mut self, rng: &mut ChaCha8Rng) {
-        self.single = 0;
-        self.bytes_max = rng.random_range(500_000..=1 << 20);
-        self.pause = Duration::from_millis(rng.random_range(250..450) * self.clients as u64);
-        self.version_clients = self.version_clients.min(1);
-        self.large = self.large.max(10);
-        self.cold = self.cold.max(10);
-        self.slow = self.slow.clamp(5, 15);
-    }
-
-    /// Draws whether a write asks for only one replica.
-    pub(crate) fn draw_single(&self, rng: &mut ChaCha8Rng) -> bool {
-        rng.random_ratio(self.single, 100)
-    }
-}
 
 /// Creates the buckets and their rules, as far as they do not exist yet.
 pub(crate) async fn set_up(run: Rc<Run>) -> Result<(), String> {
@@ -240,7 +88,8 @@ pub(crate) async fn set_up(run: Rc<Run>) -> Result<(), String> {
             }
         }
         s3.set_versioning(BUCKETS[1], true).await?;
-        s3.put_object(lifecycle::BUCKET, revocations::KEY, Payload::empty()).await?;
+        s3.put_object(crate::plan::workload::LIFECYCLE_BUCKET, revocations::KEY, Payload::empty())
+            .await?;
 
         // The checker needs the Raft indexes inside version ids.
         run.recorder.history.lock().groups = [0, 1, 2].map(|at| OmGroupId(run.plan.groups[at]));
@@ -263,10 +112,9 @@ pub(crate) fn start_clients(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     tasks
         .extend((0..plan.version_clients).map(|at| spawn_local(versions::client(run.clone(), at))));
     tasks.extend(plan.has_lifecycle.then(|| spawn_local(lifecycle::client(run.clone()))));
-    tasks.extend(
-        plan.has_revocations
-            .then(|| spawn_local(revocations::client(run.clone(), lifecycle::BUCKET))),
-    );
+    tasks.extend(plan.has_revocations.then(|| {
+        spawn_local(revocations::client(run.clone(), crate::plan::workload::LIFECYCLE_BUCKET))
+    }));
     tasks.extend(plan.has_snapshots.then(|| spawn_local(snapshots::clients(run.clone()))));
     if run.cluster.shape.has_om_groups() {
         tasks.extend([

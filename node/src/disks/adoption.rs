@@ -1,9 +1,9 @@
 //! Moves a disk to another node of the same cluster, with its objects.
 //!
 //! A node rejects another node's disk, because the disk also holds that node's identity and perhaps its
-//! votes. `ferrozone disk adopt` sets both aside, and leaves a marker with the cluster's id. The next
-//! node that starts with the disk gives it a new list and removes the marker. The datanode keeps its id,
-//! so SCM only changes its owner and no data is copied.
+//! votes. `ferrozone disk adopt` quarantines both, and leaves a marker with the cluster's id. The
+//! next node that starts with the disk gives it a new list and removes the marker. The datanode
+//! keeps its id, so SCM only changes its owner and no data is copied.
 //!
 //! Invariant: nothing is deleted. The marker is written first and the list is moved last, so after a
 //! crash the disk either still belongs to its node, or is rejected until the command is repeated.
@@ -15,13 +15,13 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use platform::fs;
 
-use super::holdings::{REPLACED_PREFIX, backup_dir, is_empty, set_aside};
+use super::discovery::DirectoryInfo;
+use super::inventory::{REPLACED_PREFIX, backup_dir, is_empty, quarantine};
 use super::list::{LIST_NAME, replica_dir, replicas_in};
-use super::survey::Findings;
 use crate::config::{DATANODE_NAME, Group};
 use crate::files::{ADOPT_NAME, NODE_NAME, write_json};
 
-/// The files that make a disk a part of its node, in the order in which they are set aside.
+/// The files that make a disk a part of its node, in the order in which they are quarantined.
 const NODE_FILES: [&str; 5] =
     ["endpoints.json", "credentials.json", "cluster.json", NODE_NAME, LIST_NAME];
 
@@ -41,7 +41,7 @@ pub(super) fn complete(dir: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// If the disk is in use, has no objects, or does not belong to a node of a cluster.
 pub fn allow_adoption(dir: &Path) -> anyhow::Result<Option<String>> {
-    let (found, path) = (Findings::of(dir)?, dir.display());
+    let (found, path) = (DirectoryInfo::of(dir)?, dir.display());
     ensure!(
         found.has_datanode,
         "{path} is not a data disk of a node. An empty disk needs no adoption: start the node \
@@ -59,18 +59,19 @@ pub fn allow_adoption(dir: &Path) -> anyhow::Result<Option<String>> {
     let replicas = replicas_in(dir)?.into_iter().map(|(group, id)| replica_dir(dir, group, id));
     for metadata in replicas.chain(Group::possible().map(|group| backup_dir(dir, group))) {
         if !is_empty(&metadata) {
-            set_aside(&metadata, number)?;
+            quarantine(&metadata, number)?;
         }
     }
 
-    let aside = dir.join(format!("{REPLACED_PREFIX}{number}"));
+    let quarantined = dir.join(format!("{REPLACED_PREFIX}{number}"));
     for name in NODE_FILES.into_iter().filter(|name| fs::exists(&dir.join(name))) {
-        let move_aside = || {
-            files.create_dir(&aside)?;
-            files.rename(&dir.join(name), &aside.join(name))?;
-            [&aside, dir].into_iter().try_for_each(|dir| files.sync_dir(dir))
+        let move_to_quarantine = || {
+            files.create_dir(&quarantined)?;
+            files.rename(&dir.join(name), &quarantined.join(name))?;
+            [&quarantined, dir].into_iter().try_for_each(|dir| files.sync_dir(dir))
         };
-        move_aside().with_context(|| format!("move {name} to {}", aside.display()))?;
+        move_to_quarantine()
+            .with_context(|| format!("move {name} to {}", quarantined.display()))?;
     }
     Ok(node)
 }

@@ -20,14 +20,14 @@ pub(crate) async fn on_disk<T: Send + 'static>(
 /// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
 pub(crate) async fn on_each<T: Send + 'static>(
     works: impl Iterator<Item = (PathBuf, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
-    left_out: &mut BTreeMap<PathBuf, String>,
+    excluded: &mut BTreeMap<PathBuf, String>,
 ) -> Vec<T> {
     let outcomes = join_all(works.map(async |(path, work)| (path, on_disk(work).await))).await;
     let mut done = Vec::new();
     for (path, outcome) in outcomes {
         match outcome {
             Ok(value) => done.push(value),
-            Err(error) => drop(left_out.insert(path, format!("{error:#}"))),
+            Err(error) => drop(excluded.insert(path, format!("{error:#}"))),
         }
     }
     done

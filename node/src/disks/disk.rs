@@ -1,7 +1,7 @@
 //! One disk of a node while the server runs: its datanode, and whether it still works.
 //!
 //! Invariant: a disk that is out of service stays so. If it works again, a new [`Disk`] takes its
-//! place (`supervisor::returns`).
+//! place (`supervisor::reactivations`).
 //!
 //! Not here: the replicas on it (`replicas`), what follows from a failure (`supervisor`).
 
@@ -37,9 +37,9 @@ use wire::host::HostPort;
 use wire::recovery::{BackupStatus, Position, Stamp};
 use wire::status::{Failure, Status};
 
-use super::holdings::is_empty;
+use super::discovery::AdoptedDisk;
+use super::inventory::is_empty;
 use super::list::{LIST_NAME, ListFile, member_on};
-use super::survey::AdoptedDisk;
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::hooks::{DatanodeLinks, Hooks};
 use crate::worker_report::WorkerReport;
@@ -66,7 +66,7 @@ pub(crate) struct DiskBackup {
     /// See [`BackupFollower::step`]. `None` until its group has accepted the node's stamps.
     pub(crate) room_bytes: Mutex<Option<(u64, u64)>>,
     pub(crate) unwanted_rounds: AtomicU32,
-    pub(crate) is_set_aside: AtomicBool,
+    pub(crate) is_quarantined: AtomicBool,
     pub(crate) wakeup: Notify,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Disk {
     /// Whether it keeps a copy of the node's shared files, such as the keys.
     pub(crate) keeps_shared_files: AtomicBool,
     /// How often it has returned into service since the start.
-    pub(crate) returns: u32,
+    pub(crate) reactivations: u32,
     /// When it was last taken into service.
     pub(crate) since: Instant,
     /// All its open files are behind this, unless it is the node's only directory.
@@ -120,14 +120,14 @@ impl Disk {
         config: &Config,
         (node_workers, scm): (&Arc<Workers>, &Arc<ScmClient>),
         (stamp, may_be_old): (Option<Stamp>, bool),
-        returns: u32,
+        reactivations: u32,
     ) -> anyhow::Result<Arc<Self>> {
-        let AdoptedDisk { id, findings, io, device, drive } = adopted;
-        let (name, fence) = (name_of(config, &findings.path), Arc::<Fence>::default());
+        let AdoptedDisk { id, dir_info, io, device, drive } = adopted;
+        let (name, fence) = (name_of(config, &dir_info.path), Arc::<Fence>::default());
         let (mut workers, mut bulkhead, mut report) =
             (node_workers.clone(), Bulkhead::inline(), None);
         if io.is_some() {
-            let path = findings.path.to_string_lossy();
+            let path = dir_info.path.to_string_lossy();
             bulkhead = Bulkhead::start("datanode", &path, fence.clone(), DATANODE_THREADS)
                 .context("start threads")?;
             workers = Workers::supervised();
@@ -148,17 +148,17 @@ impl Disk {
         Ok(Arc::new(Self {
             id,
             name,
-            is_for_metadata: config.metadata_dirs.contains(&findings.path)
+            is_for_metadata: config.metadata_dirs.contains(&dir_info.path)
                 || config.data_disk_count() == 0,
-            keeps_shared_files: AtomicBool::new(needs_keys || findings.has_key_file),
-            path: findings.path,
+            keeps_shared_files: AtomicBool::new(needs_keys || dir_info.has_key_file),
+            path: dir_info.path,
             device,
             drive,
             report: Mutex::new(report),
             workers,
             io: io.map(|io| fence.guard(io)),
             fence,
-            returns,
+            reactivations,
             since: Instant::now(),
             bulkhead: bulkhead.into(),
             stamp: Arc::new(stamp.into()),

@@ -8,7 +8,7 @@
 //!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica or a backup
 //!   DIR/backup-om, backup-scm      its automatic backups, if it has any
 //!   DIR/stamp, or disk1/stamp      how far the metadata has come
-//!   DIR/replaced-N/         metadata that a recovery has set aside
+//!   DIR/replaced-N/         metadata that a recovery has quarantined
 //!   DIR/write-test          exists for a moment, before the disk returns into service
 //!   DIR/replace             an operator has allowed this empty directory to be formatted
 //!   DIR/adopt               an operator has allowed another node to take this disk
@@ -19,7 +19,7 @@
 //!
 //! Everything here blocks, for ever if the disk hangs.
 //!
-//! Not here: which directories may be used (`survey`).
+//! Not here: which directories may be used (`discovery`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -12,10 +12,10 @@
 //! are inline, an error of its disk ends the start, and nothing watches the disk.
 //!
 //! Code map:
-//! * `survey`: which directories are used at a start. `data_dir`, `foreign_data`, `note` and
-//!   `only_copy` reject those of other stores, and disks that are not mounted;
+//! * `discovery`: which directories are used at a start. `data_dir`, `foreign_data`, `mount_record`
+//!   and `only_copy` reject those of other stores, and disks that are not mounted;
 //! * `adoption`: moves a disk to another node;
-//! * `list`, `holdings`, `shared_files`: the files on each disk;
+//! * `list`, `inventory`, `shared_files`: the files on each disk;
 //! * `disk`: a disk in service, and its datanode. `set`: all of them;
 //! * `stamps`: how far the metadata has come, according to the disks.
 //!
@@ -24,17 +24,17 @@
 pub(crate) mod adoption;
 pub(crate) mod blocking;
 pub(crate) mod data_dir;
+pub(crate) mod discovery;
 pub(crate) mod disk;
 mod foreign_data;
-pub(crate) mod holdings;
+pub(crate) mod inventory;
 pub(crate) mod list;
-pub(crate) mod note;
+pub(crate) mod mount_record;
 pub(crate) mod only_copy;
 pub(crate) mod set;
 pub(crate) mod shared_files;
 pub(crate) mod stamps;
-pub(crate) mod survey;
 
 pub use self::adoption::allow_adoption;
-pub use self::holdings::newest_page as newest_stamp_page;
+pub use self::inventory::newest_page as newest_stamp_page;
 pub use self::list::{allow_replacement, check_replacement, is_formatted};

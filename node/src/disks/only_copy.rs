@@ -4,8 +4,8 @@
 //! one. So a server with one data disk leaves a marker there after its first start. From then on it
 //! formats one of these directories only after `ferrozone disk replace`.
 //!
-//! Not here: a data directory that is missing completely (`note`); clusters, in which other nodes
-//! hold what an empty disk lacks.
+//! Not here: a data directory that is missing completely (`mount_record`); clusters, in which other
+//! nodes hold what an empty disk lacks.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use datanode::identity::IDENTITY_NAME;
 use platform::fs;
 
-use super::holdings::is_empty;
+use super::inventory::is_empty;
 use super::list::{LIST_NAME, REPLACE_NAME, replica_dir, replicas_in};
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::files::write_unless_disk_full;
@@ -97,13 +97,13 @@ mod tests {
         mark_first_start(dir.path()).unwrap();
 
         for name in STORE_NAMES {
-            let (path, aside) = (dir.path().join(name), dir.path().join("aside"));
-            std::fs::rename(&path, &aside).unwrap();
+            let (path, quarantined) = (dir.path().join(name), dir.path().join("aside"));
+            std::fs::rename(&path, &quarantined).unwrap();
             assert!(check(&dir).unwrap_err().contains("mount that disk"), "{name} is gone");
             std::fs::create_dir_all(path.join("lost+found")).unwrap();
             assert!(check(&dir).is_err(), "{name} is empty");
             std::fs::remove_dir_all(&path).unwrap();
-            std::fs::rename(&aside, &path).unwrap();
+            std::fs::rename(&quarantined, &path).unwrap();
         }
         check(&dir).unwrap();
     }

@@ -16,11 +16,11 @@ use crate::config::Config;
 /// A node's disks.
 pub(crate) struct DiskSet {
     config: Arc<Config>,
-    /// The disk in each directory, or why the directory was left out.
+    /// The disk in each directory, or why the directory was excluded.
     pub(crate) slots: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
     /// Locked while it is written to the disks.
     pub(crate) list: tokio::sync::Mutex<DiskList>,
-    /// The hardware that the list knew at the start, for the disks that were left out.
+    /// The hardware that the list knew at the start, for the disks that were excluded.
     known_drives: BTreeMap<PathBuf, Drive>,
 }
 
@@ -29,9 +29,9 @@ impl DiskSet {
     pub(crate) fn new(
         config: Arc<Config>,
         list: DiskList,
-        left_out: BTreeMap<PathBuf, String>,
+        excluded: BTreeMap<PathBuf, String>,
     ) -> Self {
-        let slots = left_out.into_iter().map(|(path, why)| (path, Err(why))).collect();
+        let slots = excluded.into_iter().map(|(path, why)| (path, Err(why))).collect();
         Self {
             config,
             slots: Mutex::new(slots),

@@ -1,6 +1,6 @@
 //! How far the metadata has come according to a node's disks, and what the leaders said about that.
 //!
-//! Not here: the stamp's file (`holdings`), the exchange with the leaders (`recovery::rollback`).
+//! Not here: the stamp's file (`inventory`), the exchange with the leaders (`recovery::rollback`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::recovery::{GroupStamp, NodeSurvey, Stamp, StampVerdict};
 
-use super::holdings::Holdings;
+use super::inventory::MetadataInventory;
 use super::list::replica_dir;
-use super::note::FoundNote;
+use super::mount_record::FoundMountRecord;
 use crate::config::{Config, Group};
 
 /// A verdict by which a leader has accepted the stamps.
@@ -48,10 +48,10 @@ pub(crate) struct NodeStamps {
     /// The newest position of each group in the stamps of the node's disks.
     pub(crate) newest: Mutex<Stamp>,
     pub(crate) accepted: Mutex<Acceptances>,
-    /// The note, if it counts as a stamp, without the groups that have accepted it.
-    pub(crate) counted_note: Mutex<FoundNote>,
-    /// When the note was written last, and with which stamp. Locked for a whole round.
-    pub(crate) noted: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
+    /// The mount record, if it counts as a stamp, without the groups that have accepted it.
+    pub(crate) counted_mount_record: Mutex<FoundMountRecord>,
+    /// When the mount record was written last, and with which stamp. Locked for a whole round.
+    pub(crate) recorded: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
 }
 
 /// Returns the groups that a stamp names, with what it says about each.
@@ -60,19 +60,20 @@ pub(crate) fn groups_in(stamp: &Stamp) -> impl Iterator<Item = (Group, GroupStam
 }
 
 impl NodeStamps {
-    /// Collects what the disks and the note say. Refuses disks of which some were recovered apart.
+    /// Collects what the disks and the mount record say. Refuses disks of which some were recovered
+    /// apart.
     pub(crate) fn gather(
         config: &Config,
         is_alone: bool,
-        disks: &BTreeMap<PathBuf, Holdings>,
-        note: Option<&FoundNote>,
+        disks: &BTreeMap<PathBuf, MetadataInventory>,
+        mount_record: Option<&FoundMountRecord>,
     ) -> anyhow::Result<Self> {
         let stamps = Self::default();
-        disks.iter().for_each(|(path, holdings)| stamps.record_holdings(path, holdings));
+        disks.iter().for_each(|(path, inventory)| stamps.record_inventory(path, inventory));
 
         let of_disks =
             disks.iter().filter_map(|(path, it)| Some((path.clone(), it.stamp.clone()?)));
-        let mixed = recovered_apart(&of_disks.collect(), note).filter(|_| is_alone);
+        let mixed = recovered_apart(&of_disks.collect(), mount_record).filter(|_| is_alone);
         if let Some(names) = mixed {
             bail!(
                 "a recovery was run on {names}, but not on the other disks, and nothing was \
@@ -81,19 +82,19 @@ impl NodeStamps {
             );
         }
 
-        // A store that was restored whole is older than its note, and lacks no disk.
+        // A store that was restored whole is older than its mount record, and lacks no disk.
         let is_empty = stamps.known.lock().values().all(|known| known.own().is_empty());
-        match note.filter(|_| !is_empty) {
-            Some(note) if !note.absent.is_empty() => {
-                let name = note.path.display().to_string();
-                for (group, noted) in groups_in(&note.stamp) {
-                    stamps.known(group).set(&name, noted.position);
+        match mount_record.filter(|_| !is_empty) {
+            Some(mount_record) if !mount_record.absent.is_empty() => {
+                let name = mount_record.path.display().to_string();
+                for (group, recorded) in groups_in(&mount_record.stamp) {
+                    stamps.known(group).set(&name, recorded.position);
                 }
-                *stamps.counted_note.lock() = note.clone();
+                *stamps.counted_mount_record.lock() = mount_record.clone();
             }
-            Some(note) if stamps.newest.lock().is_behind(&note.stamp) => {
+            Some(mount_record) if stamps.newest.lock().is_behind(&mount_record.stamp) => {
                 tracing::warn!(
-                    note = %note.path.display(),
+                    note = %mount_record.path.display(),
                     "all disks are older than at the last run, so they were restored from a copy \
                      or a snapshot. Access keys that were revoked since may work again"
                 );
@@ -108,15 +109,15 @@ impl NodeStamps {
         self.known.lock().entry(group).or_default().clone()
     }
 
-    /// Notes how far the stamp, the replicas and the backups of a disk have come.
-    pub(crate) fn record_holdings(&self, path: &Path, holdings: &Holdings) {
-        holdings.stamp.as_ref().inspect(|stamp| self.record(&path.display().to_string(), stamp));
-        for replica in &holdings.replicas {
+    /// Records how far the stamp, the replicas and the backups of a disk have come.
+    pub(crate) fn record_inventory(&self, path: &Path, inventory: &MetadataInventory) {
+        inventory.stamp.as_ref().inspect(|stamp| self.record(&path.display().to_string(), stamp));
+        for replica in &inventory.replicas {
             let dir = replica_dir(path, replica.group, replica.number).display().to_string();
             let position = replica.summary.map(|it| it.applied.position).unwrap_or_default();
             self.known(replica.group).set(&dir, position);
         }
-        for (group, backup) in &holdings.backups {
+        for (group, backup) in &inventory.backups {
             self.known(*group).set(&backup.io.name(), backup.end.unwrap_or_default());
         }
 
@@ -125,7 +126,7 @@ impl NodeStamps {
         accepted.by_group.clear();
     }
 
-    /// Notes that a directory has this stamp.
+    /// Records that a directory has this stamp.
     pub(crate) fn record(&self, name: &str, stamp: &Stamp) {
         let mut newest = self.newest.lock();
         newest.cluster = stamp.cluster;
@@ -165,10 +166,10 @@ impl NodeStamps {
         self.accepted.lock().by_group.get(&group).cloned()
     }
 
-    /// Returns the added groups that the disks or the note know.
+    /// Returns the added groups that the disks or the mount record know.
     pub(crate) fn added_groups(&self) -> BTreeSet<Group> {
         let mut groups = BTreeSet::from_iter(groups_in(&self.newest.lock()).map(|it| it.0));
-        groups.extend(groups_in(&self.counted_note.lock().stamp).map(|it| it.0));
+        groups.extend(groups_in(&self.counted_mount_record.lock().stamp).map(|it| it.0));
         groups.retain(|group| group.added().is_some());
         groups
     }
@@ -177,12 +178,13 @@ impl NodeStamps {
 /// Returns the disks of the newest era, if the others seem to have gone on without them.
 pub(crate) fn recovered_apart(
     stamps: &BTreeMap<PathBuf, Stamp>,
-    note: Option<&FoundNote>,
+    mount_record: Option<&FoundMountRecord>,
 ) -> Option<String> {
     let floor_of = |stamp: &Stamp| stamp.of(Group::OM.name()).position.era.floor;
     let floor = stamps.values().map(floor_of).max()?;
     let (new, old): (Vec<_>, Vec<_>) = stamps.iter().partition(|(_, it)| floor_of(it) == floor);
-    let is_note_old = note.is_some_and(|note| floor_of(&note.stamp) < floor);
-    (old.len() + usize::from(is_note_old) > new.len())
+    let is_record_old =
+        mount_record.is_some_and(|mount_record| floor_of(&mount_record.stamp) < floor);
+    (old.len() + usize::from(is_record_old) > new.len())
         .then(|| Vec::from_iter(new.iter().map(|(path, _)| path.display().to_string())).join(", "))
 }

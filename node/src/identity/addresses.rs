@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   A and C are started with B's new address.
-//!   A asks B.   B notes A's address as a lead.
+//!   A asks B.   B records A's address as a lead.
 //!   C asks B.   B's answer has the lead, so C asks A too.
 //!   B asks its leads.
 //! ```
@@ -15,7 +15,7 @@
 //! the cluster key, or SCM has heard from it. So outdated hearsay never replaces a working address, and
 //! no timestamps are needed. Raft uses confirmed addresses as hints, and its membership never changes.
 //!
-//! Not here: making the calls (`cluster::peers`, `cluster::contacts`).
+//! Not here: making the calls (`cluster::peers`, `cluster::address_refresh`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -253,7 +253,7 @@ impl NodeIdentity {
     }
 
     /// Records that a process with this node's identity has called. Returns whether that is news.
-    pub(crate) fn note_duplicate(&self, address: HostPort) -> bool {
+    pub(crate) fn record_duplicate(&self, address: HostPort) -> bool {
         let is_new = self.duplicate_at().as_ref() != Some(&address);
         *self.duplicate.lock() = Some((address, Instant::now()));
         is_new

@@ -11,12 +11,12 @@ use wire::om::Secret;
 use crate::identity::authority::CertificateAuthority;
 use crate::identity::cluster_keys::{ClusterIdentity, random_key};
 use crate::identity::rotation::NodeKeys;
-use crate::supervisor::root_key::RootKeyKeeper;
+use crate::supervisor::root_key::RootKeySync;
 
 /// A node's keys, as its admin API uses them.
 pub(crate) struct AdminKeys {
     pub(crate) keys: Arc<NodeKeys>,
-    pub(crate) root: RootKeyKeeper,
+    pub(crate) root: RootKeySync,
 }
 
 impl AdminKeys {

@@ -22,7 +22,7 @@ use super::vault::Vault;
 use crate::config::Config;
 use crate::recovery::upgrade::Upgrade;
 use crate::roles::Roles;
-use crate::supervisor::root_key::RootKeyKeeper;
+use crate::supervisor::root_key::RootKeySync;
 
 /// Time between two attempts to reach an OM that has no leader yet.
 const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn open_gateway(
     config: &Config,
     cluster: &ClusterKey,
-    root: &RootKeyKeeper,
+    root: &RootKeySync,
     roles: &Roles,
     readiness: &Readiness,
     shared: GatewayConfig,
@@ -58,7 +58,7 @@ fn is_transient(error: &anyhow::Error) -> bool {
 async fn try_open(
     config: &Config,
     cluster: &ClusterKey,
-    root: &RootKeyKeeper,
+    root: &RootKeySync,
     roles: &Roles,
     readiness: &Readiness,
     shared: GatewayConfig,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! * A disk gets the store's keys before it gets a backup.
-//! * A backup from before a recovery is set aside, never deleted.
+//! * A backup from before a recovery is quarantined, never deleted.
 //!
 //! Not here: choosing the disks, and keeping a backup current (`consensus`).
 
@@ -30,7 +30,7 @@ use crate::config::Group;
 use crate::context::{GroupLeader, NodeContext};
 use crate::disks::blocking::on_disk;
 use crate::disks::disk::{Disk, DiskBackup};
-use crate::disks::holdings::{self, backup_dir};
+use crate::disks::inventory::{self, backup_dir};
 use crate::replicas::Replicas;
 use crate::role_config;
 
@@ -102,7 +102,7 @@ impl AutomaticBackups {
             follower: follower.into(),
             room_bytes: Mutex::default(),
             unwanted_rounds: AtomicU32::new(0),
-            is_set_aside: AtomicBool::new(false),
+            is_quarantined: AtomicBool::new(false),
             wakeup: Notify::new(),
         });
         let worker = AbortOnDropHandle::new(disk.workers.start(self, BackupWorker(backup.clone())));
@@ -130,7 +130,7 @@ impl AutomaticBackups {
         verdict: &StampVerdict,
     ) -> anyhow::Result<()> {
         let is_wanted = verdict.backup_disks.contains(&disk.name());
-        disk.backups.lock().retain(|_, (it, _)| !it.is_set_aside.load(Ordering::Acquire));
+        disk.backups.lock().retain(|_, (it, _)| !it.is_quarantined.load(Ordering::Acquire));
         if is_wanted && disk.backup(group).is_none() {
             // If this fails, the leader chooses another disk.
             disk.has_refused_backup.store(true, Ordering::Relaxed);
@@ -156,7 +156,7 @@ impl AutomaticBackups {
             disk.backups.lock().remove(&group);
             self.node.stamps.known(group).remove(&backup.io.name());
             tracing::info!(dir = %backup.dir.display(), "deleting a backup that is no longer needed");
-            on_disk(move || holdings::delete(&backup.dir)).await?;
+            on_disk(move || inventory::delete(&backup.dir)).await?;
         }
         Ok(())
     }
@@ -214,7 +214,7 @@ impl Worker for BackupWorker {
 
     async fn turn(&mut self, backups: &Arc<AutomaticBackups>) -> Result<Progress, Failure> {
         let backup = &self.0;
-        if backup.is_set_aside.load(Ordering::Acquire) {
+        if backup.is_quarantined.load(Ordering::Acquire) {
             return Ok(Progress::done(0));
         }
         let mut follower = backup.follower.lock().await;
@@ -229,12 +229,12 @@ impl Worker for BackupWorker {
         let known = backups.node.stamps.known(backup.group);
         if step == Ok(BackupStep::Superseded) {
             let dir = backup.dir.clone();
-            let aside = on_disk(move || holdings::set_aside(&dir, clock::now_ms())).await;
-            let aside =
-                aside.map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))?;
-            tracing::info!(dir = %aside.display(), "a backup from before a recovery was set aside");
+            let quarantined = on_disk(move || inventory::quarantine(&dir, clock::now_ms())).await;
+            let quarantined = quarantined
+                .map_err(|error| Failure::new(Status::Internal, format!("{error:#}")))?;
+            tracing::info!(dir = %quarantined.display(), "a backup from before a recovery was set aside");
             known.remove(&backup.io.name());
-            backup.is_set_aside.store(true, Ordering::Release);
+            backup.is_quarantined.store(true, Ordering::Release);
             return Ok(Progress::done(1));
         }
 

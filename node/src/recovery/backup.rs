@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use wire::status::{Failure, Status};
 
 use super::automatic_backups::AutomaticBackups;
-use crate::cluster::contacts::leader_info;
+use crate::cluster::address_refresh::leader_info;
 use crate::config::Group;
 
 /// How long a backup waits for the leader's answer, and then for its replica to catch up.

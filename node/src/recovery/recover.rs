@@ -1,14 +1,14 @@
 //! Recovers the metadata of a stopped node from all that is left of it (docs/recovery.md).
 //!
 //! ```text
-//!  survey: disks, nodes, files --> report --> the operator agrees --> fence --> continue
+//!  assess: disks, nodes, files --> report --> the operator agrees --> fence --> continue
 //! ```
 //!
 //! One run recovers either SCM with OM's group 0, or one added OM group while the others serve.
 //!
 //! Invariants:
 //! * Nothing is written before [`Recovery::run`] or [`Recovery::fetch`].
-//! * Nothing is deleted. After a crash at any step, the next survey finds all that this one used.
+//! * Nothing is deleted. After a crash at any step, the next assessment finds all that this one used.
 //!
 //! Code map: `sources` finds and reads, `report` describes, `execute` writes.
 //!
@@ -57,13 +57,13 @@ pub struct RecoveryOptions {
     pub om_group: Option<OmGroupId>,
 }
 
-/// The error of a survey whose directories a server is using.
+/// The error of an assessment whose directories a server is using.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is in use. Stop the server before you recover it; nothing was changed")]
 pub struct StoreInUse(String);
 
 /// What was found of one group.
-struct GroupFindings {
+struct GroupAssessment {
     group: Group,
     survey: GroupSurvey,
     /// `None` if only another node has a source.
@@ -88,7 +88,7 @@ pub struct Recovery {
     local: LocalDisks,
     remote: Option<Remote>,
     /// The OM group, and then SCM if that is group 0.
-    groups: Vec<GroupFindings>,
+    groups: Vec<GroupAssessment>,
     /// The disks or nodes that could know more.
     absent: BTreeSet<String>,
 }
@@ -98,12 +98,12 @@ impl Recovery {
     ///
     /// # Errors
     /// [`StoreInUse`], or why the store cannot be recovered here, with what to do.
-    pub async fn survey(mut config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
+    pub async fn assess(mut config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
         let identity = crate::cluster::join::prepare(&mut config, &Default::default()).await?;
-        Self::survey_with(config, identity.into(), options, true).await
+        Self::assess_with(config, identity.into(), options, true).await
     }
 
-    async fn survey_with(
+    async fn assess_with(
         config: Config,
         identity: Arc<NodeIdentity>,
         options: RecoveryOptions,
@@ -112,7 +112,7 @@ impl Recovery {
         let local = LocalDisks::lock(&config).await?;
         let remote = Remote::survey(&config, &identity, &local.cluster).await?;
         let om = sources::choose_group(&config, &options, &local, remote.as_ref())?;
-        // A later survey and the printed commands must mean the same group.
+        // A later assessment and the printed commands must mean the same group.
         let options = RecoveryOptions { om_group: om.added().or(options.om_group), ..options };
         let mut recovery = Self {
             config,
@@ -124,8 +124,8 @@ impl Recovery {
             absent: BTreeSet::new(),
         };
         for group in om.of_same_era() {
-            let findings = recovery.survey_group(group, may_fetch).await?;
-            recovery.groups.push(findings);
+            let assessment = recovery.assess_group(group, may_fetch).await?;
+            recovery.groups.push(assessment);
         }
 
         recovery.absent = recovery.find_absent();
@@ -147,7 +147,7 @@ impl Recovery {
         Ok(recovery)
     }
 
-    async fn survey_group(&self, group: Group, may_fetch: bool) -> anyhow::Result<GroupFindings> {
+    async fn assess_group(&self, group: Group, may_fetch: bool) -> anyhow::Result<GroupAssessment> {
         let (all, chosen) =
             sources::read(group, &self.local, self.remote.as_ref(), &self.options).await?;
         let mut evidence = self.stamped_positions(group);
@@ -226,7 +226,7 @@ impl Recovery {
         });
         let can_start =
             can_start || (lacks_scm && self.remote.iter().any(|it| it.leader(group).is_some()));
-        Ok(GroupFindings {
+        Ok(GroupAssessment {
             group,
             survey,
             plan,
@@ -238,17 +238,23 @@ impl Recovery {
         })
     }
 
-    /// Returns all stamps, each with its disk, note or node.
+    /// Returns all stamps, each with its disk, mount record or node.
     fn stamps(&self) -> Vec<(String, Stamp)> {
-        let note = self.local.note.iter().filter(|note| !note.absent.is_empty());
-        let note = note.map(|note| (note.path.display().to_string(), note.stamp.clone()));
+        let mount_record =
+            self.local.mount_record.iter().filter(|mount_record| !mount_record.absent.is_empty());
+        let mount_record = mount_record.map(|mount_record| {
+            (mount_record.path.display().to_string(), mount_record.stamp.clone())
+        });
         let disks = self
             .local
             .stamps
             .iter()
             .map(|(path, stamp)| (path.display().to_string(), stamp.clone()));
         let nodes = self.remote.iter().flat_map(|remote| remote.surveys.values());
-        disks.chain(note).chain(nodes.map(|it| (it.node.clone(), it.stamp.clone()))).collect()
+        disks
+            .chain(mount_record)
+            .chain(nodes.map(|it| (it.node.clone(), it.stamp.clone())))
+            .collect()
     }
 
     fn stamped_positions(&self, group: Group) -> Vec<NamedPosition> {
@@ -298,8 +304,8 @@ impl Recovery {
         };
         let own = self.groups.iter().map(|it| it.end().rank()).collect::<Vec<_>>();
         for survey in remote.surveys.values() {
-            let best = self.groups.iter().map(|findings| {
-                let ranks = survey.of(findings.group.name()).replicas.iter().map(|info| {
+            let best = self.groups.iter().map(|assessment| {
+                let ranks = survey.of(assessment.group.name()).replicas.iter().map(|info| {
                     (info.recovery.era_floor, info.recovery.log_last_term, info.log_last_index)
                 });
                 ranks.max().unwrap_or_default()
@@ -317,21 +323,24 @@ impl Recovery {
 
     /// Returns whether the store needs a recovery, or the operator has asked for other metadata.
     pub fn is_needed(&self) -> bool {
-        let is_mixed = recovered_apart(&self.local.stamps, self.local.note.as_ref()).is_some()
+        let is_mixed = recovered_apart(&self.local.stamps, self.local.mount_record.as_ref())
+            .is_some()
             && self.groups[0].group == Group::OM;
-        self.options.is_only || is_mixed || self.groups.iter().any(|findings| !findings.can_start)
+        self.options.is_only
+            || is_mixed
+            || self.groups.iter().any(|assessment| !assessment.can_start)
     }
 
     /// Returns whether a backup must be fetched from another node first.
     pub fn needs_fetch(&self) -> bool {
         self.groups
             .iter()
-            .any(|findings| findings.to_fetch.is_some() || findings.with_keys.is_some())
+            .any(|assessment| assessment.to_fetch.is_some() || assessment.with_keys.is_some())
     }
 
-    /// Returns whether a stamp or a note proves entries beyond what is recovered.
+    /// Returns whether a stamp or a mount record proves entries beyond what is recovered.
     pub fn proves_loss(&self) -> bool {
-        self.groups.iter().any(|findings| findings.lost().is_some())
+        self.groups.iter().any(|assessment| assessment.lost().is_some())
     }
 
     /// Returns the absent disks or nodes that the operator must still declare lost. On a single
@@ -344,7 +353,7 @@ impl Recovery {
     }
 }
 
-impl GroupFindings {
+impl GroupAssessment {
     /// Returns the last entry that is recovered.
     fn end(&self) -> Position {
         let fetched = self.to_fetch.as_ref().map(|it| it.2);
@@ -370,7 +379,7 @@ pub(crate) async fn continue_without_other_disk(
     identity: Arc<NodeIdentity>,
 ) -> anyhow::Result<()> {
     let recovery =
-        Recovery::survey_with(config.clone(), identity, RecoveryOptions::default(), true).await?;
+        Recovery::assess_with(config.clone(), identity, RecoveryOptions::default(), true).await?;
     if !recovery.is_needed() {
         return Ok(());
     }

@@ -15,7 +15,8 @@
 //! * A datanode obeys an order that removes or overwrites data only if SCM, group 0 and the
 //!   container's group have just accepted the stamps.
 //!
-//! Not here: the file (`disks::holdings`), what replicas and leaders do about stamps (`consensus`).
+//! Not here: the file (`disks::inventory`), what replicas and leaders do about stamps
+//! (`consensus`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -41,8 +42,8 @@ use crate::config::Group;
 use crate::context::{GroupLeader, NodeContext, failure_of};
 use crate::disks::blocking::on_disk;
 use crate::disks::disk::{Disk, POLL_INTERVAL};
-use crate::disks::holdings::write_stamp;
-use crate::disks::note;
+use crate::disks::inventory::write_stamp;
+use crate::disks::mount_record;
 use crate::disks::stamps::Acceptance;
 use crate::replicas::Replicas;
 
@@ -54,8 +55,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a round or an order waits for an added group. A later answer counts for the next one.
 const ADDED_GROUP_TIMEOUT: Duration = Duration::from_millis(250);
-/// The minimum time between two writes of the note.
-const NOTE_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum time between two writes of the mount record.
+const MOUNT_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a start waits for its first backups. Those of a new store take a moment.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,12 +72,12 @@ impl RollbackGuard {
     /// Takes the first rounds of a single server or a sole voter, so that a new store is protected when it serves.
     pub(crate) async fn protect_new_store(self: &Arc<Self>) {
         let deadline = Instant::now() + START_TIMEOUT;
-        while self.keep_stamps(false).await.is_ok() && Instant::now() < deadline {
+        while self.update_stamps(false).await.is_ok() && Instant::now() < deadline {
             if self.node.stamps.newest.lock().groups.is_empty() || self.backups.is_copying() {
                 sleep(POLL_INTERVAL).await;
             } else {
                 // The leader learns of the backups.
-                let _ = self.keep_stamps(false).await;
+                let _ = self.update_stamps(false).await;
                 return;
             }
         }
@@ -96,10 +97,14 @@ impl RollbackGuard {
         }
         accepted.by_group.retain(|group, it| !groups.contains(group) || it.begun > begun);
         for (group, verdict) in groups.into_iter().zip(verdicts?) {
-            let (known, mut note) = (stamps.known(group), stamps.counted_note.lock());
-            let note =
-                note.stamp.groups.remove(group.name()).map(|_| note.path.display().to_string());
-            verdict.late.iter().chain(&note).for_each(|name| known.remove(name));
+            let (known, mut mount_record) =
+                (stamps.known(group), stamps.counted_mount_record.lock());
+            let mount_record = mount_record
+                .stamp
+                .groups
+                .remove(group.name())
+                .map(|_| mount_record.path.display().to_string());
+            verdict.late.iter().chain(&mount_record).for_each(|name| known.remove(name));
             if !self.may_have_old_voter(group, &verdict) {
                 known.set_remote(Vec::new());
             }
@@ -191,7 +196,7 @@ impl RollbackGuard {
 
     /// Returns the added groups that are founded. Any other may still begin anew.
     fn founded_groups(&self) -> BTreeSet<Group> {
-        // A replica of an abandoned founding would raise an alarm. It is set aside in a moment.
+        // A replica of an abandoned founding would raise an alarm. It is quarantined in a moment.
         let known = self.node.links.om.known().into_iter().filter(|it| {
             self.replicas.of(Group::Om(it.id)).all().keys().all(|id| *id >= it.record.first_raft_id)
         });
@@ -221,8 +226,8 @@ impl RollbackGuard {
 
     /// Takes a round: shows the stamps, writes newer ones, and keeps the backups that the leaders
     /// ask for. `is_final` is set at a shutdown. Fails unless SCM and group 0 accept the stamps.
-    pub(crate) async fn keep_stamps(self: &Arc<Self>, is_final: bool) -> Result<(), Failure> {
-        let mut noted = self.node.stamps.noted.lock().await;
+    pub(crate) async fn update_stamps(self: &Arc<Self>, is_final: bool) -> Result<(), Failure> {
+        let mut recorded = self.node.stamps.recorded.lock().await;
         let (limit, added) =
             (if is_final { SHORT_TIMEOUT } else { ROUND_TIMEOUT }, self.founded_groups());
         let (outcome, ()) =
@@ -252,12 +257,12 @@ impl RollbackGuard {
         // A disk that hangs must not delay the next round of the others.
         let _ = timeout(SHORT_TIMEOUT, self.write_stamps(&stamp)).await;
 
-        let is_due = noted.as_ref().is_none_or(|(at, old)| {
-            !old.has_positions_of(&stamp) && (is_final || at.elapsed() >= NOTE_INTERVAL)
+        let is_due = recorded.as_ref().is_none_or(|(at, old)| {
+            !old.has_positions_of(&stamp) && (is_final || at.elapsed() >= MOUNT_RECORD_INTERVAL)
         });
         if is_due {
-            let _ = timeout(SHORT_TIMEOUT, self.write_note(&stamp)).await;
-            *noted = Some((Instant::now(), stamp));
+            let _ = timeout(SHORT_TIMEOUT, self.write_mount_record(&stamp)).await;
+            *recorded = Some((Instant::now(), stamp));
         }
         for group in groups.into_iter().filter(|_| !is_final) {
             self.backups.assign(group, &accepted[&group].verdict).await;
@@ -265,14 +270,14 @@ impl RollbackGuard {
         outcome
     }
 
-    pub(crate) async fn write_note(&self, stamp: &Stamp) {
+    pub(crate) async fn write_mount_record(&self, stamp: &Stamp) {
         // It goes on counting for a group that is down.
-        let old = self.node.stamps.counted_note.lock().clone();
+        let old = self.node.stamps.counted_mount_record.lock().clone();
         let absent = if old.stamp.groups.is_empty() { BTreeSet::new() } else { old.absent };
         let stamp = self.node.stamps.newest.lock().updated(&old.stamp).updated(stamp);
         let disks =
             self.node.disks.working().iter().map(|disk| (disk.path.clone(), disk.id)).collect();
-        note::write(&self.node.config, disks, absent, stamp).await;
+        mount_record::write(&self.node.config, disks, absent, stamp).await;
     }
 
     /// Updates these groups in the stamps of the working disks. Returns whether all have them.
@@ -331,9 +336,9 @@ impl RollbackGuard {
 }
 
 /// The worker that takes the rounds.
-pub(crate) struct StampKeeper;
+pub(crate) struct StampWorker;
 
-impl Worker for StampKeeper {
+impl Worker for StampWorker {
     type Owner = RollbackGuard;
 
     fn spec(&self, _: &RollbackGuard) -> Spec {
@@ -344,7 +349,7 @@ impl Worker for StampKeeper {
     async fn turn(&mut self, guard: &Arc<RollbackGuard>) -> Result<Progress, Failure> {
         guard.node.wait_until_started().await;
         // Status reports a group without a leader, or one that has stopped.
-        let is_accepted = guard.keep_stamps(false).await.is_ok();
+        let is_accepted = guard.update_stamps(false).await.is_ok();
         let is_own_and_down =
             |it| !guard.replicas.of(it).is_empty() && guard.node.stamps.acceptance(it).is_none();
         match guard.node.links.nodes.clone() {

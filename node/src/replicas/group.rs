@@ -35,7 +35,7 @@ use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
-use crate::cluster::contacts::node_of;
+use crate::cluster::address_refresh::node_of;
 use crate::config::Group;
 use crate::disks::disk::{CLOSE_TIMEOUT, Disk};
 use crate::identity::NodeIdentity;
@@ -270,7 +270,7 @@ impl Voters {
     }
 
     /// Records where the leader is, for the time when no replica runs here.
-    pub(crate) fn note_leader(&self, group: &GroupInfo) {
+    pub(crate) fn observe_leader(&self, group: &GroupInfo) {
         if let Some(leader) = group.members.iter().find(|info| info.is_leader) {
             *self.leader_hint.lock() = Some(leader.member.address.clone());
         }

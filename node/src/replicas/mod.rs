@@ -26,11 +26,11 @@ use wire::recovery::Stamp;
 use wire::upgrade::FeatureLevel;
 
 use self::group::{CALL_TIMEOUT, INCOMPLETE, RETIRED, Replica, Service, Voters};
-use crate::cluster::contacts::leader_info;
+use crate::cluster::address_refresh::leader_info;
 use crate::config::Group;
 use crate::context::NodeContext;
 use crate::disks::disk::Disk;
-use crate::disks::holdings::{FoundBackup, FoundReplica, Holdings};
+use crate::disks::inventory::{FoundBackup, FoundReplica, MetadataInventory};
 use crate::disks::list::replica_dir;
 use crate::disks::stamps::groups_in;
 use crate::role_config;
@@ -83,7 +83,7 @@ impl Replicas {
     pub(crate) async fn open_inline(
         self: &Arc<Self>,
         disk: &Arc<Disk>,
-        (holdings, to_found): (&Holdings, &[Group]),
+        (inventory, to_found): (&MetadataInventory, &[Group]),
         readiness: &Readiness,
     ) -> anyhow::Result<()> {
         self.of(Group::Scm).grants_leases.send_replace(true);
@@ -99,7 +99,7 @@ impl Replicas {
                 continue;
             }
 
-            for found in holdings.replicas.iter().filter(|found| found.group == group) {
+            for found in inventory.replicas.iter().filter(|found| found.group == group) {
                 if !self.may_open(disk, found)? {
                     continue;
                 }
@@ -124,13 +124,13 @@ impl Replicas {
     pub(crate) fn start_found(
         self: &Arc<Self>,
         disk: &Arc<Disk>,
-        holdings: &Holdings,
+        inventory: &MetadataInventory,
         to_found: &[Group],
     ) -> anyhow::Result<()> {
         let is_wanted = |group| {
             self.node.config.possible_groups().any(|it| it == group) && !to_found.contains(&group)
         };
-        for found in holdings.replicas.iter().filter(|found| is_wanted(found.group)) {
+        for found in inventory.replicas.iter().filter(|found| is_wanted(found.group)) {
             if self.may_open(disk, found)? {
                 self.start(self.of(found.group), disk, found.number, Some(found))?;
             }

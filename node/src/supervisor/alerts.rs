@@ -49,7 +49,7 @@ const WHAT_BYTES_MAX: usize = 300;
 const DETAIL_BYTES_MAX: usize = 640;
 
 /// Changes of [`AlertState::announced`].
-type Notes = BTreeMap<String, Option<String>>;
+type ReportedProblems = BTreeMap<String, Option<String>>;
 
 /// The worker that sends alerts.
 pub(crate) struct Alerts {
@@ -58,7 +58,7 @@ pub(crate) struct Alerts {
     /// What the titles call this node.
     source: String,
     /// What was sent and is not in OM yet.
-    unrecorded: Notes,
+    unrecorded: ReportedProblems,
     tracker: ProblemTracker,
 }
 
@@ -129,14 +129,19 @@ impl ProblemTracker {
     }
 
     /// Returns the next message for a target, and what to record once it is sent.
-    fn message(&self, state: &AlertState, target: &str, source: &str) -> Option<(Alert, Notes)> {
+    fn message(
+        &self,
+        state: &AlertState,
+        target: &str,
+        source: &str,
+    ) -> Option<(Alert, ReportedProblems)> {
         let mut due = Vec::from_iter(self.due.iter().filter(|(key, _)| target_of(key) == target));
         // A phone shows only the first lines, so a cause comes before its effects.
         let rank = |problem: &Problem| (problem.severity, !is_outage(problem));
         due.sort_by_key(|(_, begun)| (begun.is_none(), begun.as_ref().map(rank)));
         let worst = due.first()?.1.as_ref().map(|problem| problem.severity);
 
-        let (mut text, mut notes) = (String::new(), Notes::new());
+        let (mut text, mut reported) = (String::new(), ReportedProblems::new());
         for (key, begun) in due {
             let what = begun.as_ref().map(|problem| clip(&problem.what, WHAT_BYTES_MAX));
             let paragraph = match begun.as_ref().zip(what.as_ref()) {
@@ -147,7 +152,7 @@ impl ProblemTracker {
                 break;
             }
             text += &paragraph;
-            notes.insert(key.clone(), what);
+            reported.insert(key.clone(), what);
         }
 
         let news = match worst {
@@ -156,7 +161,7 @@ impl ProblemTracker {
             None => "resolved",
         };
         let (title, text) = (format!("Ferrozone on {source}: {news}"), text.trim_end().to_owned());
-        Some((Alert { title, text, is_urgent: worst == Some(Severity::Critical) }, notes))
+        Some((Alert { title, text, is_urgent: worst == Some(Severity::Critical) }, reported))
     }
 }
 
@@ -236,7 +241,13 @@ pub async fn report_refused_start(config: &Config, error: &anyhow::Error) {
 
 impl Alerts {
     pub(crate) fn new(om: Arc<OmRouter>, admin: Arc<AdminContext>, source: String) -> Self {
-        Self { om, admin, source, unrecorded: Notes::new(), tracker: ProblemTracker::default() }
+        Self {
+            om,
+            admin,
+            source,
+            unrecorded: ReportedProblems::new(),
+            tracker: ProblemTracker::default(),
+        }
     }
 
     async fn record(&mut self) {
@@ -298,17 +309,17 @@ impl Worker for Alerts {
 
         // A target that hangs does not keep the others waiting.
         let sends = Vec::from_iter(state.targets.iter().filter_map(|(name, target)| {
-            let (alert, notes) = self.tracker.message(&state, name, &self.source)?;
-            Some(async move { (name, notes, send_alert(target, &alert).await) })
+            let (alert, reported) = self.tracker.message(&state, name, &self.source)?;
+            Some(async move { (name, reported, send_alert(target, &alert).await) })
         }));
-        for (name, notes, outcome) in join_all(sends).await {
+        for (name, reported, outcome) in join_all(sends).await {
             if let Err(error) = outcome {
                 failure = Some(Failure::new(Status::Retry, format!("target {name}: {error}")));
                 continue;
             }
-            self.tracker.due.retain(|key, _| !notes.contains_key(key));
-            self.tracker.changing.retain(|key, _| !notes.contains_key(key));
-            self.unrecorded.extend(notes);
+            self.tracker.due.retain(|key, _| !reported.contains_key(key));
+            self.tracker.changing.retain(|key, _| !reported.contains_key(key));
+            self.unrecorded.extend(reported);
             sent += 1;
         }
         if has_leader {

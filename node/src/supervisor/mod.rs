@@ -2,16 +2,17 @@
 //!
 //! Code map:
 //! * here: the start and the shutdown. `ready`: waits until the node can serve;
-//! * `watch`: takes failed disks out of service, and new ones in. `returns`: takes a disk back;
+//! * `watch`: takes failed disks out of service, and new ones in. `reactivation`: takes a disk
+//!   back;
 //! * `service`, `load`: answer the calls of other nodes and of the admin API;
 //! * `quorum_check`, `root_key`, `record`, `alerts`: workers of the node as a whole.
 
 pub(crate) mod alerts;
 mod load;
 pub(crate) mod quorum_check;
+mod reactivation;
 mod ready;
 pub(crate) mod record;
-mod returns;
 pub(crate) mod root_key;
 pub(crate) mod service;
 mod watch;
@@ -33,16 +34,16 @@ use wire::recovery::Stamp;
 use crate::cluster::peers::NodeSurveys;
 use crate::config::{Config, Group};
 use crate::context::{Links, NodeContext};
+use crate::disks::discovery::DiscoveredDisks;
 use crate::disks::disk::Disk;
-use crate::disks::holdings::Holdings;
-use crate::disks::note;
+use crate::disks::inventory::MetadataInventory;
+use crate::disks::mount_record;
 use crate::disks::set::DiskSet;
 use crate::disks::shared_files::SharedFiles;
 use crate::disks::stamps::NodeStamps;
-use crate::disks::survey::Survey;
 use crate::identity::rotation::NodeKeys;
 use crate::recovery::automatic_backups::AutomaticBackups;
-use crate::recovery::rollback::{GuardedScm, RollbackGuard, SHORT_TIMEOUT, StampKeeper};
+use crate::recovery::rollback::{GuardedScm, RollbackGuard, SHORT_TIMEOUT, StampWorker};
 use crate::replicas::{Groups, Replicas};
 use crate::role_config;
 use crate::voters::VoterManager;
@@ -61,29 +62,30 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts everything on the surveyed disks. It waits for a disk only if that is the only one.
+    /// Starts everything on the discovered disks. It waits for a disk only if that is the only one.
     pub(crate) async fn start(
         config: &Config,
         keys: &Arc<NodeKeys>,
-        (survey, others): (Survey, &NodeSurveys),
+        (discovered, others): (DiscoveredDisks, &NodeSurveys),
         (links, groups): (Links, Groups),
         workers: &Arc<Workers>,
         readiness: &Readiness,
     ) -> anyhow::Result<Arc<Self>> {
-        let Survey { list, disks, left_out, to_found, holdings, note } = survey;
+        let DiscoveredDisks { list, disks, excluded, to_found, inventory, mount_record } =
+            discovered;
         let is_alone = keys.node.is_alone();
-        let stamps = NodeStamps::gather(config, is_alone, &holdings, note.as_ref())?;
+        let stamps = NodeStamps::gather(config, is_alone, &inventory, mount_record.as_ref())?;
         stamps.learn(others);
-        for (path, why) in &left_out {
+        for (path, why) in &excluded {
             tracing::error!(disk = %path.display(), why, "a disk is left out");
         }
-        if !to_found.is_empty() && !left_out.is_empty() {
-            let (path, why) = left_out.first_key_value().expect("it is not empty");
+        if !to_found.is_empty() && !excluded.is_empty() {
+            let (path, why) = excluded.first_key_value().expect("it is not empty");
             bail!("a new store needs all its disks, and {} cannot be used: {why}", path.display());
         }
 
         let config = Arc::new(config.clone());
-        let disk_set = Arc::new(DiskSet::new(config.clone(), list, left_out));
+        let disk_set = Arc::new(DiskSet::new(config.clone(), list, excluded));
         let node = Arc::new(NodeContext {
             files: SharedFiles::open(config.clone(), &keys.node, disk_set.clone())?,
             config,
@@ -98,11 +100,13 @@ impl Supervisor {
         });
         let supervisor = Self::new(node.clone(), groups, !to_found.is_empty());
 
-        // A disk that is older than another one or than the note may be a snapshot.
-        let newest =
-            [note.map(|note| note.stamp).unwrap_or_default(), node.stamps.newest.lock().clone()];
+        // A disk that is older than another one or than the mount record may be a snapshot.
+        let newest = [
+            mount_record.map(|mount_record| mount_record.stamp).unwrap_or_default(),
+            node.stamps.newest.lock().clone(),
+        ];
         let age_of = |path: &Path| {
-            let stamp = holdings[path].stamp.as_ref();
+            let stamp = inventory[path].stamp.as_ref();
             let is_old = |it: &Stamp| !it.is_final || newest.iter().any(|new| it.is_behind(new));
             (stamp.cloned(), stamp.is_some_and(is_old))
         };
@@ -111,23 +115,23 @@ impl Supervisor {
         let mut in_use = Vec::new();
         for adopted in disks {
             let (is_replacement, age) =
-                (adopted.findings.is_replacement, age_of(&adopted.findings.path));
+                (adopted.dir_info.is_replacement, age_of(&adopted.dir_info.path));
             let disk = node.open_disk(adopted, age, 0)?;
-            supervisor.take_in(&disk, &holdings[&disk.path]);
+            supervisor.take_in(&disk, &inventory[&disk.path]);
             in_use.push((disk, is_replacement));
         }
 
         let replicas = &supervisor.replicas;
         for (disk, is_replacement) in in_use {
-            let holdings = &holdings[&disk.path];
+            let inventory = &inventory[&disk.path];
             if disk.is_only() {
                 // The datanode proves that the store exists, so it comes last.
-                replicas.open_inline(&disk, (holdings, &to_found), readiness).await?;
+                replicas.open_inline(&disk, (inventory, &to_found), readiness).await?;
                 readiness.wait_for("the datanode");
                 supervisor.start_datanode(&disk).await?;
                 continue;
             }
-            replicas.start_found(&disk, holdings, &to_found)?;
+            replicas.start_found(&disk, inventory, &to_found)?;
             for group in to_found.iter().filter(|_| disk.path == node.config.data_dir) {
                 replicas.start(replicas.of(*group), &disk, 1, None)?;
             }
@@ -156,9 +160,9 @@ impl Supervisor {
         let unused = node.disks.slots.lock().clone().into_iter().filter(|(_, disk)| disk.is_err());
         unused.for_each(|(path, _)| node.spawn(self.clone().await_disk(path)));
 
-        self.voters.start_keepers();
-        if note::keeps_data(&node.config) {
-            node.start_worker(&self.guard, StampKeeper);
+        self.voters.start_controllers();
+        if mount_record::keeps_data(&node.config) {
+            node.start_worker(&self.guard, StampWorker);
         }
     }
 
@@ -168,13 +172,13 @@ impl Supervisor {
     }
 
     /// Takes a disk into service, with its backups.
-    fn take_in(self: &Arc<Self>, disk: &Arc<Disk>, holdings: &Holdings) {
+    fn take_in(self: &Arc<Self>, disk: &Arc<Disk>, inventory: &MetadataInventory) {
         self.node.disks.slots.lock().insert(disk.path.clone(), Ok(disk.clone()));
-        for (group, found) in &holdings.backups {
+        for (group, found) in &inventory.backups {
             self.backups.start(disk, *group, found.io.clone());
         }
         if self.backups.is_for_rebuild(disk) {
-            self.replicas.for_rebuild.lock().clone_from(&holdings.backups);
+            self.replicas.for_rebuild.lock().clone_from(&inventory.backups);
         }
     }
 
@@ -183,7 +187,7 @@ impl Supervisor {
         self.voters.stop();
         self.node.stop_tasks().await;
         let is_accepted =
-            self.node.stamps.were_accepted() && self.guard.keep_stamps(true).await.is_ok();
+            self.node.stamps.were_accepted() && self.guard.update_stamps(true).await.is_ok();
         let limit = if is_accepted { SHORT_TIMEOUT } else { Duration::ZERO };
         let _ = timeout(limit, self.backups.finish()).await;
 

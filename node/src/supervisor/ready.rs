@@ -15,7 +15,7 @@ use wire::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::host::HostPort;
 
 use super::Supervisor;
-use crate::cluster::contacts::voters_of;
+use crate::cluster::address_refresh::voters_of;
 use crate::config::Group;
 use crate::disks::disk::{Disk, POLL_INTERVAL};
 use crate::disks::only_copy;

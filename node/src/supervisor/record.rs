@@ -18,19 +18,19 @@ use crate::identity::marker::PeersMarker;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The worker that writes the record when it has changed, or when a disk was added.
-pub(crate) struct RecordKeeper {
+pub(crate) struct RecordWriter {
     identity: Arc<NodeIdentity>,
     /// The revision that was last written, and the disks that have it.
     saved: (u64, Vec<Uuid>),
 }
 
-impl RecordKeeper {
+impl RecordWriter {
     pub(crate) fn new(identity: Arc<NodeIdentity>) -> Self {
         Self { identity, saved: Default::default() }
     }
 }
 
-impl Worker for RecordKeeper {
+impl Worker for RecordWriter {
     type Owner = NodeContext;
 
     fn spec(&self, _: &NodeContext) -> Spec {
@@ -43,7 +43,7 @@ impl Worker for RecordKeeper {
         let record = node.identity.record().filter(|it| (it.revision, disks.clone()) != self.saved);
         let Some(record) = record else { return Ok(Progress::done(1)) };
 
-        // Like the note of the disks, this marker stops nothing if it cannot be written.
+        // Like the mount record of the disks, this marker stops nothing if it cannot be written.
         let marker = PeersMarker::new(&node.config, &record);
         let file = PeersMarker::file(&node.config, &record.address);
         if let Some(file) = file.filter(|_| !node.identity.is_alone())

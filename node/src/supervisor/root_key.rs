@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Compares the node's copy with OM's, at the start and as a worker.
 #[derive(Clone)]
-pub(crate) struct RootKeyKeeper {
+pub(crate) struct RootKeySync {
     om: Arc<OmRouter>,
     user: UserInfo,
     key: Arc<RwLock<RootKey>>,
@@ -38,7 +38,7 @@ pub(crate) struct RootKeyKeeper {
     is_saved: bool,
 }
 
-impl RootKeyKeeper {
+impl RootKeySync {
     pub(crate) fn new(
         om: Arc<OmRouter>,
         user: UserInfo,
@@ -112,7 +112,7 @@ impl RootKeyKeeper {
     }
 }
 
-impl Worker for RootKeyKeeper {
+impl Worker for RootKeySync {
     type Owner = NodeContext;
 
     fn spec(&self, _: &NodeContext) -> Spec {

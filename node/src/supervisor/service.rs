@@ -54,7 +54,7 @@ impl NodeService for NodeEndpoint {
                     "the store is being recovered, so this node's metadata is retired"
                 );
                 supervisor.replicas.retire(&stamp).await;
-                supervisor.guard.write_note(&stamp).await;
+                supervisor.guard.write_mount_record(&stamp).await;
                 if !supervisor.guard.write_stamps(&stamp).await {
                     return Err(Failure::new(Status::Retry, "a disk has not taken the stamp"));
                 }
@@ -108,7 +108,7 @@ impl NodeService for NodeEndpoint {
 }
 
 impl Supervisor {
-    /// Describes this node, and notes where the caller is.
+    /// Describes this node, and records where the caller is.
     fn survey(&self, caller: Option<ProcessIdentity>) -> NodeSurvey {
         let (config, identity) = (&self.node.config, &self.node.identity);
         let own = identity.process(config);
@@ -119,7 +119,7 @@ impl Supervisor {
             leads.extend(identity.address_of(&caller.name));
             if !caller.yields_to(own) {
                 identity.addresses.lock().add_lead(caller.address);
-            } else if caller.id == own.id && identity.note_duplicate(caller.address.clone()) {
+            } else if caller.id == own.id && identity.record_duplicate(caller.address.clone()) {
                 // A replaced predecessor yields too, but it has another id and is not a clone.
                 tracing::warn!(address = %caller.address, "another process claims to be this node");
             }

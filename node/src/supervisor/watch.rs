@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep};
 use wire::operator::{DatanodeChange, ListDatanodes, SetDatanode};
 
 use super::Supervisor;
-use super::returns::Absence;
+use super::reactivation::Absence;
 use crate::config::Group;
 use crate::disks::blocking::on_disk;
+use crate::disks::discovery::{AdoptedDisk, DirectoryInfo, is_ready_for_format};
 use crate::disks::disk::{Disk, PROBE_INTERVAL, WriteFailure};
 use crate::disks::list::{LIST_NAME, REPLACE_NAME};
-use crate::disks::survey::{AdoptedDisk, Findings, is_ready_for_format};
 
 /// The maximum number of threads that may hang in the checks of one directory.
 const HANGS_MAX: usize = 64;
@@ -88,8 +88,9 @@ impl Supervisor {
 
             // A disk that keeps failing returns half as often each time.
             let old = self.node.disks.slots.lock().get(&path).cloned().and_then(Result::ok);
-            let due =
-                old.as_ref().map(|old| old.since + PROBE_INTERVAL * (1 << old.returns.min(10)));
+            let due = old
+                .as_ref()
+                .map(|old| old.since + PROBE_INTERVAL * (1 << old.reactivations.min(10)));
             let (mut pause, mut logged) = (PROBE_INTERVAL, String::new());
             let mut test_at = due.into_iter().fold(Instant::now() + pause, Instant::max);
             let mut absence = Absence { old, checks: Arc::default(), has_failed_test: false };
@@ -141,9 +142,9 @@ impl Supervisor {
 
         let mut list = self.node.disks.list.lock().await;
         let (dir, known) = (path.to_owned(), list.clone());
-        let adopted = on_disk(move || AdoptedDisk::adopt(Findings::of(&dir)?, &known)).await?;
+        let adopted = on_disk(move || AdoptedDisk::adopt(DirectoryInfo::of(&dir)?, &known)).await?;
         list.place(&adopted);
-        list.note_roles(&self.node.config);
+        list.record_roles(&self.node.config);
         let disk = self.node.open_disk(adopted, (None, false), 0)?;
         self.node.disks.slots.lock().insert(path.to_owned(), Ok(disk.clone()));
         self.node.disks.save_list(&mut list).await;

@@ -1,6 +1,7 @@
 //! Which nodes should have the voters of an OM group, according to the records of group 0.
 //!
-//! Not here: what follows for the voters (`plan`), a group 0 whose nodes nobody has named (`census`).
+//! Not here: what follows for the voters (`plan`), a group 0 whose nodes nobody has named
+//! (`node_list`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use wire::ids::OmGroupId;
 use wire::om::{ChangeOmGroups, OmGroupInfo, OmGroupRecord};
 
 use super::plan::{EligibleNode, EligibleNodes, VOTERS};
-use crate::cluster::contacts::node_of;
+use crate::cluster::address_refresh::node_of;
 
 /// What the records say about one group.
 #[derive(Debug, Clone, PartialEq, Eq)]

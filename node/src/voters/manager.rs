@@ -1,4 +1,4 @@
-//! What the keepers of a node share: their view of the cluster, and their calls to the leaders.
+//! What the controllers of a node share: their view of the cluster, and their calls to the leaders.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use wire::om::OmGroupInfo;
 use wire::operator::TransferLeadership;
 
 use super::assignment::Assignment;
-use super::census::Census;
+use super::node_list::NodeList;
 use super::plan::{LocalDisk, LocalNode};
 use crate::config::Group;
 use crate::context::NodeContext;
@@ -23,23 +23,23 @@ use crate::recovery::rollback::RollbackGuard;
 use crate::replicas::Replicas;
 use crate::replicas::group::CALL_TIMEOUT;
 
-/// How long a census is reused while it calls for no change.
-pub(super) const CENSUS_AGE_MAX: Duration = Duration::from_secs(3);
+/// How long a node list is reused while it calls for no change.
+pub(super) const NODE_LIST_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// How long group 0 may take to list the groups.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The owner of a node's keepers.
+/// The owner of a node's controllers.
 pub(crate) struct VoterManager {
     pub(super) node: Arc<NodeContext>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) guard: Arc<RollbackGuard>,
-    /// The added OM groups that have a keeper here. `None` once the node stops.
+    /// The added OM groups that have a controller here. `None` once the node stops.
     pub(super) added_groups: Mutex<Option<BTreeSet<OmGroupId>>>,
     /// Locked while a replica of OM is begun, so that two groups cannot take the node at once.
     pub(super) om_choice: tokio::sync::Mutex<()>,
     /// When SCM was last asked, and its answer.
-    census: Mutex<Option<(Instant, Option<Arc<Census>>)>>,
+    node_list: Mutex<Option<(Instant, Option<Arc<NodeList>>)>>,
 }
 
 impl VoterManager {
@@ -50,24 +50,24 @@ impl VoterManager {
             guard,
             added_groups: Mutex::new(Some(BTreeSet::new())),
             om_choice: tokio::sync::Mutex::default(),
-            census: Mutex::default(),
+            node_list: Mutex::default(),
         })
     }
 
-    /// Returns a census that is younger than `age_max`, or `None` if SCM did not answer.
-    pub(super) async fn census(&self, age_max: Duration) -> Option<Arc<Census>> {
-        let cached = self.census.lock().clone().filter(|(at, _)| at.elapsed() < age_max);
-        if let Some((_, census)) = cached {
-            return census;
+    /// Returns a node list that is younger than `age_max`, or `None` if SCM did not answer.
+    pub(super) async fn node_list(&self, age_max: Duration) -> Option<Arc<NodeList>> {
+        let cached = self.node_list.lock().clone().filter(|(at, _)| at.elapsed() < age_max);
+        if let Some((_, node_list)) = cached {
+            return node_list;
         }
-        let census = Census::fetch(&*self.node.links.scm).await.map(Arc::new);
-        *self.census.lock() = Some((Instant::now(), census.clone()));
-        census
+        let node_list = NodeList::fetch(&*self.node.links.scm).await.map(Arc::new);
+        *self.node_list.lock() = Some((Instant::now(), node_list.clone()));
+        node_list
     }
 
     /// Returns the number of nodes that are known to lack the roles OM and SCM.
     pub(crate) async fn nodes_without_metadata(&self) -> Option<usize> {
-        Some(self.census(CENSUS_AGE_MAX).await?.count_without_metadata())
+        Some(self.node_list(NODE_LIST_AGE_MAX).await?.count_without_metadata())
     }
 
     /// Asks group 0 for the groups, and lets the replicas of those serve that are founded.

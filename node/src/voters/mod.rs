@@ -1,44 +1,44 @@
 //! Keeps the voters of every Raft group on working disks, and on the right nodes.
 //!
 //! ```text
-//!   the leader's view ------------+
-//!   census, assignment: the nodes +--> plan: one step --> keeper: carries it out
-//!   this node's disks ------------+
+//!   the leader's view ---------------+
+//!   node_list, assignment: the nodes +--> plan: one step --> controller: carries it out
+//!   this node's disks ---------------+
 //! ```
 //!
-//! Every node runs one `keeper` for each group of which it may have a replica. The same rules grow a
-//! server from one disk to several, spread the voters over the nodes that join, and replace the
-//! voters of lost disks and nodes.
+//! Every node runs one `controller` for each group of which it may have a replica. The same rules
+//! grow a server from one disk to several, spread the voters over the nodes that join, and replace
+//! the voters of lost disks and nodes.
 //!
 //! Not here: running the replicas (`replicas`), the safety checks of each change (`consensus`).
 
 mod assignment;
-mod census;
-mod keeper;
+mod controller;
 mod manager;
+mod node_list;
 mod plan;
 
 use std::sync::Arc;
 
 use wire::om::OmGroupInfo;
 
-use self::keeper::VoterKeeper;
+use self::controller::VoterController;
 pub(crate) use self::manager::VoterManager;
 pub(crate) use self::plan::VOTERS;
 use crate::config::Group;
-use crate::disks::note;
-use crate::recovery::rollback::StampKeeper;
+use crate::disks::mount_record;
+use crate::recovery::rollback::StampWorker;
 
 impl VoterManager {
-    /// Starts the keepers of SCM and OM group 0, unless their voters can never change.
-    pub(crate) fn start_keepers(self: &Arc<Self>) {
+    /// Starts the controllers of SCM and OM group 0, unless their voters can never change.
+    pub(crate) fn start_controllers(self: &Arc<Self>) {
         let config = &self.node.config;
         for group in config.groups().filter(|_| !config.has_fixed_voter()) {
-            self.node.start_worker(self, VoterKeeper::new(self.replicas.of(group).clone()));
+            self.node.start_worker(self, VoterController::new(self.replicas.of(group).clone()));
         }
     }
 
-    /// Asks group 0 for the groups, and starts a keeper for each one that concerns this node.
+    /// Asks group 0 for the groups, and starts a controller for each one that concerns this node.
     /// Returns whether its leader has answered.
     pub(crate) async fn learn_om_groups(self: &Arc<Self>) -> bool {
         let Some(groups) = self.refresh_om_groups().await else { return false };
@@ -51,16 +51,16 @@ impl VoterManager {
             let mut kept = self.added_groups.lock();
             let Some(kept) = kept.as_mut() else { break };
             if (is_listed || !voters.is_empty()) && kept.insert(id) {
-                self.node.start_worker(self, VoterKeeper::new(voters.clone()));
-                if kept.len() == 1 && !note::keeps_data(&self.node.config) {
-                    self.node.start_worker(&self.guard, StampKeeper);
+                self.node.start_worker(self, VoterController::new(voters.clone()));
+                if kept.len() == 1 && !mount_record::keeps_data(&self.node.config) {
+                    self.node.start_worker(&self.guard, StampWorker);
                 }
             }
         }
         true
     }
 
-    /// Prevents the start of further keepers.
+    /// Prevents the start of further controllers.
     pub(crate) fn stop(&self) {
         *self.added_groups.lock() = None;
     }

@@ -23,7 +23,8 @@
 //!   present and its final value. The exception is a node with a vote too many. Raft changes one voter
 //!   at a time, so a node has two while a working voter moves between its disks.
 //!
-//! Not here: which nodes are eligible (`census`, `assignment`), carrying a step out (`keeper`).
+//! Not here: which nodes are eligible (`node_list`, `assignment`), carrying a step out
+//! (`controller`).
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 use wire::group::{GroupInfo, MemberInfo, MemberRole};
 
-use crate::cluster::contacts::node_of;
+use crate::cluster::address_refresh::node_of;
 
 /// Number of voters with which a group survives the loss of one disk or node.
 pub(crate) const VOTERS: usize = 3;

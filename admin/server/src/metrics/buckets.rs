@@ -9,7 +9,7 @@ use wire::names::BucketName;
 use wire::operator::{ListNamespaceBuckets, ListVolumes, NamespaceBucket, PAGE_MAX};
 
 use super::text::Samples;
-use crate::api::{AdminContext, CALL_TIMEOUT};
+use crate::context::{AdminContext, CALL_TIMEOUT};
 use crate::error::ApiResult;
 
 /// Maximum number of buckets that get series.

@@ -9,7 +9,7 @@ use wire::om::TargetInfo;
 use wire::operator::{DatanodeInfo, LivenessInfo};
 
 use super::text::Samples;
-use crate::api::AdminContext;
+use crate::context::AdminContext;
 use crate::status::{self, is_expected_away, is_fuller, name_of};
 
 pub(super) async fn collect(context: &AdminContext) -> Samples {

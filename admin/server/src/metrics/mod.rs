@@ -34,7 +34,7 @@ use wire::clock::{self, UnixMs};
 use wire::status::Failure;
 
 use self::text::Samples;
-use crate::api::AdminContext;
+use crate::context::AdminContext;
 
 /// Bounds of duration histograms, in seconds: from a cached read to a stalled disk.
 const SECONDS_BUCKETS: [f64; 16] = [

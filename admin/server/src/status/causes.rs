@@ -15,8 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin_api::ProblemCode::{self, *};
-use admin_api::{ClusterStatus, Problem, Severity, node_of};
+use admin_api::ProblemCode::*;
+use admin_api::{ClusterStatus, Problem, ProblemCode, Severity, node_of};
 use wire::group::{GroupInfo, MemberInfo, MemberRole, ProtectionState};
 use wire::host::HostPort;
 use wire::node::{NodeInfo, NodeState};
@@ -24,7 +24,7 @@ use wire::operator::{DatanodeInfo, LivenessInfo};
 
 use super::disks::name_of;
 use super::outlook;
-use crate::wording::{critical, duration, list, plural, warning};
+use crate::status::wording::{critical, duration, list, plural, warning};
 
 /// A node whose last heartbeat is younger than this is still sending them.
 const HEARTBEAT_RECENT_MS: u64 = 3000;

@@ -8,7 +8,7 @@ use admin_api::{Damage, KeyList, KeyRef, Problem, ProblemCode};
 use wire::operator::{DamagedRow, RepairInfo};
 
 use super::outlook::{self, unless_paused};
-use crate::wording::{count, critical, warning};
+use crate::status::wording::{count, critical, warning};
 
 /// Maximum number of keys that a problem lists.
 pub(super) const KEYS_NAMED_MAX: usize = 10;

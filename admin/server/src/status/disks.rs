@@ -12,7 +12,7 @@ use wire::scm::DiskReport;
 use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
 
 use super::outlook::unless_paused;
-use crate::wording::{critical, date, duration, list, replace_disk, size, warning};
+use crate::status::wording::{critical, date, duration, list, replace_disk, size, warning};
 
 /// If writes are rejected, disks that are fuller than this are listed as the reason.
 const FULL_PERCENT: u64 = 90;

@@ -13,8 +13,8 @@ use wire::operator::OmOverview;
 use wire::worker::LIFECYCLE_WORKER;
 
 use super::outlook::unless_paused;
-use crate::tolerance;
-use crate::wording::{critical, date, list, metadata_of, warning};
+use crate::status::tolerance;
+use crate::status::wording::{critical, date, list, metadata_of, warning};
 
 /// Freed blocks are reported if they wait this much longer than their grace period.
 pub(super) const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;

@@ -1,8 +1,9 @@
 //! The status of the cluster: its problems, fault tolerance and capacity.
 //!
 //! All services are queried concurrently with a timeout, because the status is needed most when the
-//! cluster is broken. `disks`, `data` and `metadata` check the responses, and `causes` groups their
-//! reports by root cause.
+//! cluster is broken. `tolerance` and `space` compute what may fail and how much fits. `disks`,
+//! `data`, `metadata`, `om_groups`, `protection`, `recovery`, `nodes` and `delivery` check the
+//! responses, and `causes` groups their reports by root cause.
 //!
 //! Invariants:
 //! * The same responses give the same problems in the same order.
@@ -11,9 +12,17 @@
 
 mod causes;
 mod data;
+mod delivery;
 mod disks;
 mod metadata;
+mod nodes;
+mod om_groups;
 mod outlook;
+mod protection;
+mod recovery;
+mod space;
+mod tolerance;
+mod wording;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,11 +52,12 @@ use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, NodeWorkers
 
 use self::data::KEYS_NAMED_MAX;
 pub(crate) use self::disks::{is_expected_away, is_fuller, name_of};
-use crate::api::{AdminContext, with_timeout};
+use crate::context::{AdminContext, with_timeout};
+use crate::endpoints::metadata::{group, om_group};
+use crate::endpoints::storage::{damage, scm};
 use crate::error::{ApiError, ApiResult};
-use crate::routes::Route;
-use crate::wording::{critical, metadata_of, warning};
-use crate::{damage, group, om_group, protection, restore, target, tolerance, upgrade};
+use crate::route::Route;
+use crate::status::wording::{critical, metadata_of, warning};
 
 /// How long a suspect node gets to respond to a direct call.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -126,7 +136,7 @@ impl ScmResponses {
             with_timeout(context.scm(ListDatanodes {})),
             with_timeout(context.scm(ListProcesses {})),
             with_timeout(context.scm(ListWorkers {})),
-            with_timeout(crate::scm::get_repair(context, GetRepair {})),
+            with_timeout(scm::get_repair(context, GetRepair {})),
             with_timeout(context.scm(GetCoding {})),
             with_timeout(context.scm(ListPausedWorkers {})),
         );
@@ -150,8 +160,8 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         OmResponses::gather(context),
         ScmResponses::gather(context),
         with_timeout(damage::find(context, KEYS_NAMED_MAX)),
-        with_timeout(restore::problems(context)),
-        with_timeout(upgrade::problem(context)),
+        with_timeout(recovery::problems(context)),
+        with_timeout(nodes::upgrade_problem(context)),
     );
 
     // If a service is down, the other checks fail for that reason.
@@ -210,8 +220,8 @@ fn assemble(
     mut problems: Vec<Problem>,
 ) -> (ClusterStatus, Vec<&'static str>) {
     let (nodes, processes) = (scm.nodes.unwrap_or_default(), scm.processes.unwrap_or_default());
-    problems.extend(crate::node::duplicates(&nodes));
-    problems.extend(crate::key_rotation::problem(&processes));
+    problems.extend(nodes::duplicates(&nodes));
+    problems.extend(nodes::key_rotation_problem(&processes));
     problems.extend(processes.iter().filter_map(protection::needs_ssd));
 
     let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
@@ -247,9 +257,9 @@ fn assemble(
 
     let workers = scm.workers.unwrap_or_default();
     let mut problems = protection::problems(status.raft_groups(), &workers);
-    problems.extend(crate::activity::access_log_problems(&workers));
-    problems.extend(target::problems(&status.targets));
-    problems.extend(target::alert_problem(&workers));
+    problems.extend(delivery::access_log_problems(&workers));
+    problems.extend(delivery::target_problems(&status.targets));
+    problems.extend(delivery::alert_problem(&workers));
     problems.extend(scm.paused.iter().flatten().map(|name| paused_worker(name)));
     if om.is_lifecycle_paused == Ok(true) {
         problems.push(paused_worker(LIFECYCLE_WORKER));
@@ -303,7 +313,7 @@ async fn ask_further_group(context: &AdminContext, info: OmGroupInfo) -> Further
             return Ok(Default::default());
         }
         let era = context.om_of(id, GetReconciliation {}).await?;
-        Ok((context.om_of(id, ListTargets {}).await?, restore::era_problems(id, era, false)))
+        Ok((context.om_of(id, ListTargets {}).await?, recovery::era_problems(id, era, false)))
     });
 
     let (mut status, details) = join(om_group::ask(context, info), details).await;
@@ -377,11 +387,11 @@ pub(crate) fn diagnose(
     tolerance::conclude(&mut status);
 
     let space_advice = &disks::free_space_advice(status.om.as_ref(), paused, now_ms);
-    let mut problems = om_group::problems(&status);
+    let mut problems = om_groups::problems(&status);
     for group in status.raft_groups() {
         let mut found = metadata::member_problems(group, tolerance::is_lone_server(&status));
         found.extend(tolerance::voter_problem(&status, group));
-        found.extend(restore::group_problems(group));
+        found.extend(recovery::group_problems(group));
         found.extend(metadata::full_voters(group, space_advice));
         problems.extend(found.into_iter().map(|problem| problem.about(&group.group)));
     }

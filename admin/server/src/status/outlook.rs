@@ -10,8 +10,8 @@ use wire::domain::FailureDomain;
 use wire::operator::{DatanodeInfo, LivenessInfo, RebuildProgress, Redundancy, RepairInfo};
 
 use super::disks::is_expected_away;
-use crate::space::domain_sizes;
-use crate::wording::duration;
+use crate::status::space::domain_sizes;
+use crate::status::wording::duration;
 
 /// Returns advice to resume a worker if it is paused, and `promise` if it is not.
 pub(super) fn unless_paused(paused: &BTreeSet<String>, name: &str, promise: &str) -> String {

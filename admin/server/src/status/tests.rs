@@ -9,7 +9,7 @@ use wire::scm::DiskReport;
 use super::disks::free_space_advice;
 use super::metadata::{DELETION_LATE_MS, full_voters, late_lifecycle, member_problems};
 use super::*;
-use crate::tolerance::tests::cluster;
+use crate::status::tolerance::tests::cluster;
 
 #[test]
 fn a_lifecycle_pass_of_over_a_day_is_a_problem() {
@@ -34,7 +34,7 @@ fn problems_of(groups: [(OmOverview, bool); 2]) -> Vec<Problem> {
 #[test]
 fn a_nearly_full_group_should_be_closed_once_another_is_open() {
     let (full, half) = (|| overview(800_000_000, None), || overview(500_000_000, None));
-    let alone = om_group::problems(&status_of(full()));
+    let alone = om_groups::problems(&status_of(full()));
     assert!(alone[0].action.contains("om-group add") && alone[0].action.contains("close 0"));
 
     assert!(problems_of([(half(), true), (full(), true)])[0].action.starts_with("Close"));

@@ -20,13 +20,14 @@ use rand::seq::IndexedRandom;
 use wire::chunk::ChunkRun;
 use wire::erasure::GetCoding;
 use wire::ids::{BlockId, ContainerId};
-use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
+use wire::operator::{ListDatanodes, OperationalInfo, ReplicaInfo};
 use wire::scm::ContainerState;
 
-use super::{REPAIR_TIMEOUT, containers, owned, stored_id, valid, within};
-use crate::rot::ReplicaFile;
+use crate::inspect::{containers, owned, valid};
+use crate::rot::shard_files;
 use crate::run::Run;
 use crate::seed;
+use crate::wait::{REPAIR_TIMEOUT, within};
 
 /// How often SCM is asked. What is wrong for a shorter time may be missed.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,14 +148,4 @@ pub(super) async fn encoded(run: Rc<Run>) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// Returns the files of a container's VALID shards, each with the shard's number.
-pub(crate) fn shard_files(run: &Run, container: &ContainerDetails) -> Vec<(u8, ReplicaFile)> {
-    let shard_on = |disk| {
-        let home = |shard: &ReplicaInfo| run.cluster.registry().home_of(shard.datanode);
-        valid(container).find(|shard| home(shard) == Some(disk))?.shard
-    };
-    let files = ReplicaFile::all(run, stored_id(container)).into_iter();
-    files.filter_map(|file| Some((shard_on(file.slot)?, file))).collect()
 }

@@ -18,7 +18,7 @@ use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ContainerId};
 use wire::operator::GetScmOverview;
 
-use super::{containers, owned, valid};
+use crate::inspect::{containers, owned, valid};
 use crate::run::Run;
 use crate::shape::DiskSlot;
 

@@ -25,7 +25,7 @@ use crate::disks::DiskFault;
 use crate::run::Run;
 use crate::seed::pick;
 use crate::shape::DiskSlot;
-use crate::{audit, rot};
+use crate::{inspect, rot};
 
 /// How long a mended disk gets to return before its node is restarted.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,7 +132,7 @@ pub(super) async fn groups_survive(run: &Run, lost: &[DiskSlot]) -> bool {
 /// Returns whether every container has as many replicas on other disks as it needs, beside those that
 /// may have rotted.
 async fn containers_survive(run: &Run, lost: &[DiskSlot]) -> bool {
-    let Ok(all) = audit::containers(run).await else { return false };
+    let Ok(all) = inspect::containers(run).await else { return false };
     let stays = |replica: &&ReplicaInfo| {
         run.cluster.registry().home_of(replica.datanode).is_some_and(|disk| !lost.contains(&disk))
     };
@@ -140,7 +140,7 @@ async fn containers_survive(run: &Run, lost: &[DiskSlot]) -> bool {
         let code = container.replication.code();
         let rotten = code.filter(|_| run.is_rotten(container.container));
         let rotten = rotten.map_or(0, |code| rot::rotten_shards_max(run, code));
-        let left = ReplicaInfo::count_distinct(audit::valid(container).filter(stays));
+        let left = ReplicaInfo::count_distinct(inspect::valid(container).filter(stays));
 
         // A shard that was just rebuilt may still lack blocks.
         let is_complete = code.is_none() || !container.health.contains(&ContainerHealth::Unhealthy);

@@ -5,17 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use admin_api::SetTarget;
 use axum::Router;
 use bytes::Bytes;
 use checker::{BUCKETS, OpRequest, OpResponse, key_name};
-use http::StatusCode;
-use parking_lot::Mutex;
 use platform::net::Listener;
 use s3_client::S3Client;
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::om::Secret;
 
 use crate::network::address_of;
@@ -27,44 +24,6 @@ const RULES: &str = "<NotificationConfiguration><QueueConfiguration><Queue>arn:a
     <Event>s3:ObjectCreated:*</Event><Event>s3:ObjectRemoved:*</Event><Filter><S3Key><FilterRule>\
     <Name>prefix</Name><Value>key-</Value></FilterRule></S3Key></Filter></QueueConfiguration>\
     </NotificationConfiguration>";
-
-/// The webhook. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct EventTarget(Arc<Mutex<Received>>);
-
-#[derive(Default)]
-struct Received {
-    is_refusing: bool,
-    /// The ETag in each event, by key and sequencer. That of a deletion is empty.
-    events: BTreeMap<String, BTreeMap<String, String>>,
-    /// The first event that came after a later one of its key.
-    misordered: Option<String>,
-}
-
-impl EventTarget {
-    /// Sets whether it answers every event with an error.
-    pub(crate) fn set_refusing(&self, is_refusing: bool) {
-        self.0.lock().is_refusing = is_refusing;
-    }
-
-    fn receive(&self, body: &[u8]) -> StatusCode {
-        let mut received = self.0.lock();
-        if received.is_refusing {
-            return StatusCode::SERVICE_UNAVAILABLE;
-        }
-
-        let event: Value = serde_json::from_slice(body).expect("an event is JSON");
-        let object = &event["Records"][0]["s3"]["object"];
-        let [key, sequencer, etag] =
-            ["key", "sequencer", "eTag"].map(|name| object[name].as_str().unwrap_or("").to_owned());
-        let of_key = received.events.entry(key).or_default();
-        let is_late = of_key.last_key_value().is_some_and(|(last, _)| *last > sequencer);
-        if of_key.insert(sequencer, etag).is_none() && is_late {
-            received.misordered.get_or_insert(object.to_string());
-        }
-        StatusCode::OK
-    }
-}
 
 /// Starts the webhook, and makes it the target of the bucket. Must run on the outside machine.
 pub(super) async fn subscribe(run: &Run, s3: &S3Client) -> anyhow::Result<()> {

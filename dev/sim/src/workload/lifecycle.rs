@@ -12,12 +12,11 @@ use s3_client::{ListRequest, Payload};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::LIFECYCLE_DAY;
+use crate::plan::workload::LIFECYCLE_BUCKET;
 use crate::run::Run;
 use crate::seed::{self, millis};
 use crate::shape::SKEW_MS_MAX;
 
-/// The bucket of this client.
-pub(super) const BUCKET: &str = "expiring";
 /// The prefix of the keys that expire, and their life in days.
 const EXPIRING: &str = "old/";
 const DAYS: u32 = 2;
@@ -25,7 +24,7 @@ const DAYS: u32 = 2;
 /// Returns the lifecycle configuration of a bucket.
 pub(super) fn rules(bucket: &str) -> String {
     let (filter, more) = match bucket {
-        BUCKET => (format!("<Prefix>{EXPIRING}</Prefix>"), ""),
+        LIFECYCLE_BUCKET => (format!("<Prefix>{EXPIRING}</Prefix>"), ""),
         _ => (
             "<Tag><Key>is</Key><Value>nowhere</Value></Tag>".to_owned(),
             "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
@@ -49,7 +48,10 @@ pub(super) async fn client(run: Rc<Run>) {
         };
         let (s3, outside) = (run.s3(gateway), &run.cluster.outside);
         let put = async |key: &str| {
-            outside.run(s3.put_object(BUCKET, key, Payload::from(vec![7; 100]))).await.is_ok()
+            outside
+                .run(s3.put_object(LIFECYCLE_BUCKET, key, Payload::from(vec![7; 100])))
+                .await
+                .is_ok()
         };
 
         let (kept, expiring) = (format!("kept/{number}"), format!("{EXPIRING}{number}"));
@@ -59,7 +61,7 @@ pub(super) async fn client(run: Rc<Run>) {
         let begun = Instant::now();
         if put(&expiring).await {
             sleep(millis(&mut rng, 0..shortest_life.as_millis() as u64)).await;
-            let found = outside.run(s3.head_object(BUCKET, &expiring)).await;
+            let found = outside.run(s3.head_object(LIFECYCLE_BUCKET, &expiring)).await;
             if found.is_err_and(|error| error.is_not_found()) && begun.elapsed() < shortest_life {
                 run.violation(format!("{expiring} has expired after {:?}", begun.elapsed()));
             }
@@ -70,7 +72,7 @@ pub(super) async fn client(run: Rc<Run>) {
 /// Checks that the bucket has all keys that stay, and none that expires.
 pub(crate) async fn expired(run: Rc<Run>) -> Result<(), String> {
     let (s3, all) = (run.s3(run.cluster.gateways()[0]), ListRequest::default());
-    let page = run.cluster.outside.run(s3.list_objects_v2(BUCKET, &all)).await;
+    let page = run.cluster.outside.run(s3.list_objects_v2(LIFECYCLE_BUCKET, &all)).await;
     let keys = page.map_err(|error| error.to_string())?.objects.into_iter().map(|entry| entry.key);
     let keys: Vec<String> = keys.collect();
 

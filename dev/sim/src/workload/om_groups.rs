@@ -18,10 +18,10 @@ use wire::names::{BucketName, VolumeName};
 use wire::om::{Authority, BucketInfo, GetBucket, ListOmGroups};
 
 use super::revocations;
-use crate::audit::within;
 use crate::run::Run;
 use crate::seed::{self, millis, pick};
 use crate::shape::{NodeIndex, SECOND_GROUP, name_of_node};
+use crate::wait::within;
 
 /// The bucket of group 1 with which revocations are checked.
 const GUARDED: &str = "guarded";

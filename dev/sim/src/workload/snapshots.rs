@@ -24,9 +24,9 @@ use s3_client::{Error, ListRequest, ObjectEntry, Payload, S3Client};
 use serde_json::Value;
 
 use super::is_inexcusable;
-use super::snapshot_model::{KEYS, RENAMED_BYTES, SnapshotModel, length_in};
 use crate::run::Run;
-use crate::{audit, seed};
+use crate::run::snapshot_model::{KEYS, RENAMED_BYTES, SnapshotModel, length_in};
+use crate::{inspect, seed};
 
 const BUCKET: &str = "snapshots";
 /// With this many snapshots, one is deleted before the next is taken.
@@ -55,9 +55,9 @@ pub(super) async fn readable(run: Rc<Run>) -> Result<(), String> {
 pub(super) async fn freed(run: Rc<Run>) -> Result<(), String> {
     let mut client = Client::new(&run, "audit of snapshots");
     client.delete_all().await.ok_or(client.last_error)?;
-    for container in audit::containers(&run).await? {
+    for container in inspect::containers(&run).await? {
         // What only snapshots hold has the bucket's name, followed by theirs.
-        let owners = audit::owned(&run, container.container).await?.buckets;
+        let owners = inspect::owned(&run, container.container).await?.buckets;
         if let Some(owner) = owners.iter().find(|owner| owner.starts_with(BUCKET)) {
             return Err(format!("{owner} has a block in container {}", container.container));
         }

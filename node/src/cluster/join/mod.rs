@@ -183,7 +183,8 @@ async fn decide(
     if let Some(mut record) = found.record.take() {
         record.upgrade()?;
 
-        // A corrupt copy of the keys must not stop the start. The survey chooses among the copies.
+        // A corrupt copy of the keys must not stop the start. Disk discovery chooses among the
+        // copies.
         let keys = found.cluster.filter(|keys| keys.id == record.cluster);
         let _ = keys.map(|keys| record.follow(&keys));
         if !record.has_keys() {

@@ -33,7 +33,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Found {
     /// The newest record.
     pub(super) record: Option<NodeRecord>,
-    /// Whether the records are of several nodes. The survey of the disks then rejects the start.
+    /// Whether the records are of several nodes. Disk discovery then rejects the start.
     pub(super) is_mixed: bool,
     /// The newest keys, from the disks or from `cluster.key_file`.
     pub(super) cluster: Option<ClusterIdentity>,

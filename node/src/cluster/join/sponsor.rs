@@ -19,7 +19,7 @@ use wire::upgrade::GetFeatureLevel;
 
 use super::FOREIGN_STORE;
 use super::protocol::{Application, Decision, Grant, answer, call_back};
-use crate::cluster::contacts::voters_of;
+use crate::cluster::address_refresh::voters_of;
 use crate::identity::ClusterIdentity;
 use crate::identity::rotation::NodeKeys;
 

@@ -1,8 +1,9 @@
 //! Carries a recovery out.
 //!
 //! ```text
-//!  fence all disks, notes and nodes --> for each group: make the replica in TARGET/recovering-N
-//!      --> set the rest of TARGET aside --> move the replica up --> set all other metadata aside
+//!  fence all disks, mount records and nodes
+//!      --> for each group: make the replica in TARGET/recovering-N
+//!      --> quarantine the rest of TARGET --> move the replica up --> quarantine all other metadata
 //! ```
 //!
 //! Invariant: from the first stamp on, no voter of the old era leads on a disk that has it.
@@ -24,17 +25,17 @@ use wire::recovery::{
 };
 
 use super::sources::{FETCHED_PREFIX, STAGING_PREFIX, is_of_group};
-use super::{GroupFindings, Recovery};
+use super::{GroupAssessment, Recovery};
 use crate::cluster::peers::NodeSurveys;
 use crate::config::{Config, Group};
 use crate::disks::blocking::on_disk;
+use crate::disks::discovery::DirectoryInfo;
 use crate::disks::disk::name_of;
-use crate::disks::holdings::{self, is_empty, set_aside, set_contents_aside, write_stamp};
+use crate::disks::inventory::{self, is_empty, quarantine, quarantine_contents, write_stamp};
 use crate::disks::list::{member_on, names_in, replica_dir};
 use crate::disks::shared_files::{copy_shared_files, read_shared_files};
 use crate::disks::stamps::groups_in;
-use crate::disks::survey::Findings;
-use crate::disks::{data_dir, note};
+use crate::disks::{data_dir, mount_record};
 use crate::role_config;
 
 /// How many numbers are skipped if the clock is behind. As milliseconds this is 50 days.
@@ -49,19 +50,20 @@ const FENCE_ATTEMPTS: u32 = 3;
 impl Recovery {
     /// Returns the disk for the new voter of a group: where its state is, or else where metadata
     /// belongs.
-    pub(super) fn target(&self, findings: &GroupFindings) -> &Findings {
-        let state = findings.plan.as_ref().and_then(RecoveryPlan::state_dir);
-        let is_there =
-            |at: &Findings| state.as_ref().is_some_and(|dir| Path::new(dir).starts_with(&at.path));
-        let rank = |at: &&Findings| {
+    pub(super) fn target(&self, assessment: &GroupAssessment) -> &DirectoryInfo {
+        let state = assessment.plan.as_ref().and_then(RecoveryPlan::state_dir);
+        let is_there = |at: &DirectoryInfo| {
+            state.as_ref().is_some_and(|dir| Path::new(dir).starts_with(&at.path))
+        };
+        let rank = |at: &&DirectoryInfo| {
             (self.local.is_writable(&at.path), is_there(at), at.list.is_some(), !at.is_empty())
         };
         self.local.found.iter().rev().max_by_key(rank).expect("a directory has the key")
     }
 
     /// Returns whether the state file of a plan lies on its target, so that it need not be copied.
-    fn is_in_place(&self, findings: &GroupFindings) -> bool {
-        let state = findings.plan.as_ref().and_then(RecoveryPlan::state_dir);
+    fn is_in_place(&self, assessment: &GroupAssessment) -> bool {
+        let state = assessment.plan.as_ref().and_then(RecoveryPlan::state_dir);
         state
             .map(PathBuf::from)
             .is_some_and(|dir| self.local.open.contains_key(&dir) && self.local.is_writable(&dir))
@@ -70,16 +72,17 @@ impl Recovery {
     /// Refuses a recovery that a target has no room for.
     pub(super) async fn check_space(&self) -> anyhow::Result<()> {
         let needed_on = |disk: &Path| -> u64 {
-            let there = self.groups.iter().filter(|findings| self.target(findings).path == disk);
-            let needs = there.filter_map(|findings| {
-                let (state, more) = findings.plan.as_ref()?.bytes_needed();
-                Some(LOG_BYTES + more + if self.is_in_place(findings) { 0 } else { state })
+            let there =
+                self.groups.iter().filter(|assessment| self.target(assessment).path == disk);
+            let needs = there.filter_map(|assessment| {
+                let (state, more) = assessment.plan.as_ref()?.bytes_needed();
+                Some(LOG_BYTES + more + if self.is_in_place(assessment) { 0 } else { state })
             });
             needs.sum()
         };
-        for findings in &self.groups {
-            let disk = &self.target(findings).path;
-            let own = self.local.open.get(&replica_dir(disk, findings.group, 1));
+        for assessment in &self.groups {
+            let disk = &self.target(assessment).path;
+            let own = self.local.open.get(&replica_dir(disk, assessment.group, 1));
             let any =
                 self.local.open.iter().find(|(dir, _)| dir.starts_with(disk)).map(|(_, io)| io);
             let Some(io) = own.or(any).cloned() else { continue };
@@ -102,17 +105,17 @@ impl Recovery {
     /// Copies the backups from other nodes that reach further, and surveys again.
     ///
     /// # Errors
-    /// If a node or the disk fails, and as [`Self::survey`].
+    /// If a node or the disk fails, and as [`Self::assess`].
     pub async fn fetch(self) -> anyhow::Result<Self> {
-        for (findings, remote) in
+        for (assessment, remote) in
             self.groups.iter().flat_map(|it| Some(it).zip(self.remote.as_ref()))
         {
-            let wanted = findings.to_fetch.as_ref().or(findings.with_keys.as_ref());
+            let wanted = assessment.to_fetch.as_ref().or(assessment.with_keys.as_ref());
             let Some((address, disk, ..)) = wanted else { continue };
-            let group = findings.group.name().to_owned();
-            let dir = self.target(findings).path.join(format!("{FETCHED_PREFIX}{group}"));
+            let group = assessment.group.name().to_owned();
+            let dir = self.target(assessment).path.join(format!("{FETCHED_PREFIX}{group}"));
             let io =
-                on_disk(move || holdings::delete(&dir).and_then(|()| Ok(fs::open_own_dir(&dir)?)))
+                on_disk(move || inventory::delete(&dir).and_then(|()| Ok(fs::open_own_dir(&dir)?)))
                     .await?;
 
             let (stub, backup) =
@@ -139,7 +142,7 @@ impl Recovery {
         }
         let Self { config, identity, options, local, groups, .. } = self;
         drop((local, groups));
-        Self::survey_with(config, identity, options, false).await
+        Self::assess_with(config, identity, options, false).await
     }
 
     /// Fences the old era, and makes one voter of each group. Returns what the operator does next.
@@ -157,12 +160,12 @@ impl Recovery {
         let lock_ms = stamps.iter().map(|(_, stamp)| stamp.of(om.group.name()).lock_ms).max();
         let lock_ms = lock_ms.filter(|ms| *ms > 0).or(om.time_ms()).unwrap_or(now_ms);
         let mut stamp = Stamp { cluster: self.local.cluster.id, ..Stamp::default() };
-        for findings in &self.groups {
-            let plan = findings.plan.as_ref().context("the backups were not fetched")?;
-            let replaced = findings.lost().map_or(Position::default(), |it| it.1);
+        for assessment in &self.groups {
+            let plan = assessment.plan.as_ref().context("the backups were not fetched")?;
+            let replaced = assessment.lost().map_or(Position::default(), |it| it.1);
             let stamped =
                 GroupStamp { position: plan.position_in(era), time_ms: now_ms, lock_ms, replaced };
-            stamp.groups.insert(findings.group.name().to_owned(), stamped);
+            stamp.groups.insert(assessment.group.name().to_owned(), stamped);
         }
         let mut text = self.fence(&stamp).await?;
 
@@ -175,35 +178,40 @@ impl Recovery {
         let restoration =
             Restoration { now_ms, floor, is_open, is_confirmed, om_groups, preserved };
         let work = move || {
-            let (mut aside, mut targets, mut is_open) = (BTreeSet::new(), Vec::new(), is_open);
-            for findings in &self.groups {
+            let (mut quarantined, mut targets, mut is_open) =
+                (BTreeSet::new(), Vec::new(), is_open);
+            for assessment in &self.groups {
                 let restoration =
-                    Restoration { preserved: findings.preserved.clone(), ..restoration };
+                    Restoration { preserved: assessment.preserved.clone(), ..restoration };
                 let (dir, is_complete) =
-                    self.continue_group(findings, &stamp, restoration, &mut aside)?;
+                    self.continue_group(assessment, &stamp, restoration, &mut quarantined)?;
                 targets.push(dir);
                 if !is_complete {
-                    is_open &= findings.group == Group::Scm;
+                    is_open &= assessment.group == Group::Scm;
                     text += "A row is damaged and the last changes are lost, so less is recovered \
                          than was reported.\n";
                 }
             }
-            self.set_rest_aside(&targets, era.floor, &mut aside, &mut text);
+            self.quarantine_rest(&targets, era.floor, &mut quarantined, &mut text);
 
             text += "The metadata is recovered.";
-            let aside = Vec::from_iter(
-                aside.iter().filter(|dir| fs::is_dir(dir)).map(|dir| dir.display().to_string()),
+            let quarantined = Vec::from_iter(
+                quarantined
+                    .iter()
+                    .filter(|dir| fs::is_dir(dir))
+                    .map(|dir| dir.display().to_string()),
             );
-            if !aside.is_empty() {
+            if !quarantined.is_empty() {
                 text += &format!(
                     " The old files are in {}. Keep them until the recovery is confirmed and \
                      `ferrozone status` reports no problem.",
-                    aside.join(", ")
+                    quarantined.join(", ")
                 );
             }
-            if self.options.is_only && !aside.is_empty() {
+            if self.options.is_only && !quarantined.is_empty() {
                 let command = self.base_command();
-                text += &format!("\nTo undo this: {command} --only {}", aside.join(" --only "));
+                text +=
+                    &format!("\nTo undo this: {command} --only {}", quarantined.join(" --only "));
             }
             Ok(format!("{text}\n\nNext:\n{}", self.next_steps(is_open)))
         };
@@ -213,7 +221,7 @@ impl Recovery {
     async fn refuse_if_changed(&self) -> anyhow::Result<()> {
         let Some(remote) = &self.remote else { return Ok(()) };
         let ends = |surveys: &NodeSurveys| {
-            let names = self.groups.iter().map(|findings| findings.group.name());
+            let names = self.groups.iter().map(|assessment| assessment.group.name());
             let replicas =
                 names.flat_map(|name| surveys.values().flat_map(|it| &it.of(name).replicas));
             (surveys.len(), Vec::from_iter(replicas.map(|it| (it.raft_id, it.log_last_index))))
@@ -245,12 +253,13 @@ impl Recovery {
         if now_ms > highest { now_ms } else { highest + NUMBERS_SKIPPED }
     }
 
-    /// Gives the stamp to all disks, the note and all nodes. Returns a line for each that failed.
+    /// Gives the stamp to all disks, the mount record and all nodes. Returns a line for each that
+    /// failed.
     async fn fence(&self, stamp: &Stamp) -> anyhow::Result<String> {
         let updated = |old: Option<&Stamp>| old.unwrap_or(stamp).updated(stamp);
         let mut text = String::new();
         let is_target =
-            |at: &Findings| self.groups.iter().any(|it| self.target(it).path == at.path);
+            |at: &DirectoryInfo| self.groups.iter().any(|it| self.target(it).path == at.path);
         let is_skipped = wire::planted::recovery_skips_fence();
         let disks: Vec<_> = self
             .local
@@ -278,8 +287,9 @@ impl Recovery {
             }
         }
         let ids = disks.iter().map(|at| (at.path.clone(), at.id().unwrap_or_default()));
-        let noted = updated(self.local.note.as_ref().map(|note| &note.stamp));
-        note::write(&self.config, ids.collect(), BTreeSet::new(), noted).await;
+        let recorded =
+            updated(self.local.mount_record.as_ref().map(|mount_record| &mount_record.stamp));
+        mount_record::write(&self.config, ids.collect(), BTreeSet::new(), recorded).await;
 
         for remote in self.remote.iter().filter(|_| !is_skipped) {
             for (address, survey) in &remote.surveys {
@@ -304,13 +314,14 @@ impl Recovery {
     /// Blocking.
     fn continue_group(
         &self,
-        findings: &GroupFindings,
+        assessment: &GroupAssessment,
         stamp: &Stamp,
         restoration: Restoration,
-        aside: &mut BTreeSet<PathBuf>,
+        quarantined: &mut BTreeSet<PathBuf>,
     ) -> anyhow::Result<(PathBuf, bool)> {
-        let (group, plan) = (findings.group, findings.plan.as_ref().context("there is no plan")?);
-        let (files, config, target) = (fs::current(), &self.config, self.target(findings));
+        let (group, plan) =
+            (assessment.group, assessment.plan.as_ref().context("there is no plan")?);
+        let (files, config, target) = (fs::current(), &self.config, self.target(assessment));
         let GroupStamp { position: Position { era, .. }, lock_ms, .. } = stamp.of(group.name());
         copy_shared_files(
             &read_shared_files(
@@ -332,7 +343,7 @@ impl Recovery {
 
         // If the state cannot be moved, it is copied.
         if let Some(from) =
-            plan.state_dir().map(PathBuf::from).filter(|_| self.is_in_place(findings))
+            plan.state_dir().map(PathBuf::from).filter(|_| self.is_in_place(assessment))
             && files.rename(&from.join(consensus::STATE), &staging.join(consensus::STATE)).is_ok()
         {
             [&staging, &from].into_iter().try_for_each(|dir| files.sync_dir(dir))?;
@@ -353,7 +364,7 @@ impl Recovery {
             meta::continue_clock(&*io, lock_ms)?;
         }
         let known: Vec<Position> =
-            findings.evidence.iter().map(|(_, position)| *position).collect();
+            assessment.evidence.iter().map(|(_, position)| *position).collect();
         let is_complete = plan.build(&replica, era, &known, restoration).with_context(|| {
             format!(
                 "recover {} from {}. Run the command again, or specify a backup with --only",
@@ -364,7 +375,7 @@ impl Recovery {
         drop((replica, io));
 
         // The identity comes last, because it makes the directory a replica.
-        aside.insert(set_contents_aside(&dir, era.floor, &staging_name)?);
+        quarantined.insert(quarantine_contents(&dir, era.floor, &staging_name)?);
         let mut names = names_in(&staging)?;
         names.retain(|name| name != "lock" && name != consensus::IDENTITY);
         for names in [names, vec![consensus::IDENTITY.to_owned()]] {
@@ -375,12 +386,12 @@ impl Recovery {
         Ok((dir, is_complete))
     }
 
-    /// Sets all other metadata of these groups aside. The next start retires what stays. Blocking.
-    fn set_rest_aside(
+    /// Quarantines all other metadata of these groups. The next start retires what stays. Blocking.
+    fn quarantine_rest(
         &self,
         targets: &[PathBuf],
         floor: u64,
-        aside: &mut BTreeSet<PathBuf>,
+        quarantined: &mut BTreeSet<PathBuf>,
         text: &mut String,
     ) {
         for at in &self.local.found {
@@ -392,8 +403,8 @@ impl Recovery {
                 .map(|name| at.path.join(name))
                 .filter(|dir| !targets.contains(dir) && !is_empty(dir))
             {
-                match set_aside(&dir, floor) {
-                    Ok(dir) => drop(aside.insert(dir)),
+                match quarantine(&dir, floor) {
+                    Ok(dir) => drop(quarantined.insert(dir)),
                     Err(error) => {
                         *text += &format!("{} stays, and is not used: {error:#}\n", dir.display())
                     }

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use jiff::Timestamp;
 use wire::clock::UnixMs;
 
-use super::{GroupFindings, Recovery};
+use super::{GroupAssessment, Recovery};
 use crate::config::Group;
 
 /// Maximum number of lost changes, and of buckets, that are listed.
@@ -31,7 +31,7 @@ fn contents(group: Group) -> String {
     }
 }
 
-impl GroupFindings {
+impl GroupAssessment {
     /// Returns the time up to which it is recovered.
     pub(super) fn time_ms(&self) -> Option<UnixMs> {
         let fetched = self.to_fetch.as_ref().map(|it| it.3);
@@ -67,9 +67,10 @@ impl Recovery {
         for (path, why) in &self.local.unreadable {
             let _ = writeln!(text, "  {} cannot be read: {why}", path.display());
         }
-        for findings in &self.groups {
-            let _ = writeln!(text, "  {}: in {}", contents(findings.group), findings.source_text());
-            findings.survey.problems.iter().for_each(|problem| text += &format!("  {problem}\n"));
+        for assessment in &self.groups {
+            let _ =
+                writeln!(text, "  {}: in {}", contents(assessment.group), assessment.source_text());
+            assessment.survey.problems.iter().for_each(|problem| text += &format!("  {problem}\n"));
         }
 
         let om = &self.groups[0];
@@ -128,7 +129,7 @@ impl Recovery {
         text
     }
 
-    fn loss_text(&self, om: &GroupFindings) -> String {
+    fn loss_text(&self, om: &GroupAssessment) -> String {
         let changes = om.plan.as_ref().filter(|_| om.to_fetch.is_none());
         let changes =
             changes.map(|plan| om.survey.changes_after(plan, LISTED_MAX + 1)).unwrap_or_default();

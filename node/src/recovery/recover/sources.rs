@@ -29,10 +29,10 @@ use crate::cluster::network::bind;
 use crate::cluster::peers::{NodeSurveys, OtherNodes, replica_as_backup};
 use crate::config::{BEFORE_UPGRADE, Config, DATANODE_NAME, Group};
 use crate::disks::blocking::on_each;
-use crate::disks::holdings::{REPLACED_PREFIX, read_stamp};
+use crate::disks::discovery::{DirectoryInfo, key_directory, refuse_mistakes};
+use crate::disks::inventory::{REPLACED_PREFIX, read_stamp};
 use crate::disks::list::{names_in, replica_dir, replicas_in};
-use crate::disks::note::{self, FoundNote};
-use crate::disks::survey::{Findings, key_directory, refuse_mistakes};
+use crate::disks::mount_record::{self, FoundMountRecord};
 use crate::identity::{ClusterIdentity, NodeIdentity};
 use crate::recovery::backup_file;
 
@@ -53,9 +53,9 @@ pub(super) struct LocalDisks {
     /// The directory with the store's keys.
     pub(super) key_dir: PathBuf,
     /// The directories that can be read, in the order of the configuration.
-    pub(super) found: Vec<Findings>,
+    pub(super) found: Vec<DirectoryInfo>,
     pub(super) stamps: BTreeMap<PathBuf, Stamp>,
-    pub(super) note: Option<FoundNote>,
+    pub(super) mount_record: Option<FoundMountRecord>,
     /// The paths of the known disks that are not here.
     pub(super) absent: BTreeSet<String>,
     /// The directories that cannot be read, each with the reason.
@@ -68,12 +68,12 @@ pub(super) struct LocalDisks {
 impl LocalDisks {
     pub(super) async fn lock(config: &Config) -> anyhow::Result<Self> {
         let mut unreadable = BTreeMap::new();
-        let examine = |path: PathBuf| (path.clone(), move || Findings::of(&path));
+        let examine = |path: PathBuf| (path.clone(), move || DirectoryInfo::of(&path));
         let found = on_each(config.all_disks().cloned().map(examine), &mut unreadable).await;
         refuse_mistakes(&found)?;
 
-        let lock = |findings: &Findings| {
-            let path = findings.path.clone();
+        let lock = |dir_info: &DirectoryInfo| {
+            let path = dir_info.path.clone();
             (path.clone(), move || lock_disk(&path))
         };
         let mut open = BTreeMap::new();
@@ -84,7 +84,7 @@ impl LocalDisks {
             found.into_iter().filter(|it| !unreadable.contains_key(&it.path)).collect();
 
         // Only the key tells which store is meant.
-        let lists = || found.iter().filter_map(|findings| findings.list.as_ref());
+        let lists = || found.iter().filter_map(|dir_info| dir_info.list.as_ref());
         let key_dir = key_directory(config, &found, lists().next().is_some())?;
         let file = Config { data_dir: key_dir.clone(), ..config.clone() }.cluster_file();
         let cluster =
@@ -100,16 +100,26 @@ impl LocalDisks {
         let absent =
             absent.chain(unreadable.keys()).map(|path| path.display().to_string()).collect();
 
-        let read = |findings: &Findings| {
-            let (path, id) = (findings.path.clone(), cluster.id);
+        let read = |dir_info: &DirectoryInfo| {
+            let (path, id) = (dir_info.path.clone(), cluster.id);
             (path.clone(), move || Ok(read_stamp(&path, id).map(|stamp| (path, stamp))))
         };
         let stamps =
             on_each(found.iter().map(read), &mut unreadable).await.into_iter().flatten().collect();
         let paths = found.iter().map(|at| at.path.clone());
         let read_only = paths.filter(|path| fs::current().is_read_only(path)).collect();
-        let note = note::read(config, cluster.id, &ids).await;
-        Ok(Self { cluster, key_dir, found, stamps, note, absent, unreadable, read_only, open })
+        let mount_record = mount_record::read(config, cluster.id, &ids).await;
+        Ok(Self {
+            cluster,
+            key_dir,
+            found,
+            stamps,
+            mount_record,
+            absent,
+            unreadable,
+            read_only,
+            open,
+        })
     }
 
     /// Returns the OM groups that have a replica on these disks.
@@ -257,7 +267,7 @@ pub(super) async fn read(
     task::spawn_blocking(read).await?
 }
 
-/// Returns the encryption keys in what earlier recoveries have set aside, and in the scheduled
+/// Returns the encryption keys in what earlier recoveries have quarantined, and in the scheduled
 /// backups and those from before an upgrade. What cannot be read is skipped, because the recovery does not depend on it.
 pub(super) async fn keys_in_archives(
     config: &Config,
@@ -272,7 +282,7 @@ pub(super) async fn keys_in_archives(
     let read = move || {
         let mut survey = new_survey(Group::OM, cluster);
         for disk in disks {
-            // What was set aside of a mount point lies inside it.
+            // What was quarantined of a mount point lies inside it.
             let replicas = entries_of(&disk, |name| is_of_group(name, Group::OM));
             for parent in replicas.iter().chain([&disk]) {
                 for path in entries_of(parent, |name| name.starts_with(REPLACED_PREFIX)) {
@@ -335,7 +345,7 @@ fn add_source(
         bail!("it is not a file, a directory, or a disk of a running node");
     }
 
-    // What was set aside of a mount point lies inside it.
+    // What was quarantined of a mount point lies inside it.
     let mut names = path.iter().rev().take(2).filter_map(|name| name.to_str());
     let of_group = names.find_map(|name| Group::possible().find(|it| is_of_group(name, *it)));
     let dirs = match of_group {

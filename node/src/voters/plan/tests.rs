@@ -46,7 +46,7 @@ enum Event {
     NodeEnters(usize),
     NodeLeaves(usize),
     /// SCM begins or ceases to tell which nodes are eligible.
-    Census(bool),
+    NodeList(bool),
 }
 
 #[derive(Clone)]
@@ -54,7 +54,7 @@ struct Model {
     nodes: Vec<Node>,
     /// Whether an operator has named the eligible nodes.
     is_pinned: bool,
-    has_census: bool,
+    has_node_list: bool,
     replicas: BTreeMap<u64, Replica>,
     last_raft_id: u64,
 }
@@ -106,7 +106,13 @@ impl Model {
         };
         let first = Replica { place: (0, 0), role: Some(MemberRole::Voter), is_wiped: false };
         let nodes = layout.iter().enumerate().map(node).collect();
-        Self { nodes, is_pinned, has_census: true, replicas: [(1, first)].into(), last_raft_id: 1 }
+        Self {
+            nodes,
+            is_pinned,
+            has_node_list: true,
+            replicas: [(1, first)].into(),
+            last_raft_id: 1,
+        }
     }
 
     /// Returns a settled cluster in which all nodes are eligible.
@@ -239,7 +245,7 @@ impl Model {
         let (group, eligible, count) = (self.group(), self.eligible(), self.nodes.len());
         let running =
             (first..first + count).map(|at| at % count).filter(|at| !self.nodes[*at].is_down);
-        let eligible = self.has_census.then_some(&eligible);
+        let eligible = self.has_node_list.then_some(&eligible);
         let step = running.filter_map(|at| next_step(&group, eligible, &self.local(at))).next()?;
 
         match step {
@@ -282,7 +288,7 @@ impl Model {
             Event::NodeStarts(at) => self.nodes[node(at)].is_down = false,
             Event::NodeEnters(at) => self.nodes[node(at)].is_eligible = true,
             Event::NodeLeaves(at) => self.nodes[node(at)].is_eligible = false,
-            Event::Census(has_census) => self.has_census = has_census,
+            Event::NodeList(has_node_list) => self.has_node_list = has_node_list,
         }
         if self.tolerances()[0].is_none() || self.eligible().by_name.is_empty() {
             *self = before;
@@ -330,7 +336,7 @@ impl Model {
 
     /// Takes at most `count` steps, and checks that none of them lowers the fault tolerance.
     fn check_steps(&mut self, count: usize) {
-        let mut settled = Self { has_census: true, ..self.clone() };
+        let mut settled = Self { has_node_list: true, ..self.clone() };
         settled.settle();
         // Two nodes with one data disk each may get a third voter, but are promised only two.
         let nodes = BTreeSet::from_iter(settled.places().iter().map(|place| place.0)).len();
@@ -397,7 +403,7 @@ fn events() -> impl Strategy<Value = Event> {
         2 => node.clone().prop_map(Event::NodeStarts),
         4 => node.clone().prop_map(Event::NodeEnters),
         2 => node.prop_map(Event::NodeLeaves),
-        1 => any::<bool>().prop_map(Event::Census),
+        1 => any::<bool>().prop_map(Event::NodeList),
     ]
 }
 
@@ -421,7 +427,7 @@ proptest! {
             model.check_steps(steps);
         }
 
-        model.has_census = true;
+        model.has_node_list = true;
         for node in &mut model.nodes {
             node.is_down = false;
             node.disks.iter_mut().for_each(|it| (it.has_failed, it.is_full) = (false, false));
@@ -476,9 +482,9 @@ fn two_voters_on_one_disk_are_separated() {
 }
 
 #[test]
-fn without_a_census_a_lost_voter_gets_exactly_one_successor() {
+fn without_a_node_list_a_lost_voter_gets_exactly_one_successor() {
     let mut model = Model::settled(&[(6, 0), (1, 0), (1, 0)]);
-    model.apply(Event::Census(false));
+    model.apply(Event::NodeList(false));
     model.apply(Event::DiskFails(model.places()[0]));
     model.settle();
     assert_eq!(Vec::from_iter(model.places().iter().map(|place| place.0)), [0, 1, 2]);

@@ -8,7 +8,7 @@ use rand::Rng;
 use s3_client::{Error, ListRequest, ObjectEntry, Payload, S3Client};
 
 use super::{BUCKET, Client, allow, body, call};
-use crate::workload::snapshot_model::BucketClone;
+use crate::run::snapshot_model::BucketClone;
 
 /// Maximum number of clones in a run. They stay until its audit.
 const CLONES_MAX: usize = 3;

@@ -1,0 +1,119 @@
+//! Says why a gateway refused a request, and whether a user may do something.
+//!
+//! Each gateway remembers its own refusals, and a client does not learn which one answered. So all
+//! are asked for a refusal. What a user may do can be asked anywhere, because all gateways decide
+//! by the same rules.
+//!
+//! Not here: the rules and the reasons (`auth`, `gateway`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin_api::Reason;
+use client::service::{CallError, GatewayService, call_gateway};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout;
+use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
+use wire::ids::OmGroupId;
+use wire::operator::GetOmOverview;
+use wire::status::{Failure, Status};
+
+use crate::context::AdminContext;
+use crate::context::gateways::Gateways;
+use crate::error::{ApiError, ApiResult};
+use crate::route::Route;
+
+/// How long to wait for the answer of a gateway. It needs a few calls to OM.
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A gateway and its name for people.
+pub(crate) type NamedGateway = (String, Arc<dyn GatewayService>);
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(explain)]
+}
+
+pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGateway>> {
+    let found: Vec<NamedGateway> = match context.gateways() {
+        Some(Gateways::Own(gateway)) => vec![("this server".to_owned(), gateway.clone())],
+        Some(Gateways::Remote(connect)) => {
+            let addresses = context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways;
+            addresses.into_iter().map(|address| (address.to_string(), connect(address))).collect()
+        }
+        None => Vec::new(),
+    };
+    if found.is_empty() {
+        return Err(ApiError::Conflict(Reason::RoleAbsent, "no gateway is running".to_owned()));
+    }
+    Ok(found)
+}
+
+/// Asks all gateways at once. The quickest answer comes first.
+pub(crate) fn call_all<C: GatewayCall + Clone>(
+    gateways: Vec<NamedGateway>,
+    request: &C,
+) -> FuturesUnordered<impl Future<Output = (String, Result<C::Reply, CallError>)>> {
+    let call_one = |(name, gateway): NamedGateway| {
+        let request = request.clone();
+        async move {
+            let response = timeout(GATEWAY_TIMEOUT, call_gateway(&*gateway, request)).await;
+            let late = |_| {
+                let message = format!("no response within {} s", GATEWAY_TIMEOUT.as_secs());
+                Err(Failure::new(Status::Retry, message).into())
+            };
+            (name, response.unwrap_or_else(late))
+        }
+    };
+    gateways.into_iter().map(call_one).collect()
+}
+
+async fn explain(context: &AdminContext, request: ExplainRefusal) -> ApiResult<RefusedRequest> {
+    let mut responses = call_all(gateways(context).await?, &request);
+    let (mut asked, mut silent) = (Vec::new(), Vec::new());
+    while let Some((name, response)) = responses.next().await {
+        match response {
+            Ok(Some(refusal)) => return Ok(refusal),
+            Ok(None) => asked.push(name),
+            Err(error) => silent.push(format!("{name} ({error})")),
+        }
+    }
+
+    let id = &request.request_id;
+    if silent.is_empty() {
+        asked.sort();
+        return Err(ApiError::NotFound(
+            Reason::NoSuchRequest,
+            format!(
+                "request {id} among the recent requests that the gateways denied with status 403; \
+                 searched: {}",
+                asked.join(", ")
+            ),
+        ));
+    }
+
+    let message = format!(
+        "no response from {}; no other gateway denied request {id} recently",
+        silent.join(", ")
+    );
+    Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
+}
+
+/// Asks any gateway. It knows IAM users only by their ARNs.
+pub(crate) async fn check(
+    context: &AdminContext,
+    request: CheckAccess,
+) -> ApiResult<AccessDecision> {
+    let mut responses = call_all(gateways(context).await?, &request);
+    let mut failure = Failure::new(Status::Retry, "no gateway is responding");
+    while let Some((name, response)) = responses.next().await {
+        match response {
+            Ok(decision) => return Ok(decision),
+            Err(CallError::Failed(other)) => {
+                failure = Failure::new(other.status, format!("{name}: {other}"))
+            }
+            Err(rejected) => return Err(ApiError::om(rejected)),
+        }
+    }
+    Err(ApiError::Failed { service: "gateway", failure })
+}

@@ -1,0 +1,104 @@
+//! Who calls the admin API, and which of its actions they may use.
+//!
+//! The action of an endpoint is `admin:` and the name of its type, such as `admin:GetStatus`.
+//!
+//! Not here: signatures (see `signature`), the policy language (auth).
+
+use auth::{
+    AccessVerdict, Permissions, RequestProperties, Requester, ServiceCall, UserIdentity,
+    authorize_call,
+};
+
+use crate::error::{ApiError, ApiResult};
+use crate::security::key_issuer::KeyIssuer;
+
+tokio::task_local! {
+    /// The name of whoever makes the current call.
+    pub(crate) static ACTOR: String;
+    /// The cluster key from before the current call was verified. During a rotation it is the old one.
+    pub(crate) static VERIFIED_UNDER: [u8; 32];
+}
+
+/// Returns who makes the current call, for the log of changes.
+pub(crate) fn actor() -> String {
+    ACTOR.try_with(String::clone).unwrap_or_default()
+}
+
+/// A caller whose signature was verified.
+#[derive(Debug)]
+pub(crate) enum AdminCaller {
+    /// It has the cluster key.
+    ClusterKey,
+    /// It has the root credentials of the configuration.
+    Root,
+    /// It has another key or a session token of the first account.
+    Member(Box<(UserIdentity, Permissions)>),
+}
+
+impl AdminCaller {
+    /// Returns its name for the log.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::ClusterKey => "cluster key".to_owned(),
+            Self::Root => "root".to_owned(),
+            Self::Member(member) => member.0.actor(),
+        }
+    }
+
+    /// Checks that it may call the endpoint with this name.
+    pub(crate) fn authorize(
+        &self,
+        key_issuer: Option<&dyn KeyIssuer>,
+        endpoint: &str,
+        conditions: RequestProperties<'_>,
+    ) -> ApiResult<()> {
+        // Otherwise the thief of a disk would get the new cluster key with root's old secret.
+        if matches!((self, endpoint), (Self::Root, "CreateJoinToken" | "RotateClusterKey"))
+            && key_issuer.is_some_and(|issuer| issuer.is_root_exposed())
+        {
+            return Err(ApiError::Denied(
+                "root's secret is older than the cluster key, so it can neither create join \
+                 tokens nor rotate that key. Run this on a node, or restart one with new \
+                 FERROZONE_ROOT_USER and FERROZONE_ROOT_PASSWORD"
+                    .into(),
+            ));
+        }
+        let Self::Member(member) = self else { return Ok(()) };
+        let (identity, permissions) = &**member;
+
+        // A join token is worth the cluster key, and would outlive its maker's rights.
+        if ["CreateJoinToken", "RotateClusterKey"].contains(&endpoint) {
+            return Err(ApiError::Denied(
+                "creating join tokens and rotating the cluster key require root's own key or the \
+                 cluster key"
+                    .into(),
+            ));
+        }
+
+        let action = format!("admin:{endpoint}");
+        let call = ServiceCall {
+            requester: Requester::User(identity),
+            provider: None,
+            action: &action,
+            resource: "*",
+            values: &[],
+            conditions,
+        };
+        // The root's session tokens are for S3 alone, as they are on AWS.
+        let is_root_session = identity.iam().is_none() && identity.is_temporary();
+        if !is_root_session
+            && matches!(authorize_call(&call, permissions), AccessVerdict::Allowed(_))
+        {
+            return Ok(());
+        }
+        let reason = match identity.iam() {
+            Some(principal) if principal.is_s3_only => "these credentials are valid for S3 only",
+            Some(principal) if !principal.may_administer => {
+                "a session has no admin actions if an IAM user or role created it or has changed \
+                 its provider, or if one of its managed session policies lists none"
+            }
+            _ => "a policy must allow it with an action that starts with `admin:`",
+        };
+        Err(ApiError::Denied(format!("{} may not call {action}: {reason}", identity.name())))
+    }
+}

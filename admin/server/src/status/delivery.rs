@@ -1,0 +1,100 @@
+//! Checks what the cluster sends out: events and replicated objects, alerts, and access logs.
+
+use admin_api::{Problem, ProblemCode};
+use wire::om::{SubscriptionStatus, TargetInfo, TargetKind};
+use wire::worker::{ACCESS_LOG_WORKER, ALERT_WORKER, NodeWorkers, REPORT_STALE_MS};
+
+use crate::status::wording::{duration, warning};
+
+/// A target that fails is a problem once a change has waited this long, in milliseconds.
+const FAILING_LAG_MS: u64 = 10_000;
+/// A target that works is a problem once a change has waited this long, in milliseconds.
+const SLOW_LAG_MS: u64 = 15 * 60_000;
+
+/// Returns what is wrong with the deliveries to targets.
+pub(super) fn target_problems(targets: &[TargetInfo]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for TargetInfo { name, settings, subscriptions, .. } in targets {
+        let is_replication = settings.kind == TargetKind::S3;
+        let holds =
+            if is_replication { ", and lifecycle rules remove no version that waits" } else { "" };
+
+        for subscription in subscriptions {
+            let SubscriptionStatus { bucket, pending, lag_ms, failures, dropped, .. } =
+                subscription;
+            let warning = |code, what: String, action: String| {
+                warning(code, what, action).about(format!("{bucket} to {name}"))
+            };
+            let waiting =
+                format!("{pending} changes have been queued for {}{holds}", duration(*lag_ms));
+            let deliveries = format!("Deliveries from {bucket} to the target {name}");
+            let is_late = *lag_ms > FAILING_LAG_MS || subscription.is_comparing;
+            if let Some(error) = subscription.last_error.as_ref().filter(|_| is_late) {
+                problems.push(warning(
+                    ProblemCode::TargetFailing,
+                    format!("{deliveries} are failing: {error}"),
+                    format!("Fix the target, and they resume automatically. {waiting}"),
+                ));
+            } else if *lag_ms > SLOW_LAG_MS {
+                problems.push(warning(
+                    ProblemCode::TargetBehind,
+                    format!("{deliveries} are behind: {waiting}"),
+                    "Check the target's speed and its bandwidth limit".to_owned(),
+                ));
+            }
+
+            let command = |verb| format!("ferrozone admin target {verb} {name}");
+            if *failures > 0 {
+                let what = if is_replication { "objects" } else { "events" };
+                problems.push(warning(
+                    ProblemCode::ChangesUndelivered,
+                    format!("{failures} {what} of {bucket} have not reached {name}{holds}"),
+                    format!(
+                        "They are retried automatically. To see why they failed, run: {}",
+                        command("failures")
+                    ),
+                ));
+            }
+            if *dropped > 0 {
+                problems.push(warning(
+                    ProblemCode::EventsDropped,
+                    format!("{dropped} events of {bucket} for the target {name} were dropped"),
+                    format!("Have the consumer list the bucket, then run: {}", command("discard")),
+                ));
+            }
+        }
+    }
+    problems
+}
+
+/// Returns a problem if a node cannot send an alert.
+pub(super) fn alert_problem(reports: &[NodeWorkers]) -> Option<Problem> {
+    let fresh = reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS);
+    let mut workers = fresh.flat_map(|it| &it.workers).filter(|it| it.name == ALERT_WORKER);
+    let error = workers.find_map(|worker| worker.last_error.as_ref())?;
+    Some(warning(
+        ProblemCode::AlertsFailing,
+        format!("Alerts are not being delivered: {error}"),
+        "Fix the target, and they resume automatically. To list the targets, run: ferrozone admin target list",
+    ))
+}
+
+/// Returns a problem for each gateway whose access log loses lines.
+pub(super) fn access_log_problems(reports: &[NodeWorkers]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for report in reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS) {
+        let workers = report.workers.iter().filter(|worker| worker.name == ACCESS_LOG_WORKER);
+        for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
+            problems.push(
+                warning(
+                    ProblemCode::AccessLogFailing,
+                    format!("The access log of node {} is failing: {error}", report.node),
+                    "Requests are served but not logged. Check the directory of s3.access_log and \
+                     its free space. Logging resumes automatically",
+                )
+                .about(&report.node),
+            );
+        }
+    }
+    problems
+}

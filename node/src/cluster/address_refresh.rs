@@ -1,0 +1,272 @@
+//! Remembers the addresses of other nodes across restarts.
+//!
+//! Voters move, so a node that knew only those from the time of its join could lose its cluster. Every
+//! node therefore polls the members of SCM and OM group 0, and keeps their addresses in its record.
+//!
+//! Invariants:
+//! * The addresses are hints. A node there must still prove the cluster key.
+//! * They are replaced only when both groups have a leader.
+//! * A node with metadata also remembers some datanodes. At its start, their stamps show whether the
+//!   metadata has advanced without it.
+//!
+//! Not here: finding the leader (the crate `client`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::failover::{OmClient, ScmClient};
+use client::router::OmRouter;
+use client::service::{ScmService, call_om, call_scm};
+use platform::worker::{Progress, Spec, Worker};
+use tokio::time::timeout;
+use wire::group::GroupInfo;
+use wire::host::HostPort;
+use wire::node::{ListNodes, NodeInfo, NodeState, Role};
+use wire::operator::{GetGroup, GetLifecyclePaused, LivenessInfo};
+use wire::status::{Failure, Status};
+use wire::worker::ListPausedWorkers;
+
+use super::peers::OtherNodes;
+use crate::config::Group;
+use crate::identity::NodeIdentity;
+
+/// Time until the next request after the members have changed. Voters move in quick succession while
+/// a cluster forms. The time then doubles up to [`POLL_INTERVAL`].
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Time between two requests for the members.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while there is no leader, or a node is down. It must be well below the time for which an
+/// empty node listens before it founds a store.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a request may take. It covers an election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of nodes that are down and are called at a time.
+const DOWN_CALLS_MAX: usize = 16;
+/// Maximum number of unanswered requests between two warnings. This makes about one warning an hour.
+const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
+/// Maximum number of remembered datanodes.
+const DATANODES_MAX: usize = 10;
+
+/// Returns a group as its leader sees it. The first call only finds the leader, to which the client
+/// then sends the second.
+pub(crate) async fn leader_info(
+    om: &OmRouter,
+    scm: &dyn ScmService,
+    group: Group,
+) -> Option<GroupInfo> {
+    match group {
+        Group::Om(id) => {
+            let om = &*om.group(id);
+            call_om(om, GetLifecyclePaused {}).await.ok()?;
+            call_om(om, GetGroup {}).await.ok()
+        }
+        Group::Scm => {
+            call_scm(scm, ListPausedWorkers {}).await.ok()?;
+            call_scm(scm, GetGroup {}).await.ok()
+        }
+    }
+}
+
+/// Regularly asks for the members, tells the clients, and saves them. Without a leader it searches for
+/// the other nodes instead.
+pub(crate) struct AddressRefresher {
+    /// The client of group 0, which knows the members of the other groups.
+    om: Arc<OmClient>,
+    node: Arc<NodeIdentity>,
+    others: Arc<OtherNodes>,
+    backoff: WarningBackoff,
+    interval: Duration,
+}
+
+impl AddressRefresher {
+    pub(crate) fn new(om: Arc<OmClient>, node: Arc<NodeIdentity>, others: Arc<OtherNodes>) -> Self {
+        Self { om, node, others, backoff: WarningBackoff::default(), interval: POLL_INTERVAL_MIN }
+    }
+
+    fn tell_clients(&self, scm: &ScmClient, addresses: impl IntoIterator<Item = HostPort>) {
+        for address in addresses {
+            self.om.learn(&address);
+            scm.learn(&address);
+        }
+    }
+
+    /// Takes the addresses from SCM's records. A node with a voter also calls those that are down.
+    /// They may have lost track of the cluster, or be about to found a new one on empty disks.
+    async fn follow_records(&mut self, mut all: Vec<NodeInfo>) {
+        all.retain(|node| node.state != NodeState::Removed);
+        let own = &self.others.own;
+        // Of two nodes with the same name, the one with storage comes last and gets the entry.
+        all.sort_by_key(NodeInfo::may_store);
+        let live = all.iter().filter(|node| node.is_live() && node.name != own.name);
+        let live = live.filter_map(|node| Some((node.name.clone(), node.address.clone()?)));
+        self.node.addresses.lock().reset(live);
+
+        if own.roles.contains(&Role::Om) {
+            let with_data = all
+                .iter()
+                .filter(|it| it.liveness != LivenessInfo::Dead && !it.datanodes.is_empty());
+            let found = BTreeSet::from_iter(with_data.filter_map(|node| node.address.clone()));
+            self.node.update(|it| it.datanodes = found.into_iter().take(DATANODES_MAX).collect());
+        }
+
+        let addresses = |is_live| {
+            let nodes = all.iter().filter(|node| node.is_live() == is_live);
+            BTreeSet::from_iter(nodes.filter_map(|node| node.address.clone()))
+        };
+        let mut down = Vec::from_iter(&addresses(false) - &addresses(true));
+        if !down.is_empty() && self.node.voters().values().any(|name| *name == own.name) {
+            let first = wire::random::u64() as usize % down.len();
+            down.rotate_left(first);
+            self.others.ask(down.into_iter().take(DOWN_CALLS_MAX)).await;
+            self.interval = self.interval.min(SEARCH_INTERVAL);
+        }
+    }
+}
+
+impl Worker for AddressRefresher {
+    type Owner = ScmClient;
+
+    fn spec(&self, _: &ScmClient) -> Spec {
+        let essential = Some("a node that misses new members may not find the cluster again");
+        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", self.interval) }
+    }
+
+    async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
+        self.interval = POLL_INTERVAL.min(2 * self.interval);
+
+        // The voter controllers and the surveys add to the record too.
+        let known = self.node.voters();
+        self.tell_clients(scm, known.keys().cloned());
+        let (of_om, of_scm) = tokio::join!(
+            in_time(async {
+                call_om(&*self.om, GetGroup {})
+                    .await
+                    .map_err(|error| Failure::new(Status::Retry, error.to_string()))
+            }),
+            in_time(call_scm(&**scm, GetGroup {})),
+        );
+        if let Some(error) = self.backoff.error_to_log(&of_om, &of_scm) {
+            let asked = Vec::from_iter(known.keys().map(ToString::to_string));
+            tracing::warn!(
+                asked = asked.join(", "),
+                %error,
+                "no node with metadata is responding: start them. If they have moved or were \
+                 replaced, start this node with --peers and the address of any other node"
+            );
+        }
+
+        let groups = [of_om.ok(), of_scm.clone().ok()];
+        self.tell_clients(scm, groups.iter().flatten().flat_map(addresses));
+
+        // If only one group answered, saving would forget the other. A replica that waits to be
+        // added knows no members.
+        let is_whole =
+            groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
+        if is_whole {
+            let voters = groups.iter().flatten().flat_map(voters_of);
+            self.node.update(|record| record.voters = voters.collect());
+            if self.node.voters() != known {
+                self.interval = POLL_INTERVAL_MIN;
+            }
+        }
+
+        let records = async || in_time(call_scm(&**scm, ListNodes {})).await.ok();
+        match if is_whole { records().await } else { None } {
+            Some(records) => self.follow_records(records).await,
+            None => {
+                self.others.survey().await;
+                self.tell_clients(scm, self.node.voters().into_keys());
+                self.interval = self.interval.min(SEARCH_INTERVAL);
+            }
+        }
+        of_scm.map(|_| Progress::done(1))
+    }
+}
+
+/// Limits a call that would otherwise search for a leader at addresses that may all be outdated.
+async fn in_time<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Err(Failure::new(Status::Retry, "timed out"));
+    timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late)
+}
+
+/// Counts requests in a row that were not answered.
+#[derive(Debug, Default)]
+struct WarningBackoff {
+    failures: u32,
+    /// The unanswered request at which to warn next.
+    next: u32,
+}
+
+impl WarningBackoff {
+    /// Records the outcomes of a request to both groups. Returns the error if it is time to warn
+    /// that neither answers.
+    fn error_to_log<'a, T, E>(
+        &mut self,
+        of_om: &Result<T, impl Sized>,
+        of_scm: &'a Result<T, E>,
+    ) -> Option<&'a E> {
+        let should_warn = self.should_warn(of_om.is_err() && of_scm.is_err());
+        of_scm.as_ref().err().filter(|_| should_warn)
+    }
+
+    /// Records a request and returns whether to warn: after the first unanswered one, then at
+    /// growing intervals.
+    fn should_warn(&mut self, has_failed: bool) -> bool {
+        if !has_failed {
+            *self = Self::default();
+            return false;
+        }
+
+        self.failures = self.failures.saturating_add(1);
+        let is_now = self.failures >= self.next.max(1);
+        if is_now {
+            self.next = self.failures.saturating_add(self.failures.min(POLLS_BETWEEN_WARNINGS_MAX));
+        }
+        is_now
+    }
+}
+
+fn addresses(group: &GroupInfo) -> impl Iterator<Item = HostPort> + '_ {
+    group.members.iter().map(|member| member.member.address.clone())
+}
+
+/// Returns the node in the name of a datanode or a member. It is empty for one from the time before
+/// the cluster.
+pub(crate) fn node_of(name: &str) -> &str {
+    name.split(":/").next().filter(|node| !node.contains('/')).unwrap_or_default()
+}
+
+/// Returns the address and the name of each node that has a member of a group.
+pub(crate) fn voters_of(group: &GroupInfo) -> impl Iterator<Item = (HostPort, String)> + '_ {
+    let members = group.members.iter().map(|info| &info.member);
+    let named = members.filter(|it| !it.has_no_address() && !node_of(&it.node).is_empty());
+    named.map(|member| (member.address.clone(), node_of(&member.node).to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_is_told_at_growing_intervals_and_anew_after_an_answer() {
+        let mut backoff = WarningBackoff::default();
+        let warnings: Vec<u32> = (1..=1200).filter(|_| backoff.should_warn(true)).collect();
+        assert_eq!(warnings, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 872]);
+        assert!(!backoff.should_warn(false));
+        assert!(backoff.should_warn(true));
+    }
+
+    #[test]
+    fn an_answer_of_either_group_ends_a_silence() {
+        for (of_om, of_scm) in [(Ok(()), Ok(())), (Err("om"), Ok(())), (Ok(()), Err("scm"))] {
+            let mut backoff = WarningBackoff::default();
+            let warnings = (0..100)
+                .filter_map(|_| backoff.error_to_log(&Err::<(), _>("om"), &Err("scm")))
+                .count();
+            assert_eq!(warnings, 7);
+            assert_eq!(backoff.error_to_log(&of_om, &of_scm), None);
+            assert_eq!(backoff.error_to_log(&Err::<(), _>("om"), &Err("scm")), Some(&"scm"));
+        }
+    }
+}

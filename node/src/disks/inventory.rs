@@ -1,0 +1,256 @@
+//! What a disk holds of the metadata: its stamp, its replicas and its automatic backups.
+//!
+//! The stamp's file has two pages, which are written in turn. So a crash leaves the last one whole.
+//!
+//! Everything here blocks, for ever if the disk hangs.
+//!
+//! Not here: keeping the stamp current (`recovery::rollback`), the bytes (docs/formats/recovery.md).
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context;
+use consensus::ReplicaSummary;
+use datanode::identity::IDENTITY_NAME;
+use platform::disk::{DiskIo, LOST_AND_FOUND, OpenMode};
+use platform::fs;
+use wire::ids::ClusterId;
+use wire::message_pack;
+use wire::recovery::{Position, Stamp};
+
+use super::list::{names_in, replica_dir, replicas_in};
+use crate::config::{DATANODE_NAME, Group};
+
+/// The name of the stamp's file.
+const STAMP_NAME: &str = "stamp";
+/// What the directories begin with into which metadata is quarantined.
+pub(crate) const REPLACED_PREFIX: &str = "replaced-";
+/// Bytes of each of the stamp's two pages.
+const PAGE_BYTES: usize = 4096;
+
+/// The directory of a replica.
+pub(crate) struct FoundReplica {
+    pub(crate) group: Group,
+    /// See [`replica_dir`].
+    pub(crate) number: u64,
+    pub(crate) is_complete: bool,
+    /// `None` if its state cannot be read.
+    pub(crate) summary: Option<ReplicaSummary>,
+}
+
+/// The directory of an automatic backup.
+#[derive(Clone)]
+pub(crate) struct FoundBackup {
+    pub(crate) io: Arc<dyn DiskIo>,
+    /// `None` if it has no snapshot.
+    pub(crate) end: Option<Position>,
+}
+
+/// What a disk holds.
+#[derive(Default)]
+pub(crate) struct MetadataInventory {
+    pub(crate) stamp: Option<Stamp>,
+    pub(crate) replicas: Vec<FoundReplica>,
+    pub(crate) backups: BTreeMap<Group, FoundBackup>,
+}
+
+impl MetadataInventory {
+    /// Looks at a disk. It reads a few pages of each replica, and the end of each backup.
+    pub(crate) fn read(dir: &Path, cluster: ClusterId) -> anyhow::Result<Self> {
+        let mut inventory = Self { stamp: read_stamp(dir, cluster), ..Self::default() };
+        for (group, number) in replicas_in(dir)? {
+            let dir = replica_dir(dir, group, number);
+            if is_empty(&dir) {
+                continue;
+            }
+            let is_complete = fs::exists(&dir.join(consensus::IDENTITY));
+            let summary =
+                fs::current().open_dir(&dir).ok().and_then(|io| consensus::summary_of(&*io));
+            let summary = summary.filter(|summary| summary.cluster_id == cluster.0);
+            inventory.replicas.push(FoundReplica { group, number, is_complete, summary });
+        }
+
+        for group in Group::possible().filter(|group| fs::is_dir(&backup_dir(dir, *group))) {
+            let io = fs::open_own_dir(&backup_dir(dir, group))?;
+            let end = consensus::backup_end(&io, cluster.0);
+            inventory.backups.insert(group, FoundBackup { io, end });
+        }
+        Ok(inventory)
+    }
+}
+
+/// Returns the directory of an automatic backup.
+pub(crate) fn backup_dir(dir: &Path, group: Group) -> PathBuf {
+    dir.join(format!("backup-{}", group.name()))
+}
+
+/// Returns the directory of a disk's stamp. It lies with the objects, which may be mounted apart.
+fn stamp_dir(dir: &Path) -> PathBuf {
+    let datanode = dir.join(DATANODE_NAME);
+    if fs::exists(&datanode.join(IDENTITY_NAME)) { datanode } else { dir.to_owned() }
+}
+
+/// Returns the newer intact page of a stamp's file: its number, which counts the writes, and the stamp.
+pub fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
+    let decode = |page: &[u8]| {
+        let (crc, body) = page.split_first_chunk::<4>()?;
+        let is_intact = crc::crc32c(body).to_le_bytes() == *crc;
+        is_intact.then(|| message_pack::Decoder::new(body).read().ok())?
+    };
+    bytes.chunks(PAGE_BYTES).filter_map(decode).max_by_key(|(number, _)| *number)
+}
+
+/// Returns the stamp of a disk. One that is unreadable or of another store counts as none.
+pub(crate) fn read_stamp(dir: &Path, cluster: ClusterId) -> Option<Stamp> {
+    let bytes = fs::current().read(&stamp_dir(dir).join(STAMP_NAME)).ok()?;
+    Some(newest_page(&bytes)?.1).filter(|stamp| stamp.cluster == cluster)
+}
+
+/// Writes the stamp of a disk durably.
+pub(crate) fn write_stamp(dir: &Path, stamp: &Stamp) -> std::io::Result<()> {
+    // A directory that is gone may be a disk that is no longer mounted.
+    let dir = Some(stamp_dir(dir)).filter(|dir| fs::is_dir(dir)).ok_or(ErrorKind::NotFound)?;
+    let io = fs::current().open_dir(&dir)?;
+    let file = io.open(STAMP_NAME, OpenMode::Either)?;
+    let before = file.read_at(0, 2 * PAGE_BYTES).unwrap_or_default();
+    // After the highest number, both pages begin again with 0.
+    let (number, has_wrapped) =
+        newest_page(&before).map_or((0, false), |(number, _)| number.overflowing_add(1));
+
+    let mut body = message_pack::encode(&(number, stamp));
+    body.resize(PAGE_BYTES - 4, 0);
+    let page = [&crc::crc32c(&body).to_le_bytes(), &body[..]].concat();
+    if before.len() == 2 * PAGE_BYTES && !has_wrapped {
+        file.write_at(number % 2 * PAGE_BYTES as u64, &[&page])?;
+        return file.sync_data();
+    }
+    // Both pages are made at once, so that a full disk never refuses a later stamp.
+    file.write_at(0, &[&page, &page])?;
+    file.sync_all()?;
+    io.sync_names()
+}
+
+/// Returns whether a name in a replica's directory is no part of the replica.
+fn is_beside_metadata(name: &str) -> bool {
+    name == "lock" || name == LOST_AND_FOUND || name.starts_with(REPLACED_PREFIX)
+}
+
+/// Returns whether a directory is missing or holds only what an empty file system, a refused start
+/// or a recovery leaves.
+pub(crate) fn is_empty(dir: &Path) -> bool {
+    match fs::current().list(dir) {
+        Ok(names) => names.iter().all(|name| is_beside_metadata(name)),
+        // Whoever opens the directory reports any other error better.
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Moves the directory of a replica or a backup into `replaced-NUMBER` beside it, so that it is never
+/// used again. Of a mount point it moves the contents. Returns where they are now.
+pub(crate) fn quarantine(dir: &Path, number: u64) -> anyhow::Result<PathBuf> {
+    let (disk, name) = dir.parent().zip(dir.file_name()).context("it is no directory")?;
+    let (files, quarantined) = (fs::current(), disk.join(format!("{REPLACED_PREFIX}{number}")));
+    let is_apart = files.metadata(dir)?.device != files.metadata(disk)?.device;
+    let moved = || {
+        files.create_dir(&quarantined)?;
+        files.rename(dir, &quarantined.join(name))?;
+        [quarantined.as_path(), disk].into_iter().try_for_each(|dir| files.sync_dir(dir))
+    };
+    match is_apart || moved().is_err() {
+        true => quarantine_contents(dir, number, ""),
+        false => Ok(quarantined),
+    }
+}
+
+/// Moves all of a directory but `kept` into `replaced-NUMBER` inside it, and returns that.
+pub(crate) fn quarantine_contents(dir: &Path, number: u64, kept: &str) -> anyhow::Result<PathBuf> {
+    let (files, quarantined) = (fs::current(), dir.join(format!("{REPLACED_PREFIX}{number}")));
+    let mut names = names_in(dir)?;
+    names.retain(|name| !is_beside_metadata(name) && name != kept);
+    // Without its identity, what is left is no replica.
+    names.sort_by_key(|name| name != consensus::IDENTITY);
+
+    let move_all = || {
+        files.create_dir(&quarantined)?;
+        names.iter().try_for_each(|name| files.rename(&dir.join(name), &quarantined.join(name)))?;
+        [quarantined.as_path(), dir].into_iter().try_for_each(|dir| files.sync_dir(dir))
+    };
+    if !names.is_empty() {
+        move_all()
+            .with_context(|| format!("move the old metadata to {}", quarantined.display()))?;
+    }
+    Ok(quarantined)
+}
+
+/// Deletes the directory of a replica or a backup, but nothing that was quarantined in it.
+pub(crate) fn delete(dir: &Path) -> anyhow::Result<()> {
+    let (files, names) = (fs::current(), names_in(dir)?);
+    let has_kept = names.iter().any(|name| name.starts_with(REPLACED_PREFIX));
+    if names.is_empty() || (!has_kept && files.remove_dir_all(dir).is_ok()) {
+        return Ok(());
+    }
+    // It may be a mount point.
+    let paths = names.iter().map(|name| dir.join(name));
+    let removed =
+        paths.filter(|path| fs::is_file(path)).try_for_each(|path| files.remove_file(&path));
+    removed.with_context(|| format!("delete {}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::recovery::{Era, GroupStamp};
+
+    use super::*;
+
+    #[test]
+    fn the_largest_stamp_fits_its_page() {
+        let (dir, cluster, max) = (tempfile::tempdir().unwrap(), ClusterId::random(), u64::MAX);
+        let position =
+            Position { era: Era { id: max, floor: max }, leader: max, term: max, index: max };
+        let each = GroupStamp { position, time_ms: max, lock_ms: max, replaced: position };
+        let groups = Group::possible().map(|group| (group.name().to_owned(), each)).collect();
+        let stamp = Stamp { cluster, groups, is_final: true };
+
+        write_stamp(dir.path(), &stamp).unwrap();
+        assert_eq!(read_stamp(dir.path(), cluster), Some(stamp));
+    }
+
+    #[test]
+    fn a_page_with_the_highest_number_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut body = message_pack::encode(&(u64::MAX, Stamp::default()));
+        body.resize(PAGE_BYTES - 4, 0);
+        let page = [&crc::crc32c(&body).to_le_bytes()[..], &body[..]].concat();
+        std::fs::write(dir.path().join(STAMP_NAME), page.repeat(2)).unwrap();
+
+        let stamp = Stamp { is_final: true, ..Stamp::default() };
+        write_stamp(dir.path(), &stamp).unwrap();
+        assert_eq!(read_stamp(dir.path(), ClusterId::default()), Some(stamp));
+    }
+
+    #[test]
+    fn a_torn_stamp_leaves_the_one_before() {
+        let (dir, cluster) = (tempfile::tempdir().unwrap(), ClusterId::random());
+        let stamp = |time_ms| {
+            let om = ("om".to_owned(), GroupStamp { time_ms, ..GroupStamp::default() });
+            Stamp { cluster, groups: [om].into(), is_final: false }
+        };
+        let file = dir.path().join(STAMP_NAME);
+
+        for time_ms in 1..5 {
+            write_stamp(dir.path(), &stamp(time_ms)).unwrap();
+            let before = std::fs::read(&file).unwrap();
+            write_stamp(dir.path(), &stamp(time_ms + 100)).unwrap();
+            assert_eq!(read_stamp(dir.path(), cluster), Some(stamp(time_ms + 100)));
+
+            let mut torn = std::fs::read(&file).unwrap();
+            let changed = (0..torn.len()).rfind(|at| torn[*at] != before[*at]).unwrap();
+            torn[changed] = before[changed];
+            std::fs::write(&file, torn).unwrap();
+            assert_eq!(read_stamp(dir.path(), cluster), Some(stamp(time_ms)));
+        }
+        assert_eq!(read_stamp(dir.path(), ClusterId::random()), None, "it is another store's");
+    }
+}

@@ -1,0 +1,292 @@
+//! Keeps a node from founding a store on the mount points of disks that are not mounted.
+//!
+//! Such a directory is empty, like a new one. So each start leaves a *mount record* outside the
+//! disks, which says on which file system each directory was. It lies in `cluster.marker_dir`, or
+//! else in the user's state directory, and is found by the paths of the directories. It also has a
+//! stamp, which counts while one of the disks is absent.
+//!
+//! A container or a new user has no record. Then the only sign is that several directories exist,
+//! are empty and lie on one device, which needs the operator's word.
+//!
+//! Invariants:
+//! * A record that is missing, damaged or cannot be written stops nothing.
+//! * A record never stops a node that has all its disks.
+//!
+//! Not here: a store of which only some disks are missing (`discovery`, `only_copy`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use platform::fs;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wire::ids::ClusterId;
+use wire::recovery::Stamp;
+
+use super::blocking::on_disk;
+use crate::config::Config;
+use crate::files::{read_json, write_json};
+
+/// The beginning of a record's name. A random number and `.json` follow.
+const NAME_PREFIX: &str = "disks-";
+
+/// The contents of a record.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MountRecord {
+    cluster: ClusterId,
+    /// The mount point of each directory that the node used at its last start.
+    mount_points: BTreeMap<PathBuf, PathBuf>,
+    /// The ids of those disks.
+    #[serde(default)]
+    disks: BTreeSet<Uuid>,
+    /// It may be a minute old.
+    #[serde(default)]
+    stamp: Stamp,
+}
+
+/// The record of this store.
+#[derive(Clone, Default)]
+pub(crate) struct FoundMountRecord {
+    pub(crate) path: PathBuf,
+    pub(crate) stamp: Stamp,
+    /// Those of its disks that are absent.
+    pub(crate) absent: BTreeSet<Uuid>,
+}
+
+/// What a record says about one of the node's directories.
+struct RecordedDirectory {
+    record: PathBuf,
+    mount_point: PathBuf,
+    /// Whether a file system is still mounted there.
+    is_mounted: bool,
+}
+
+/// Refuses to make a new store in the node's directories if they may be disks that are not mounted.
+/// Call it only if all are empty. `devices` has those that exist, unless the operator has allowed
+/// them to be formatted.
+pub(crate) async fn refuse_unmounted(
+    config: &Config,
+    devices: &[(&Path, u64)],
+) -> anyhow::Result<()> {
+    let named = named_directories(config);
+    let own = Some(config.clone()).filter(keeps_data);
+    let read = move || Ok(own.as_ref().and_then(record_directory).map(|dir| look_up(&dir, &named)));
+    let recorded = on_disk(read).await.ok().flatten().unwrap_or_default();
+    if let Some((dir, recorded)) = recorded.iter().find(|(_, recorded)| !recorded.is_mounted) {
+        bail!(
+            "{} has no data, and nothing is mounted at {}, where it was at the last start. \
+             Nothing was changed. Mount the disk and start again. If the old data is permanently \
+             lost and you want a new store there, delete {}",
+            dir.display(),
+            recorded.mount_point.display(),
+            recorded.record.display()
+        );
+    }
+
+    // MinIO's users expect its compose files to work as they are.
+    if config.allows_one_device || config.is_minio() {
+        return Ok(());
+    }
+    let mut by_device = BTreeMap::new();
+    for (dir, device) in devices.iter().filter(|(dir, _)| !recorded.contains_key(*dir)) {
+        if let Some(other) = by_device.insert(device, dir) {
+            bail!(
+                "{} and {} are empty and on the same device, so their disks may not be mounted. \
+                 Nothing was changed. Mount the disks and start again. If you want a new store \
+                 that does not survive the loss of this device, start once with --one-device",
+                other.display(),
+                dir.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the record of this store about the node's directories. `present` are the disks that are
+/// here.
+pub(crate) async fn read(
+    config: &Config,
+    cluster: ClusterId,
+    present: &BTreeSet<Uuid>,
+) -> Option<FoundMountRecord> {
+    let (config, named) = (config.clone(), named_directories(config));
+    let records =
+        on_disk(move || Ok(record_directory(&config).map(|dir| records_in(&dir)))).await.ok()??;
+    let (path, record) = records.into_iter().find(|(_, record)| {
+        record.cluster == cluster && record.mount_points.keys().any(|path| named.contains(path))
+    })?;
+    let absent = record.disks.difference(present).copied().filter(|id| !id.is_nil()).collect();
+    Some(FoundMountRecord { path, stamp: record.stamp, absent })
+}
+
+/// Writes the record, with the ids of the disks in use by their path. It counts as a stamp at the
+/// next start if one of these or of the `absent` ones is missing.
+pub(crate) async fn write(
+    config: &Config,
+    in_use: BTreeMap<PathBuf, Uuid>,
+    absent: BTreeSet<Uuid>,
+    stamp: Stamp,
+) {
+    if config.is_temporary || !keeps_data(config) {
+        return;
+    }
+    let (config, named) = (config.clone(), named_directories(config));
+    let is_first = stamp.groups.is_empty();
+    let keep = move || {
+        let dir =
+            record_directory(&config).context("the user has no writable home outside the data")?;
+        let mut mount_points = BTreeMap::new();
+        for path in in_use.keys() {
+            mount_points.insert(std::path::absolute(path)?, fs::mount_point(path)?);
+        }
+        let disks = in_use.into_values().chain(absent).collect();
+        replace(&dir, &named, &MountRecord { cluster: stamp.cluster, mount_points, disks, stamp })
+    };
+    // It is tried again each minute, which needs no further line in the log.
+    if let Err(error) = on_disk(keep).await
+        && is_first
+    {
+        tracing::info!(
+            why = format!("{error:#}"),
+            "could not record where the disks are mounted, so a start without them may create a \
+             new store. Set cluster.marker_dir to a writable directory"
+        );
+    }
+}
+
+/// Returns the node's directories as absolute paths.
+fn named_directories(config: &Config) -> BTreeSet<PathBuf> {
+    config.all_disks().filter_map(|dir| std::path::absolute(dir).ok()).collect()
+}
+
+/// Returns whether the node has a role that stores anything.
+pub(crate) fn keeps_data(config: &Config) -> bool {
+    config.data_disk_count() > 0
+}
+
+/// Returns the directory of the record. `None` if the node has no place outside its disks.
+fn record_directory(config: &Config) -> Option<PathBuf> {
+    let places = config.cluster.marker_dir.iter().chain(&config.state_dir);
+
+    let named = named_directories(config);
+    let is_usable = |dir: &PathBuf| {
+        named.iter().all(|disk| !dir.starts_with(disk)) && !fs::current().is_read_only(dir)
+    };
+    places.filter_map(|dir| std::path::absolute(Path::new(".").join(dir)).ok()).find(is_usable)
+}
+
+/// Returns the records in a directory that can be read, each with its path. Blocking.
+fn records_in(dir: &Path) -> Vec<(PathBuf, MountRecord)> {
+    let names = fs::current().list(dir).unwrap_or_default().into_iter();
+    let names = names.filter(|name| name.starts_with(NAME_PREFIX) && name.ends_with(".json"));
+    let read = |file: PathBuf| read_json(&file).ok().flatten().map(|record| (file, record));
+    names.map(|name| dir.join(name)).filter_map(read).collect()
+}
+
+/// Returns what the records in `dir` say about these directories. Blocking.
+fn look_up(dir: &Path, named: &BTreeSet<PathBuf>) -> BTreeMap<PathBuf, RecordedDirectory> {
+    let mut recorded = BTreeMap::new();
+    for (file, record) in records_in(dir) {
+        for (path, mount_point) in record.mount_points {
+            if named.contains(&path) {
+                let is_mounted = is_mount_point(&mount_point);
+                recorded.insert(
+                    path,
+                    RecordedDirectory { record: file.clone(), mount_point, is_mounted },
+                );
+            }
+        }
+    }
+    recorded
+}
+
+/// Writes a record in place of all that name one of these directories. Blocking.
+fn replace(dir: &Path, named: &BTreeSet<PathBuf>, record: &MountRecord) -> anyhow::Result<()> {
+    let is_about_them = |(_, old): &(PathBuf, MountRecord)| {
+        old.mount_points.keys().any(|path| named.contains(path))
+    };
+    let (mut earlier, others): (Vec<_>, Vec<_>) =
+        records_in(dir).into_iter().partition(is_about_them);
+    let files = fs::current();
+
+    let Some((file, old)) = earlier.pop() else {
+        files.create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
+        write_json(&dir.join(format!("{NAME_PREFIX}{:016x}.json", wire::random::u64())), record)?;
+
+        // Otherwise each store that a test has made and deleted would leave a file. Another server
+        // may remove the same ones now.
+        for (file, _) in others.iter().filter(|(_, other)| other.is_of_deleted_store()) {
+            let _ = files.remove_file(file);
+        }
+        return Ok(());
+    };
+    if old != *record {
+        write_json(&file, record)?;
+    }
+    Ok(earlier.iter().try_for_each(|(file, _)| files.remove_file(file))?)
+}
+
+impl MountRecord {
+    /// Returns whether all directories are gone, although their file systems are there. Blocking.
+    fn is_of_deleted_store(&self) -> bool {
+        let is_gone = |path: &Path| {
+            fs::current().metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        };
+        self.mount_points.iter().all(|(path, mount)| is_gone(path) && is_mount_point(mount))
+    }
+}
+
+fn is_mount_point(path: &Path) -> bool {
+    fs::mount_point(path).is_ok_and(|found| found == path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the record of a new store, which says that these directories were on `mount_point`.
+    fn record(dirs: &BTreeSet<PathBuf>, mount_point: &Path) -> MountRecord {
+        let mount_points = dirs.iter().map(|dir| (dir.clone(), mount_point.to_owned())).collect();
+        let (disks, stamp) = Default::default();
+        MountRecord { cluster: ClusterId::random(), mount_points, disks, stamp }
+    }
+
+    #[test]
+    fn a_record_replaces_all_that_share_a_directory_with_it() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = |names: &[&str]| names.iter().map(|name| root.path().join(name)).collect();
+        let state = root.path().join("state");
+        for names in [&["a", "b"][..], &["c"], &["d"], &["b", "c"]] {
+            let named = dirs(names);
+            replace(&state, &named, &record(&named, root.path())).unwrap();
+        }
+
+        let recorded = look_up(&state, &dirs(&["a", "b", "c", "d"]));
+        assert_eq!(BTreeSet::from_iter(recorded.into_keys()), dirs(&["b", "c", "d"]));
+        assert_eq!(records_in(&state).len(), 2);
+    }
+
+    #[test]
+    fn only_the_records_of_deleted_stores_are_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let (mounted, state) = (fs::mount_point(root.path()).unwrap(), root.path().join("state"));
+        std::fs::create_dir(root.path().join("present")).unwrap();
+
+        let stores = [
+            ("deleted", &*mounted),
+            ("present", &*mounted),
+            ("unmounted", root.path()),
+            ("new", &*mounted),
+        ];
+        for (name, mount_point) in stores {
+            let named = BTreeSet::from([root.path().join(name)]);
+            replace(&state, &named, &record(&named, mount_point)).unwrap();
+        }
+
+        let recorded = look_up(&state, &stores.iter().map(|it| root.path().join(it.0)).collect());
+        let is_mounted = |(name, _)| recorded.get(&root.path().join(name)).map(|it| it.is_mounted);
+        assert_eq!(stores.map(is_mounted), [None, Some(true), Some(false), Some(true)]);
+    }
+}

@@ -1,0 +1,185 @@
+//! Takes a disk back into service that was taken out or excluded, and works again.
+//!
+//! Its old datanode and replicas lose their files (`platform::fence`), and new ones open the disk as
+//! after a kill. Whatever a start would have to decide is left to a restart.
+//!
+//! Invariant: a disk on which a sync has failed does not return while the process lives.
+//!
+//! Not here: when this is tried (`watch`).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use anyhow::{Context, ensure};
+use client::service::call_scm;
+use platform::disk::OpenMode;
+use platform::fs;
+use tokio::time::timeout;
+use wire::operator::{DatanodeInfo, ListDatanodes, LivenessInfo};
+
+use super::Supervisor;
+use crate::config::DATANODE_NAME;
+use crate::disks::blocking::on_disk;
+use crate::disks::discovery::{AdoptedDisk, DirectoryInfo};
+use crate::disks::disk::{Disk, PROBE_INTERVAL};
+use crate::disks::inventory::{MetadataInventory, read_stamp};
+use crate::disks::list::{ListFile, TEST_NAME};
+use crate::disks::only_copy;
+
+/// A directory whose disk is not in service.
+pub(super) struct Absence {
+    /// The disk that was in service there, if one was.
+    pub(super) old: Option<Arc<Disk>>,
+    /// Each thread that checks the directory holds this, also if it hangs.
+    pub(super) checks: Arc<()>,
+    /// Whether a test of the disk has failed.
+    pub(super) has_failed_test: bool,
+}
+
+impl Supervisor {
+    /// Takes the disk in a directory back into service.
+    ///
+    /// # Errors
+    /// Says why it stays out.
+    pub(super) async fn take_back(
+        self: &Arc<Self>,
+        path: &Path,
+        absence: &mut Absence,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            absence.old.iter().all(|old| old.may_return()),
+            "it returns to service only after a restart"
+        );
+        let dir_info = self.examine(path, absence.checks.clone()).await;
+        absence.has_failed_test |= dir_info.is_err();
+        let dir_info = dir_info?;
+
+        if let Some(old) = &absence.old {
+            // A fault that the test has not seen may still be there, and keep the disk from opening.
+            let is_read = old.datanode().is_some_and(|datanode| !datanode.is_gone());
+            let is_needed =
+                is_read && !absence.has_failed_test && self.has_other_failure(old).await;
+            ensure!(!is_needed, "it is still read, and may have the last copies");
+
+            old.take_out("it is opened again");
+            ensure!(old.wait_for_release().await, "requests are still waiting for it");
+            ensure!(old.may_return(), "a sync has failed on it");
+            old.close().await;
+            for replica in self.replicas.on_disk(old) {
+                replica.close().await;
+            }
+        }
+
+        let (known, cluster) = (self.node.disks.list.lock().await.clone(), self.node.keys.key.id);
+        let open = move || {
+            let adopted = AdoptedDisk::adopt(dir_info, &known)?;
+            let inventory = MetadataInventory::read(&adopted.dir_info.path, cluster)?;
+            Ok((adopted, inventory))
+        };
+        let (adopted, inventory) = on_disk(open).await?;
+        let reactivations = absence.old.as_ref().map_or(0, |old| old.reactivations + 1);
+        self.start_again(adopted, inventory, reactivations).await
+    }
+
+    async fn start_again(
+        self: &Arc<Self>,
+        adopted: AdoptedDisk,
+        inventory: MetadataInventory,
+        reactivations: u32,
+    ) -> anyhow::Result<()> {
+        // The disk may know that the metadata has gone back in time. So the leaders must see its
+        // stamp before it gets a new one.
+        let round = self.node.stamps.recorded.lock().await;
+        self.node.stamps.record_inventory(&adopted.dir_info.path, &inventory);
+        let mut list = self.node.disks.list.lock().await;
+        list.place(&adopted);
+        // A new disk may have failed before SCM forgot its predecessor.
+        let is_replacement = adopted.dir_info.is_replacement;
+        let disk = self.node.open_disk(adopted, (inventory.stamp.clone(), true), reactivations)?;
+
+        // The replicas come first, or the disk could be chosen for a second one.
+        let started = self.replicas.start_found(&disk, &inventory, &[]);
+        self.take_in(&disk, &inventory);
+        drop(round);
+        if let Err(error) = started {
+            disk.take_out(&format!("{error:#}"));
+        }
+        tracing::info!(disk = %disk.name(), "a disk has returned");
+        self.node.spawn(self.clone().watch(disk.clone(), is_replacement, false));
+
+        self.node.disks.save_list(&mut list).await;
+        drop(list);
+        // Its key may be from before a rotation.
+        if disk.keeps_shared_files.load(Ordering::Relaxed)
+            && let Err(error) = self.node.files.copy_to(&disk).await
+        {
+            tracing::warn!(disk = %disk.name(), %error, "its files may be out of date");
+        }
+        Ok(())
+    }
+
+    /// Returns whether SCM knows of another datanode that is away or failing.
+    async fn has_other_failure(&self, disk: &Disk) -> bool {
+        let has_failed = |other: &DatanodeInfo| {
+            let is_failing = other.disks.iter().any(|it| it.is_failed || it.figures.is_failing);
+            other.node != disk.name() && (is_failing || other.liveness != LivenessInfo::Live)
+        };
+        // If SCM has no leader, it may need the voter on this disk.
+        let listed =
+            timeout(PROBE_INTERVAL, call_scm(&*self.node.links.scm, ListDatanodes {})).await;
+        matches!(listed, Ok(Ok(datanodes)) if datanodes.iter().any(has_failed))
+    }
+
+    /// Checks that a directory holds a whole disk of this node that is not in use, and that it can be
+    /// written.
+    async fn examine(&self, path: &Path, running: Arc<()>) -> anyhow::Result<DirectoryInfo> {
+        let list = self.node.disks.list.lock().await.clone();
+        let disks = self.node.disks.slots.lock().clone();
+        let (config, path, newest) =
+            (self.node.config.clone(), path.to_owned(), self.node.stamps.newest.lock().clone());
+        let others = disks.into_iter().filter(|(other, _)| *other != path);
+        let in_use: Vec<_> = others.filter_map(|(_, disk)| Some(disk.ok()?.id)).collect();
+
+        let (key, has_only_copy) = (self.node.keys.identity(), self.node.has_only_copy());
+
+        on_disk(move || {
+            let _running = running;
+            let id = ListFile::read(&path)?.context("it has no list of disks")?.disk;
+            ensure!(list.paths.contains_key(&id) && !in_use.contains(&id), "it is another disk");
+            let (dir_info, is_for_metadata) =
+                (DirectoryInfo::of(&path)?, config.metadata_dirs.contains(&path));
+            dir_info.check_fits(&list, is_for_metadata)?;
+            ensure!(
+                !key.is_older_than_key_in(&path),
+                "it has a newer cluster key: restart the server"
+            );
+            let stamp = read_stamp(&path, list.cluster).unwrap_or_default();
+            let mut floors = stamp.groups.iter().map(|(name, it)| (name, it.position.era.floor));
+            let is_known = floors.all(|(name, floor)| floor <= newest.of(name).position.era.floor);
+            ensure!(is_known, "a recovery was run on it alone");
+            if has_only_copy && config.disks == [path.clone()] {
+                only_copy::refuse_missing_part(&config, &path)?;
+            }
+
+            // The objects may be mounted apart.
+            test_write(&path)?;
+            if !is_for_metadata {
+                test_write(&path.join(DATANODE_NAME))?;
+            }
+            Ok(dir_info)
+        })
+        .await
+    }
+}
+
+/// Writes a file, and reads it back from the medium. Blocking.
+fn test_write(path: &Path) -> anyhow::Result<()> {
+    let (dir, data) = (fs::current().open_dir(path)?, wire::random::array::<4096>());
+    let file = dir.open(TEST_NAME, OpenMode::Fresh)?;
+    let written = file.write_at(0, &[&data]).and_then(|()| file.sync_all());
+    let read = written.and_then(|()| file.read_uncached(0, data.len()));
+    dir.remove(TEST_NAME)?;
+    ensure!(read? == data, "it returns data that differs from what was written");
+    Ok(())
+}
